@@ -15,9 +15,8 @@ type Status struct {
 	Term   uint64
 	// Index is core's last committed raft index. AppliedIndex is its last applied index.
 	Index, AppliedIndex uint64
-	// DBSize is Member.Bytes plus the size of an empty store. DBSize is reported as both the total size and the size in
-	// use, and counts against the quota. The size on disk differs: data is compressed, and deleted data stays on disk
-	// until the next LSM compaction.
+	// DBSize is Member.Bytes plus the size of an empty store, not the size on disk. It counts against the quota, and is
+	// reported as both the total size and the size in use.
 	DBSize    int64
 	IsLearner bool
 }
@@ -42,8 +41,7 @@ func (m *Member) Leader() uint64 { return m.backend.core.Status().Leader }
 
 // IsCutOff reports whether the member has no contact with core's leader. Its state may then be stale.
 func (m *Member) IsCutOff() bool {
-	// Also check that the leader is reachable. A learner never starts an election, so it may remember a leader that is
-	// gone or has stepped down.
+	// A learner never starts an election, so it may remember a leader that is gone.
 	leader := m.Leader()
 	return leader == 0 || m.network.isUnreachable(leader)
 }

@@ -7,9 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// A TableVersion identifies one version of a table of cluster records, such as the table of users and roles. A request
-// carries the version against which its permissions were checked, so that the member can detect a later change of the
-// table. The zero value means that there was no check.
+// A TableVersion identifies one version of a table of records. A request carries the version against which its
+// permissions were checked, or zero if there was no check.
 type TableVersion struct {
 	Table   string
 	Version int64
@@ -27,8 +26,8 @@ func (rs *records) checkVersion(v TableVersion) error {
 	return err
 }
 
-// isCurrentInCache is a non-blocking form of checkVersion. True means that checkVersion would succeed. False means that
-// the table has changed or is not cached, and only checkVersion can tell which.
+// isCurrentInCache reports whether checkVersion would succeed, without blocking. It is false if the table is not
+// cached.
 func (rs *records) isCurrentInCache(v TableVersion) bool {
 	t := rs.all()[v.Table]
 	return v.Table == "" || t != nil && t.version <= v.Version

@@ -13,11 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// tokenKeys holds the keys that sign users' tokens (storage/auth). Each member generates its own keys, and shares them
-// with the other members when they connect.
-//
-// The keys are never written to disk, so no backup contains them. They rotate daily, so a leaked key stays valid for at
-// most two days.
+// tokenKeys holds the keys that sign users' tokens. Each member generates its own, and shares them with the others.
+// They are never written to disk, and a leaked key expires within two days.
 type tokenKeys struct {
 	*env
 	network    *network
@@ -43,8 +40,7 @@ const (
 	// tokenKeyLife is how long a member signs with a key. After that, the key is still accepted for another
 	// tokenKeyLife.
 	tokenKeyLife = 24 * time.Hour
-	// tokenKeyAhead is the delay between creating the next signing key and signing tokens with it. The delay gives the
-	// other members time to fetch the key.
+	// tokenKeyAhead is how long the other members have to fetch a new key before it is used.
 	tokenKeyAhead = time.Hour
 	// tokenKeyInterval is how often a member fetches the other members' token-signing keys.
 	tokenKeyInterval = 10 * time.Minute
@@ -102,12 +98,11 @@ func (k *tokenKeys) of(id uint64) [][]byte {
 	return k.others[id]
 }
 
-// HaveTokenKeys reports whether each member may sign auth tokens with its own key. This depends on the cluster's format
-// level. If the result is true, every current and future member supports per-member keys.
+// HaveTokenKeys reports whether the cluster's format level lets each member sign auth tokens with its own key.
 func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
-// loop renews this member's token-signing keys, and fetches those of the other members. It also fetches each member's
-// clock offset, because clocks drift, and a token expires by the clock of the member that issued it.
+// loop renews this member's keys, and fetches those of the others. It also fetches their clock offsets, because a token
+// expires by its issuer's clock.
 func (k *tokenKeys) loop(ctx context.Context) {
 	ticker := k.cfg.Clock.NewTicker(tokenKeyInterval)
 	defer ticker.Stop()
@@ -126,8 +121,7 @@ func (k *tokenKeys) loop(ctx context.Context) {
 	}
 }
 
-// fetch fetches and stores another member's token-signing keys. A member that runs Pebbledash's first release rejects
-// the RPC, and is recorded as having no keys.
+// fetch stores another member's keys. A member that runs the first release rejects the RPC, and has no keys.
 func (k *tokenKeys) fetch(ctx context.Context, id uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.electionTimeout())
 	defer cancel()

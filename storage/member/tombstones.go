@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// tombstonePauseFactor is the length of the pause after a batch of tombstones, as a multiple of the batch's duration.
-// The pauses leave time for requests, which matters because all members write their tombstones at the same time.
+// tombstonePauseFactor is the pause after a batch of tombstones, as a multiple of the batch's duration. The pauses
+// leave time for requests.
 const tombstonePauseFactor = 2
 
 // tombstoneWriter writes the tombstones of bulk deletes in the background (storage/mvcc/bulk.go).

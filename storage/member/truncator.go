@@ -16,11 +16,8 @@ type truncator struct {
 	network *network
 }
 
-// These constants set how often the lengths of the raft logs are checked. The interval grows with Config.SnapshotCount.
-//
-// A log can be truncated only as far as the state has been flushed. A busy cluster flushes often, because its memtable
-// fills up. In a quiet cluster, the check forces a flush if a log is too long. Checks are infrequent because a flush is
-// costly: it takes several syncs, and adds an sstable for Pebble to compact.
+// The interval between checks of the logs' lengths grows with Config.SnapshotCount. Checks are infrequent, because each
+// may force a costly flush of the state.
 const (
 	checkIntervalPerEntry = time.Millisecond
 	minLogCheckInterval   = 100 * time.Millisecond
@@ -33,8 +30,8 @@ func (c *Config) logCheckInterval() time.Duration {
 	return max(time.Duration(entries)*checkIntervalPerEntry, minLogCheckInterval)
 }
 
-// loop truncates the logs after each flush of the state. The state is normally flushed when the memtable is full. An
-// earlier flush is forced if a log grows by Config.SnapshotCount entries.
+// loop truncates the logs after each flush of the state. It forces a flush if a log grows by Config.SnapshotCount
+// entries.
 func (tr *truncator) loop(ctx context.Context) {
 	ticker := tr.cfg.Clock.NewTicker(tr.cfg.logCheckInterval())
 	defer ticker.Stop()
@@ -74,8 +71,7 @@ func (tr *truncator) isLogLong() bool {
 	return false
 }
 
-// truncate removes from each log the entries that are already durable in the state. It keeps some of them for
-// lagging replicas; see truncatableUpTo.
+// truncate drops the log entries that are durable in the state, except those kept for lagging replicas.
 func (tr *truncator) truncate() error {
 	for _, r := range tr.backend.replicas {
 		durable, err := r.store.DurableApplied()
@@ -91,10 +87,8 @@ func (tr *truncator) truncate() error {
 	return nil
 }
 
-// maxCatchUpBytes limits the disk space used to keep log entries for slightly lagging replicas.
-//
-// The limit applies to the whole log files that contain these entries. All groups share those files, so keeping one old
-// entry of a quiet group also keeps everything that the other groups have written since.
+// maxCatchUpBytes limits the size of the log files that are kept for slightly lagging replicas. All groups share the
+// files, so one old entry of a quiet group keeps everything written since.
 const maxCatchUpBytes = 256 << 20
 
 // truncatableUpTo returns the index up to which rep's log may be truncated. The result is at most maxIndex.
@@ -106,8 +100,7 @@ func (tr *truncator) truncatableUpTo(rep *replica, maxIndex uint64) uint64 {
 	return min(tr.cfg.catchUpTruncateIndex(rep.log, maxIndex), rep.laggards.maxTruncateIndex())
 }
 
-// catchUpTruncateIndex returns the index up to which the log may be truncated. The result is at most maxIndex. It
-// leaves enough entries in the log that a slightly lagging replica can catch up.
+// catchUpTruncateIndex returns a truncation index, at most maxIndex, that lets a slightly lagging replica catch up.
 func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 	first, _ := log.FirstIndex()
 	from := min(max(maxIndex-min(maxIndex, c.CatchUpEntries), first-1), maxIndex)
@@ -118,13 +111,12 @@ func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 
 // bytesFor returns the disk space needed to keep the entries after index.
 func bytesFor(log *group.Log, index uint64) int64 {
-	// Log files are freed whole, so they can pin more than the entries' size. A log that is stored in Pebble instead of
-	// in files reports no pinned bytes. For such a log, the result is the entries' size.
+	// Log files are freed whole, so they can pin more than the entries' size. A log in Pebble reports no pinned bytes.
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }
 
-// updateLaggards releases the log entries that lagging replicas no longer need. If a group still holds more than
-// Config.HeldLogBytes for such replicas, updateLaggards gives up on the slowest ones until the entries fit.
+// updateLaggards releases the log entries that lagging replicas no longer need. It gives up on the slowest replicas
+// while a group holds more than Config.HeldLogBytes.
 func (tr *truncator) updateLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {

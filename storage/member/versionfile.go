@@ -11,11 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// The file VERSION records the newest format level ([group.Formats]) that a data directory may contain. A binary that
-// cannot read this level refuses the directory.
-//
-// A new directory starts at the cluster's level. Before the cluster switches to a newer level, each member raises the
-// level in its own file (see formats.go).
+// The file VERSION records the newest format level that a data directory may contain, so that an older binary can
+// refuse it. Each member raises this level before the cluster switches (see formats.go).
 
 // maxVersionBytes bounds the size of VERSION. The file is about 1,000 bytes long, or longer with many routes.
 const maxVersionBytes = 1 << 16
@@ -27,11 +24,8 @@ type versionFile struct {
 	createdBy string
 }
 
-// versionJSON is the encoding of VERSION: an indented JSON object. IDs are hexadecimal, as etcd shows them. The
-// encoding is part of the file format, and should not be changed.
-//
-// Every future format must keep "format" and "created_by". Older binaries read these fields before they refuse the
-// directory.
+// versionJSON is the encoding of VERSION, with hexadecimal IDs. It is part of the file format, and should not be
+// changed. Every future format must keep "format" and "created_by", which older binaries read.
 type versionJSON struct {
 	Format    group.Formats `json:"format"`
 	ClusterID string        `json:"cluster_id"`
@@ -43,8 +37,7 @@ type versionJSON struct {
 	Joined bool   `json:"joined"`
 	// Voters lists the cluster's initial members. It is empty if this member joined an existing cluster.
 	Voters []voterJSON `json:"voters"`
-	// CRC32C is the checksum of the encoded object, in hexadecimal. The checksum is computed over an encoding in
-	// which this field is empty.
+	// CRC32C is the hexadecimal checksum of the object, encoded with this field empty.
 	CRC32C string `json:"crc32c"`
 }
 

@@ -9,16 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// writePath submits writes to their raft groups if this member is the sequencer, which assigns revisions. Otherwise it
-// forwards them to the sequencer.
-//
-// Most writes go straight into a [WriteBatch], which never blocks. A write that [WriteBatch.Add] refuses goes through
-// writePath.do. That method also uses a WriteBatch, but can block before and after using the batch, in order to:
-//   - wait for a sequencer
-//   - read cluster records, such as the auth table
-//   - count the keys of a range
-//   - run a request that spans several groups
-//   - wait for a compaction
+// writePath submits writes to their groups, or forwards them to the sequencer. Most go straight into a [WriteBatch].
+// Those that may have to block go through writePath.do.
 type writePath struct {
 	*env
 	backend     *backend
@@ -33,12 +25,11 @@ type writePath struct {
 	pending pendingAnswers
 }
 
-// Do runs a write request, and returns once its effects are committed and applied on this member. If Do returns an
-// error from package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
+// Do runs a write request, and returns once this member has applied it. After an error from package mvcc, evaluate or
+// lease, the request had no effect. After any other error, the outcome is unknown.
 //
-// checkedVersion is the version of the table, such as the auth table, that the caller used to check the request. If
-// that version is already outdated, Do fails with [evaluate.ErrRecordsChanged]. If the table changes while Do runs, the
-// request may still succeed. It then counts as having run first.
+// Do fails with [evaluate.ErrRecordsChanged] if checkedVersion is outdated. If the table changes while Do runs, the
+// request may still succeed, and counts as having run first.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checkedVersion)
 }
@@ -46,8 +37,7 @@ func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion TableVer
 func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (res evaluate.Result, err error) {
 	wp.metrics.pendingWrites.Add(1)
 	defer func() { wp.metrics.endWrite(op, &res, err) }()
-	// If the process was suspended, another member may have become the sequencer. Find out before trying the write.
-	// Otherwise all writes that arrived during the suspension would be tried locally, and would fail.
+	// After a pause, first find out which member is the sequencer, or all writes that arrived meanwhile could fail.
 	if wp.pauses.mayBeDeposed() {
 		if _, err := wp.reads.linearizableRevision(ctx, 0); err != nil {
 			return evaluate.Result{}, err
@@ -95,9 +85,8 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 // doLocal runs a request on this member, which must be the sequencer.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// Check the table version, such as that of the auth table, before every attempt. A large delete is retried
-		// after its keys are counted, and the table can change during a long count. This member's copy of the table is
-		// recent enough for the check: a sequencer has applied every write that was acknowledged in earlier epochs.
+		// Check on every attempt, because the table can change during a long count. The local copy suffices, because a
+		// sequencer has applied all acknowledged writes of earlier epochs.
 		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}
@@ -133,12 +122,10 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 	return res, err
 }
 
-// unsettledPause is the delay before the keys of a large delete are counted again. They cannot be counted while a large
-// write or a compaction is being applied ([mvcc.ErrUnsettled]).
+// unsettledPause is the delay before the keys of a large delete are counted again after [mvcc.ErrUnsettled].
 const unsettledPause = 10 * time.Millisecond
 
-// count counts the keys that a large delete request would remove. The evaluator needs these counts, and has asked for
-// them by returning the error u. The caller then retries the request with the counts.
+// count counts the keys of the large delete that failed with u, so that the caller can retry it.
 func (wp *writePath) count(ctx context.Context, u *evaluate.UncountedError) (evaluate.Counts, error) {
 	if !wp.hold() {
 		return nil, group.ErrStopped

@@ -9,9 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A WriteBatch collects writes that arrive together, to submit them in one step. Each write's outcome is delivered
-// through its group.Proposal. No method blocks. A WriteBatch is not safe for concurrent use. The zero
-// value accepts no write.
+// A WriteBatch collects writes, to submit them in one step. Each outcome arrives through the write's group.Proposal. No
+// method blocks or is safe for concurrent use. The zero value accepts no write.
 type WriteBatch struct {
 	writes *writePath
 	// local holds the proposals for each group, in the order of backend.replicas.
@@ -24,17 +23,11 @@ func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
 
 func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
-// Add adds a request to the batch, and reports whether it did. If the caller has checked the request against a table of
-// records, such as the auth table, it passes that [TableVersion]. Otherwise it passes the zero value.
+// Add adds a request to the batch, and reports whether it did. It refuses a request that may have to block, such as a
+// range delete. The caller must then use [Member.Do]. checked is like the checkedVersion of Do.
 //
-// Add returns false in these cases, and the caller must then use [Member.Do]:
-//   - The request is not a put, a delete or a transaction.
-//   - The request deletes a range of keys, or touches several groups.
-//   - This process was paused, and another member may have become the sequencer meanwhile.
-//   - The table may have changed since the check.
-//
-// If Add returns true, the caller must check the write's outcome with [MustRetry]. It must also call either
-// [Member.ObserveWrite] or [Member.ObserveAbandonedWrite].
+// If Add returns true, the caller must check the outcome with [MustRetry], and call either [Member.ObserveWrite] or
+// [Member.ObserveAbandonedWrite].
 func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) (ok bool) {
 	wp := b.writes
 	switch {

@@ -14,12 +14,10 @@ import (
 type Adoption struct {
 	// At is the revision of the backup. Newer versions in the checkpoint are dropped.
 	At int64
-	// Revision is the revision at which the restored cluster starts. It can be higher than the backup's revision.
-	// Compacted is the restored cluster's compacted revision.
+	// Revision and Compacted are the restored cluster's initial and compacted revisions.
 	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep selects the records, such as users and alarms, that the restored cluster keeps. If Keep is nil, it keeps
-	// none. Keep is also called with row "" for each table's version, which counts the table's changes.
+	// Keep selects the records to keep. Row "" stands for a table's version. If Keep is nil, none are kept.
 	Keep func(table, row string) bool
 }
 
@@ -31,8 +29,7 @@ type Adopted struct {
 	Revoked int64
 }
 
-// revokedTTL is the TTL, in seconds, with which Adopt recreates a lease that was revoked after the backup's revision.
-// The lease's real TTL is unknown.
+// revokedTTL is the TTL, in seconds, of a revoked lease that Adopt recreates. The real TTL is unknown.
 const revokedTTL = 1
 
 // adopter holds the state of one call of Adopt. It writes in batches of limited size.
@@ -44,16 +41,11 @@ type adopter struct {
 	found Adopted
 }
 
-// Adopt turns a checkpoint of another member's state into the initial state of new groups, at the backup's revision
-// a.At. Its cost grows with the number of changes after a.At, not with the number of keys.
+// Adopt turns a checkpoint of another member's state into the initial state of new groups. It rolls the keys back to
+// revision a.At, and drops the old cluster's raft state and members. Its cost grows with the number of changes after
+// a.At, not with the number of keys.
 //
-//  1. It drops the versions after a.At, their rows in the revision index, and the timestamps of those
-//     revisions. Each affected key gets back the lease that it had at a.At.
-//  2. It drops the old cluster's data: the applied indexes, raft's configuration, the last multi-group
-//     commit ([Store.Decision]), the members, and the records that a.Keep rejects. It keeps the byte
-//     counts, and the progress of [Store.Scrub].
-//  3. It keeps the checkpoint's leases, which have no revisions and so cannot be rolled back. If a key's
-//     lease was revoked after a.At, Adopt recreates it with a minimal TTL, so that the key expires.
+// Leases have no revisions, so they are not rolled back. Adopt only recreates revoked ones that still have keys.
 func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Adopted, error) {
 	ad := &adopter{Adoption: a, ctx: ctx, db: db, batch: db.NewBatch()}
 	defer func() { _ = ad.batch.Close() }()
@@ -109,8 +101,7 @@ func (ad *adopter) maybeCommit() error {
 	return ad.commit()
 }
 
-// group performs steps 1 and 2 of [Adopt] for one group. It drops the versions that are newer than the backup. It also
-// drops the metadata that belongs to the old cluster.
+// group drops the versions of s that are newer than the backup, and the old cluster's metadata.
 func (ad *adopter) group(s *Store) error {
 	if s.Scrubbed() > ad.At {
 		return fmt.Errorf("the data is compacted at revision %d, which is later than the backup's revision %d", s.Scrubbed(), ad.At)
@@ -154,8 +145,7 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// When d was applied, the bytes of all its tombstones were counted in advance. Subtract the tombstones that are
-		// still unwritten, because they will now never be written.
+		// All of d's tombstones were counted in advance. Subtract those that will never be written.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
 	}
@@ -172,8 +162,7 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach removes the stale rows of d.Lease from the lease index. The pending bulk delete d would have removed them,
-// but [Adopt] drops d. Only the keys that had the lease at the backup's revision keep their rows.
+// detach removes the stale rows of d.Lease from the lease index, as the dropped bulk delete d would have done.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -213,8 +202,7 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// The key reverts to its version at the backup's revision, so attach it to that version's lease. Do so even if the
-	// lease is the same, because the key's row in the lease index was deleted above.
+	// Attach the key to the lease that it had at the backup's revision. Its row may have been deleted just above.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -222,8 +210,7 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// adoptCore performs step 2 of [Adopt] for the data that only core stores: members and records. It also writes the new
-// closed revision ([Store.Closed]) and compacted revision.
+// adoptCore drops the members and the unwanted records, and writes the new closed and compacted revisions.
 func (ad *adopter) adoptCore() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {
@@ -245,8 +232,7 @@ func (ad *adopter) adoptCore() error {
 	})
 }
 
-// repairLeases performs step 3 of [Adopt]: it recreates the leases that group g's keys have but the checkpoint lacks.
-// The writer of etcd's snapshot files also recreates such leases (see noteLease in storage/snapshot).
+// repairLeases recreates the missing leases of g's keys, like noteLease in storage/snapshot.
 func (ad *adopter) repairLeases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
 	return s.AttachedLeases(func(id int64) error {
@@ -255,8 +241,7 @@ func (ad *adopter) repairLeases(g GroupID) error {
 			return err
 		}
 		if !there {
-			// The lease was revoked after the backup's revision. Its keys remain because step 1 of [Adopt] undid their
-			// deletion, or because their group had not applied the deletion yet.
+			// The lease was revoked while the backup was being taken. Recreate it, so that its keys expire.
 			ad.found.Revoked++
 			if err := ad.batch.Set(CoreGroup.leaseKey(nil, id), appendLease(nil, revokedTTL, 0), nil); err != nil {
 				return err
@@ -269,8 +254,8 @@ func (ad *adopter) repairLeases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Record in core that group g may attach keys to this lease. Even an existing lease can lack this record, if
-		// the lease was revoked and then granted again with the same ID.
+		// Let g attach keys to the lease. Even an existing lease can lack this row, if it was revoked and granted
+		// again.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

@@ -9,14 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Replay brings a restored backup forward by applying the changes that were made after it. A Replay is not safe for
-// concurrent use.
+// Replay applies later changes to a restored backup. It is not safe for concurrent use.
 //
-// A restore takes these steps before it creates the raft logs:
-//
-//  1. The backup's Pebble checkpoint may hold changes beyond the backup's revision. [Adopt] rolls them back.
-//  2. A Replay adds the later changes, and ends with [Replay.Finish].
-//  3. A second Adopt makes the result the initial state, at the new revision.
+// A restore calls [Adopt] before the Replay, to roll back to the backup's revision, and again after [Replay.Finish].
 type Replay struct {
 	// rows writes the replayed versions in batches. It also counts their bytes, to keep each group's size up to date.
 	rows      *Restore
@@ -31,8 +26,7 @@ func NewReplay(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID
 	return r
 }
 
-// Version adds v, a version of a key, to the restored state. Versions must be added in strictly ascending order of
-// revision.
+// Version adds v. Versions must be added in strictly ascending order of revision.
 func (r *Replay) Version(v *Version) error {
 	if err := r.rows.Version(v); err != nil {
 		return err
@@ -53,8 +47,7 @@ func (r *Replay) Moment(m Moment) error {
 	return nil
 }
 
-// Retain deletes all versions except those whose revisions are returned by nextKept. Successive calls of
-// nextKept must return the revisions in ascending order, and then false when none are left.
+// Retain deletes all versions except those whose revisions nextKept returns. They must come in ascending order.
 func (r *Replay) Retain(ctx context.Context, nextKept func() (Revision, bool, error)) error {
 	stores, err := r.stores()
 	if err != nil {
@@ -167,10 +160,8 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish completes the replay, and removes stale rows from the lease index.
-//
-// Leases have no revisions, so the restored leases might not match the restored keys exactly. If a key's lease is
-// missing, Finish takes it from fallbackLeases.
+// Finish completes the replay, and removes stale rows from the lease index. If a key's lease is missing, Finish takes
+// it from fallbackLeases.
 func (r *Replay) Finish(ctx context.Context, fallbackLeases []Lease) error {
 	stores, err := r.stores()
 	if err != nil {

@@ -16,20 +16,17 @@ import (
 type Batch struct {
 	store *Store
 	pb    *engine.Batch
-	// rows is the Pebble batch for key versions and their index rows. It equals pb, unless the entry is too large for
-	// one batch (see long_entry.go).
+	// rows holds the versions and their index rows. It equals pb, except for a long entry (see long_entry.go).
 	rows *engine.Batch
 	long bool
-	// written counts the bytes of the Pebble batches that are already committed. It is 0 unless the log entry is too
-	// large for one batch.
+	// written counts the bytes of a long entry that are already committed.
 	written int
 	out     Outcome
 	next    Applied
 	// main is the main revision that the batch is adding changes to.
 	// nextSub is the lowest sub-revision that the next change may have.
 	main, nextSub int64
-	// time is the timestamp for the next revision in the current log entry, in Unix milliseconds, or 0. In an entry's
-	// encoding, a timestamp precedes the revision that it belongs to.
+	// time is the timestamp for the entry's next revision, in Unix milliseconds, or 0.
 	time int64
 
 	// indexed counts the batch's events (in Batch.out) that already have a row in the revision index.
@@ -37,11 +34,9 @@ type Batch struct {
 
 	// bulk holds the BulkDeletes that were added to the batch.
 	bulk bulkDeletes
-	// detached holds the stale rows of the lease index that a BulkDelete might still read to find a lease's keys.
-	// Commit deletes such a row if no BulkDelete needs it. Otherwise WriteTombstones deletes it later.
+	// detached holds the stale rows of the lease index that a BulkDelete might still need.
 	detached map[string]struct{}
-	// staged holds the pieces of a split entry that have arrived so far. An entry is split if it is too long for the
-	// raft log (see staged.go).
+	// staged holds the pieces of a split entry that have arrived so far (see staged.go).
 	staged [][]byte
 
 	// puts and deletes are the numbers of changes in the batch.
@@ -58,8 +53,7 @@ type Batch struct {
 // scratch holds memory that the batches of a store reuse.
 type scratch struct {
 	keyBuf, valueBuf []byte
-	// eventsHint is the initial capacity of a new batch's slices. It is the number of events in the previous batch,
-	// capped at maxEventsHint.
+	// eventsHint is the number of events in the previous batch, capped at maxEventsHint.
 	eventsHint int
 }
 
@@ -114,16 +108,14 @@ type Outcome struct {
 	Revision int64
 }
 
-// LeaseChange records a grant, revocation or checkpoint of a lease. It can also record a change to the set of groups
-// that are allowed to attach keys to the lease.
+// LeaseChange records a change to a lease, or to the set of groups that may attach keys to it.
 type LeaseChange struct {
 	ID int64
 	// TTL is the granted TTL, in seconds.
 	TTL int64
 	// Remaining is the lease's remaining TTL in seconds, as recorded by a checkpoint.
 	Remaining int64
-	// Group is the group whose permission to attach keys to the lease has changed. LeaseJoined grants the permission,
-	// and LeaseLeft withdraws it.
+	// Group is the group that gains (LeaseJoined) or loses (LeaseLeft) the right to attach keys.
 	Group GroupID
 	Kind  LeaseChangeKind
 }
@@ -308,8 +300,7 @@ func (b *Batch) addDelete(r *effectReader) error {
 	return nil
 }
 
-// checkRevision checks that the revision of the next change is valid. Sub-revisions must increase from call to call
-// within a main revision.
+// checkRevision checks that rev is valid, and follows the previous change.
 func (b *Batch) checkRevision(rev Revision) error {
 	if rev.Main == 0 || rev.Sub < b.nextSub || rev.Sub > maxSub {
 		return fmt.Errorf("a change has the invalid revision %d.%d", rev.Main, rev.Sub)
@@ -322,8 +313,8 @@ func deletion(key []byte, main int64) *mvccpb.Event {
 	return &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: key, ModRevision: main}}
 }
 
-// addIndex adds a row to the revision index for each event that has none yet. It adds the rows together, rather than
-// one with each version, because a memtable inserts rows fastest in key order.
+// addIndex adds the new events to the revision index. It adds them together, because a memtable inserts rows fastest in
+// key order.
 func (b *Batch) addIndex() error {
 	for ; b.indexed < len(b.out.Events); b.indexed++ {
 		kv := b.out.Events[b.indexed].Kv
@@ -363,15 +354,13 @@ func (b *Batch) SetEpochPosition(epoch, number uint64) { b.next.Epoch, b.next.Nu
 // SetCompleted records that the group has completed the multi-group decision with the given id.
 func (b *Batch) SetCompleted(id uint64) { b.next.Completed = id }
 
-// SetDecision records the ID of the latest decision, and its encoded effects on the groups other than core. A decision
-// is the log entry in which the core group commits a multi-group change. [Store.Decision] returns the recorded values.
+// SetDecision records the latest decision's ID, and its encoded effects on the groups other than core.
 func (b *Batch) SetDecision(id uint64, others []byte) error {
 	row := binary.BigEndian.AppendUint64(make([]byte, 0, 8+len(others)), id)
 	return b.setMeta(metaDecision, append(row, others...))
 }
 
-// SetClosed records that this member has applied everything up to rev, in all groups. [Store.Closed] returns the
-// recorded revision.
+// SetClosed records rev as the closed revision.
 //
 // REQUIRES: every group has already committed its changes up to rev.
 func (b *Batch) SetClosed(rev int64) error {
@@ -476,8 +465,8 @@ func (b *Batch) commitBulk() error {
 
 // commitRows commits and closes a Pebble batch. Only the applying goroutine may call it.
 func (s *Store) commitRows(rows *engine.Batch) error {
-	// commitMu keeps WriteTombstones from writing during the commit. Skip the lock if no BulkDelete is pending. None
-	// can become pending meanwhile, because only this goroutine adds them.
+	// Keep WriteTombstones from writing during the commit. The check needs no lock, because only this goroutine adds
+	// BulkDeletes.
 	if len(s.pending()) > 0 {
 		s.commitMu.Lock()
 		defer s.commitMu.Unlock()
