@@ -10,21 +10,18 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// segmentBatches is the maximum number of event batches in one [segment] of the window of recent events.
+// segmentBatches is the maximum number of batches in a [segment].
 const segmentBatches = 256
 
-// batch holds the events of one call to Publish, and the store's revision after those events. A batch contains only
-// whole revisions.
+// batch holds the events of one call to Publish, and the store's revision after them.
 type batch struct {
 	events   []*Event
 	revision int64
 }
 
-// segment is a node in the linked list of recent events (the [window]). New events are appended to the last segment. A
-// reader needs a lock only to find its first segment, and then follows segment.next.
+// segment is a node in the [window]'s linked list. A reader needs a lock only to find its first segment.
 type segment struct {
-	// base is the revision just before this part of the window. The events in segment.batches are above base, and all
-	// earlier events are at or below it.
+	// base is the revision just before the segment's events.
 	base    int64
 	batches [segmentBatches]batch
 	// n is the number of elements of segment.batches that readers may use. It is final once segment.next is set.
@@ -34,11 +31,9 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is set if this [segment] of the window holds a bulk delete. The segment then has only one batch, which ends
-	// at the delete's revision. Read this field only after seeing segment.n > 0: storing segment.n publishes the field.
+	// bulk is set if the segment holds a bulk delete, which is then its only batch. Read it only after seeing n > 0.
 	bulk *bulk
-	// These fields count the bytes and events in this part of the window. A bulk delete's events are added later, when
-	// they are loaded (window.grow).
+	// bytes and events measure the segment. A bulk delete's events count once they are loaded.
 	bytes, events int64
 }
 
@@ -51,7 +46,7 @@ type keyedEvent struct {
 // keyedEvents holds the events of one [segment] of the window, sorted by key and then by their original order.
 type keyedEvents []keyedEvent
 
-// byKey returns the events of this [segment] of the window, sorted by key.
+// byKey returns the segment's events, sorted by key.
 // REQUIRES: seg.next is set, so the segment is complete.
 func (seg *segment) byKey() keyedEvents {
 	if sorted := seg.sorted.Load(); sorted != nil {
@@ -113,11 +108,9 @@ func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 
 // window buffers the recently published events of all keys, in revision order.
 type window struct {
-	// maxBytes and maxEvents limit the window, but the last two nodes of its linked list (see [segment]) are always
-	// kept.
+	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64
-	// recent provides the window's soft size limit, which scales with the store's size. Above this limit, the window
-	// drops old events that have already been fanned out to watchers.
+	// recent provides the soft size limit; see window.limit.
 	recent *recentLimit
 	// fanned points to [Hub.fanned], the revision up to which events have been fanned out to watchers.
 	fanned *atomic.Int64
@@ -131,8 +124,7 @@ type window struct {
 	last *segment
 	// onEvents, if set, is called with events before they are published.
 	onEvents func(events []*Event)
-	// onBulk, if set, is called before a bulk delete is published. If events are published together with the bulk
-	// delete, onEvents is called first.
+	// onBulk, if set, is called after onEvents and before a bulk delete is published.
 	onBulk func(b *bulk)
 
 	// mu guards the field window.segments. The lock is held only briefly, and no other lock is taken meanwhile.
@@ -140,8 +132,7 @@ type window struct {
 	segments []*segment
 }
 
-// publish appends a batch of events to the window, and reports whether it had to add a [segment] for them. bulkDelete
-// is nil for an ordinary batch.
+// publish appends a batch to the window, and reports whether it added a [segment]. bulkDelete may be nil.
 //
 // REQUIRES: Hub.publishMu is held, and reset has been called.
 func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bulk) (addedSegment bool) {
@@ -190,22 +181,18 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bul
 	return addedSegment
 }
 
-// limit returns the soft size limit of the window of recent events, in bytes. Above it, the window drops old events
-// that have already been fanned out to watchers.
+// limit returns the size in bytes above which the window drops events that have been fanned out.
 func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// Exceeding the soft limit, w.limit(), drops a [segment] only after the hub has read past its end.
-	//
-	// NB: oldestEnd == w.fanned is not enough. The hub has then read the whole segment, but Hub.pos may still point
-	// into it.
+	// The soft limit drops only segments that the hub has left. NB: at oldestEnd == w.fanned, Hub.pos may still point
+	// into the segment.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 
-// extend adds an empty [segment] for the events above revision base, and returns it. seg is the window's last segment
-// so far. extend also drops the oldest segments while the window is full.
+// extend adds an empty segment after seg, the last one, and returns it. It drops old segments while the window is full.
 func (w *window) extend(seg *segment, base int64) *segment {
 	next := &segment{base: base}
 	w.mu.Lock()
@@ -227,8 +214,7 @@ func (w *window) extend(seg *segment, base int64) *segment {
 	return next
 }
 
-// grow counts the events of bulk delete b toward the window's size. A bulk delete enters the window without its events,
-// which are loaded later. grow does nothing if b has already left the window.
+// grow counts the loaded events of b toward the window's size, if b is still in the window.
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -258,8 +244,8 @@ func (w *window) reset(base int64) {
 	w.last = seg
 }
 
-// prepend inserts older events at the front of the window, and reports whether it did. The events cover the revisions
-// (base, lastRevision]. prepend does nothing unless the window starts right after lastRevision.
+// prepend inserts the revisions (base, lastRevision] at the front of the window, if they adjoin it. It reports whether
+// it did.
 //
 // REQUIRES: Hub.publishMu is held.
 func (w *window) prepend(base, lastRevision int64, revisions []batch) (done bool) {
@@ -298,8 +284,7 @@ func (w *window) prepend(base, lastRevision int64, revisions []batch) (done bool
 	return true
 }
 
-// find returns the position of the first [batch] of events at or after the given revision. ok is false if that
-// revision is older than the window of recent events.
+// find returns the position of the first batch at or after the given revision. ok is false if the window starts later.
 func (w *window) find(from int64) (p position, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

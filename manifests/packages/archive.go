@@ -41,8 +41,7 @@ func (r *release) archive(p *program) error {
 	})
 }
 
-// tarWriter writes a tar archive. All files are owned by root and carry the release's timestamp. After the first error,
-// further writes do nothing.
+// tarWriter writes a tar archive whose files carry the release's timestamp. After the first error, writes do nothing.
 type tarWriter struct {
 	*tar.Writer
 	r   *release

@@ -19,12 +19,11 @@ import (
 	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
-// nobody is the ID of the user and the group that the image runs as. It is numeric, so that Kubernetes can verify
-// that the user is not root.
+// nobody is the image's user and group ID. It is numeric, so that Kubernetes can verify runAsNonRoot.
 const nobody = 65532
 
-// image writes an OCI archive for "podman load", "docker load" and "ctr images import". Like the image that
-// manifests/Containerfile builds, this image contains no program but pebbledash, and does not run as root.
+// image writes an OCI archive for podman, docker and ctr. Like the image of manifests/Containerfile, it holds no other
+// program, and does not run as root.
 func (r *release) image(p *program) error {
 	base, err := r.layer(func(t *tarWriter) {
 		t.folder("etc", 0o755, 0)

@@ -154,9 +154,8 @@ func (r *release) build(p *program) error {
 		return err
 	}
 	log.Printf("%s: compiling", p.arch)
-	// Show the output only on failure. Even a successful build prints linker warnings, because the C library's host and
-	// user lookups are linked statically. The warnings are harmless: the program resolves hosts in Go (see
-	// cmd/pebbledash/static.go), and never looks up users.
+	// Show the output only on failure. The linker always warns about libc's host and user lookups, which the program
+	// does not use (see cmd/pebbledash/static.go).
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build: %w\n%s", err, out)
 	}

@@ -9,8 +9,7 @@ import (
 	"github.com/CycloneDX/cyclonedx-go"
 )
 
-// materials writes the software bill of materials (SBOM) in CycloneDX's format. The SBOM lists the C library and the
-// binary's Go modules.
+// materials writes the software bill of materials in CycloneDX format.
 func (r *release) materials(p *program) error {
 	info, err := buildinfo.ReadFile(p.binary)
 	if err != nil {

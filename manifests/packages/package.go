@@ -157,8 +157,8 @@ func (r *release) followerUnit() ([]byte, error) {
 	return bytes.Replace(unit, []byte("ExecStart=pebbledash "), []byte("ExecStart=/usr/bin/pebbledash "), 1), err
 }
 
-// units returns the two systemd units with which the deb or rpm runs members. The template runs one member for each
-// instance name, such as pebbledash@m1. The plain unit runs a single member, configured in pebbledash.env.
+// units returns the package's systemd units for members: the template pebbledash@.service, and a plain unit for a
+// single member.
 func (r *release) units() (template, unit []byte, err error) {
 	template, err = os.ReadFile(filepath.Join(r.root, "manifests/systemd/pebbledash@.service"))
 	if err != nil {
@@ -177,8 +177,7 @@ func (r *release) units() (template, unit []byte, err error) {
 	unit = replace(template, "pebbledash@m1 is member m1, as /etc/pebbledash/m1.env describes it.", "The member that /etc/pebbledash/pebbledash.env describes.")
 	unit = replace(unit, "Pebbledash, member %i", summary)
 	unit = replace(unit, "/etc/pebbledash/%i.env", "/etc/pebbledash/pebbledash.env")
-	// A restore that is run as root leaves the data directory owned by root. List that directory in StateDirectory too,
-	// so that systemd corrects its owner.
+	// List the data directory too, so that systemd corrects its owner after a restore by root.
 	unit = replace(unit, "StateDirectory=pebbledash/%i", "StateDirectory=pebbledash pebbledash/data")
 	if bytes.Contains(unit, []byte("%i")) && err == nil {
 		err = errors.New("cannot convert pebbledash@.service to a plain unit: an unexpected %i remains")

@@ -6,8 +6,7 @@ import (
 )
 
 var (
-	// These patterns match the output of "git describe". The first is for a commit after a tag, and the second for a
-	// tagged commit.
+	// These match the output of "git describe" after a tag and at a tag.
 	described = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?-(\d+)-(g[0-9a-f]+)$`)
 	tagged    = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?$`)
 )

@@ -7,8 +7,7 @@ import (
 )
 
 const (
-	// MinBytes is the size of the smallest pooled buffer. Smaller buffers could not be recycled, because gRPC does not
-	// put a buffer of 1 KiB or less back into its pool.
+	// MinBytes is the size of the smallest pooled buffer. gRPC never returns a buffer of 1 KiB or less to its pool.
 	MinBytes = 2 << 10
 
 	defaultMaxBytes = 1 << 20
@@ -42,8 +41,7 @@ func (p *Pool) Get(length int) *[]byte {
 	return &b
 }
 
-// Put returns a buffer to the pool. It drops the buffer if the buffer's capacity is not one of the sizes that the pool
-// keeps.
+// Put returns a buffer to the pool. Buffers of unsuitable capacity are dropped.
 func (p *Pool) Put(b *[]byte) {
 	if size := cap(*b); p.keeps(size) && size&(size-1) == 0 {
 		p.tiers[bits.TrailingZeros(uint(size))].Put(b)

@@ -5,16 +5,12 @@ import (
 	"time"
 )
 
-// Manual is a clock that stands still until a test moves it.
-//
-// A test that wants to wake a goroutine first waits until that goroutine has
-// gone to sleep, and then moves time:
+// Manual is a clock that stands still until a test moves it. To wake a goroutine, first wait until it sleeps:
 //
 //	c.WaitForTimers(1)
 //	c.Advance(5 * time.Second)
 type Manual struct {
-	// mu guards the fields below and the fields of every timer and ticker (see [alarm]). Code that holds mu takes no
-	// other lock, and never blocks on sending to a channel.
+	// mu guards the fields below and those of every [alarm]. Its holder never blocks or takes another lock.
 	mu  sync.Mutex
 	now time.Time
 	// alarms holds the running timers and tickers. It is unordered, because tests have only a few.

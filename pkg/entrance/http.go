@@ -32,8 +32,8 @@ type HTTPLimiter struct {
 type httpConn struct {
 	place    *list.Element
 	handlers int
-	// hijacked is set if a handler has taken over the connection. The HTTP server does not report when such a
-	// connection closes, so the limiter stops counting it when the handler returns.
+	// hijacked is set if a handler has taken over the connection. net/http does not report its close, so it counts only
+	// until the handler returns.
 	hijacked bool
 }
 
@@ -80,8 +80,7 @@ func (h *HTTPLimiter) admit(c net.Conn) (victim net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.conns) >= h.limit {
-		// Normally evict the connection that has been idle longest. If more than three quarters of the allowed
-		// connections are busy, evict the one that has been busy longest instead.
+		// Evict the oldest idle connection, unless the busy ones exceed their share.
 		oldest := h.idle.Front()
 		if oldest == nil || h.busy.Len() > share(h.limit) {
 			oldest = h.busy.Front()

@@ -13,8 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// gracePeriod is how long a new connection has to finish its handshake before it can be evicted to make room. A
-// connection that has sent no data gets no grace period.
+// gracePeriod is how long a new connection that has sent data is safe from eviction during its handshake.
 const gracePeriod = 10 * time.Second
 
 // Config configures a Limiter.
@@ -50,8 +49,7 @@ type Slot struct {
 	conn    net.Conn
 	since   time.Time
 	from    netip.Addr
-	// place is the slot's element in the list Limiter.pending, or nil once the slot has left that list.
-	// Limiter.mu guards this field.
+	// place is the slot's element in Limiter.pending, or nil. Limiter.mu guards it.
 	place *list.Element
 	// released is set once the slot no longer counts against the limits. Limiter.mu guards it.
 	released bool
@@ -60,8 +58,8 @@ type Slot struct {
 // New returns a Limiter without connections.
 func New(cfg Config) *Limiter { return &Limiter{cfg: cfg, hosts: map[netip.Addr]*host{}} }
 
-// Admit counts c against the connection limits, and returns its Slot. To make room, it may close an older connection
-// that has not finished its handshake. If there is no room, ok is false and the caller must close c.
+// Admit returns a Slot for c. To make room, it may close a connection that has not finished its handshake. If ok is
+// false, the caller must close c.
 func (l *Limiter) Admit(c net.Conn) (s *Slot, ok bool) {
 	now := l.cfg.Clock.Now()
 	s = &Slot{limiter: l, conn: c, since: now, from: hostOf(c.RemoteAddr())}
@@ -123,8 +121,7 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 // share returns three quarters of the connection limit n. One client address may use at most that many connections.
 func share(n int) int { return n - n/4 }
 
-// victimLocked chooses a connection to evict, among those whose protocol is not known yet. It returns nil if none may
-// be evicted. If from is not nil, it considers only that host's connections.
+// victimLocked returns a pending connection to evict, or nil. If from is set, it considers only that host.
 func (l *Limiter) victimLocked(now time.Time, from *host) *Slot {
 	var oldest *Slot
 	for p := l.pending.Front(); p != nil; p = p.Next() {
@@ -212,12 +209,10 @@ func (l *Limiter) Refused() int64 { return l.refused.Load() }
 // Dropped returns the number of connections that were evicted before their protocol was known.
 func (l *Limiter) Dropped() int64 { return l.dropped.Load() }
 
-// networkBits is the length of an IPv6 network prefix. One client may own a whole network, so all addresses in a
-// network count as one address.
+// networkBits is the length of the IPv6 prefix that counts as one address, because a client may own a whole network.
 const networkBits = 64
 
-// hostOf returns the IP address to which the per-host limits apply. For IPv6 that is the /64 prefix. hostOf returns the
-// zero Addr for a non-TCP address.
+// hostOf returns the address to which the per-host limits apply, or the zero Addr if a is not TCP.
 func hostOf(a net.Addr) netip.Addr {
 	tcp, ok := a.(*net.TCPAddr)
 	if !ok {

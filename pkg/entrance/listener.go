@@ -26,8 +26,8 @@ func (l listener) Accept() (net.Conn, error) {
 // conn wraps a net.Conn, and records whether any data has been read from it.
 type conn struct {
 	Wrapper
-	// gotData is set once Read has returned data. Among connections that are still in their handshake, the [Limiter]
-	// evicts silent ones first. Reads through SyscallConn begin only after the handshake, so they need not set gotData.
+	// gotData is set once Read has returned data. It matters only during the handshake, before any read through
+	// SyscallConn.
 	gotData atomic.Bool
 }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
-// shortBytes and shortParts are the most bytes and the most buffers that are passed to syscall.RawSyscall. A raw system
-// call must be short, because it keeps its processor (the Go scheduler's P) and delays the garbage collector.
+// shortBytes and shortParts limit the calls made with syscall.RawSyscall, which keeps its P and delays the garbage
+// collector.
 const (
 	shortBytes = 64 << 10
 	shortParts = 16
@@ -57,8 +57,7 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// unix.Writev does not tell the race detector that this write happens before the peer's read. A dummy
-		// syscall.Write does: it synchronizes with all later reads, even though it fails.
+		// Unlike unix.Writev, even a failed syscall.Write tells the race detector that it happens before later reads.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

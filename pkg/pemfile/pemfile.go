@@ -19,8 +19,7 @@ var (
 	ErrEncrypted = errors.New("the private key is encrypted; store it without a password (openssl pkey -in ENCRYPTED -out KEY)")
 )
 
-// Check returns ErrByteOrderMark if content starts with a UTF-8 byte order mark, ErrUTF16 if it starts with a UTF-16
-// one, and ErrEncrypted if it holds an encrypted key. Otherwise it returns nil.
+// Check returns an error if content starts with a byte order mark or holds an encrypted key.
 func Check(content []byte) error {
 	switch {
 	case bytes.HasPrefix(content, []byte("\xef\xbb\xbf")):
@@ -80,8 +79,8 @@ func read(file string) ([]byte, error) {
 	return content, nil
 }
 
-// StripParameters returns the content of a key file without the PARAMETERS blocks at its start. OpenSSL writes such a
-// block before an elliptic curve key, but some parsers expect the key to be the first block.
+// StripParameters removes the leading PARAMETERS blocks of a key file. OpenSSL writes one before an elliptic curve key,
+// but some parsers expect the key first.
 func StripParameters(content []byte) []byte {
 	for {
 		block, rest := pem.Decode(content)

@@ -62,8 +62,8 @@ func (a *allocator) free() (string, error) {
 	return "", fmt.Errorf("ports: no free port after %d tries: %w", maxTries, err)
 }
 
-// probe returns an error if the port is in use. To find out, probe binds a socket, and blocks forks while that socket
-// is open. Otherwise a child process could inherit the socket, and keep the port bound until the child calls exec.
+// probe returns an error if the port is in use. It blocks forks, or a child could inherit the socket and keep the port
+// bound until exec.
 func probe(port int) error {
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()

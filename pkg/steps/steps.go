@@ -7,8 +7,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 )
 
-// Each calls the function run once for every command of the datadriven test case d. The first command is d.Cmd. Every
-// non-empty line of d.Input is a further command.
+// Each calls run for d.Cmd, and then for each non-empty line of d.Input as a further command.
 func Each(t *testing.T, d *datadriven.TestData, run func(*testing.T, *datadriven.TestData)) {
 	t.Helper()
 	run(t, d)

@@ -11,27 +11,25 @@ import (
 )
 
 const (
-	// KeepAwake holds a P (a processor of Go's scheduler) only while the number of writes per second is between minRate
-	// and maxRate. Below minRate, holding a P costs more than it saves. Above maxRate, the process is rarely idle
-	// anyway.
+	// minRate and maxRate bound the writes per second at which KeepAwake holds a P. Below minRate, that costs more than
+	// it saves. Above maxRate, the process is rarely idle anyway.
 	minRate, maxRate = 50, 5000
-	// KeepAwake holds a P (a processor of Go's scheduler) only while the process uses at most maxProcessors CPU cores.
-	// A busier process may need all its Ps.
+	// maxProcessors is the highest CPU use, in cores, at which KeepAwake holds a P. A busier process may need all its
+	// Ps.
 	maxProcessors = 1
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
 
-	// holdMillis is how long each system call of [KeepAwake] blocks. It must be below 10 ms. If a call holds its P (a
-	// processor of Go's scheduler) for 10 ms, the runtime's monitor thread takes the P away. The monitor then resumes
-	// the fast polling that KeepAwake is meant to prevent.
+	// holdMillis is how long each system call blocks. It must be below 10 ms, or the monitor thread takes the P away
+	// and resumes its fast polling.
 	holdMillis = 8
 )
 
-// KeepAwake saves CPU time by keeping the Go runtime's monitor thread from going to sleep. Each time the monitor wakes
-// up, it polls rapidly; if it stays awake, it backs off to slow polling. The monitor goes to sleep only when all Ps
-// (logical processors) are idle. So under moderate load, KeepAwake occupies one P with a blocking system call.
+// KeepAwake saves CPU time by keeping the Go runtime's monitor thread awake. The monitor sleeps when all of the
+// scheduler's Ps are idle, and polls rapidly after each wake-up. So under moderate load, KeepAwake occupies one P with
+// a blocking system call.
 //
-// KeepAwake runs until ctx ends. writeCount must return the number of writes that the server has made so far.
+// It runs until ctx ends. writeCount returns the number of writes that the server has made so far.
 func KeepAwake(ctx context.Context, c clock.Clock, writeCount func() int64) {
 	keepAwake(ctx, c, writeCount, CPUTime, hold)
 }
@@ -64,11 +62,9 @@ func CPUTime() time.Duration {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
-// hold blocks in a system call for holdMillis. The calling goroutine keeps its P (the Go scheduler's processor)
-// during the call.
+// hold blocks in a system call for holdMillis, and keeps its P meanwhile.
 func hold() {
 	_, _ = unix.Poll(nil, holdMillis) // An interruption only shortens the wait, which is harmless.
-	// Yield between system calls. Otherwise the runtime's monitor thread would see that this goroutine has run for 10
-	// ms, and would take away its P.
+	// Yield, or the monitor thread would take the P away once this goroutine has run for 10 ms.
 	runtime.Gosched()
 }
