@@ -12,8 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
-// A wireMessage is a response that is already encoded. Many streams can share the encoding. SendMsg accepts it like
-// any other message.
+// A wireMessage is a response that is already encoded, so that many streams can share it.
 type wireMessage interface {
 	// WireBuffers returns the encoding. The caller owns one reference to each buffer, and frees it when
 	// the bytes are sent.

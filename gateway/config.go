@@ -20,8 +20,7 @@ import (
 
 // Config configures a Server. A zero field selects the default. Settings that etcd also has use etcd's defaults.
 type Config struct {
-	// MaxRequestBytes limits the size of a write request. A request is measured by the size of the log entry that
-	// etcd would create for it.
+	// MaxRequestBytes limits the size of a write request, measured as etcd's log entry for it.
 	MaxRequestBytes int
 	// MaxTxnOps limits the number of operations in each branch of a transaction.
 	MaxTxnOps int
@@ -33,8 +32,8 @@ type Config struct {
 	// MaxConnections bounds the connections of all listeners together. Further connections are closed at once. A single
 	// client address may use three quarters of the limit.
 	MaxConnections int
-	// MaxPendingConnections limits the connections whose protocol is not known yet. At the limit, a new
-	// connection replaces the oldest silent connection (pkg/entrance).
+	// MaxPendingConnections limits the connections whose protocol is not known yet. At the limit, a new one replaces
+	// the oldest silent one.
 	MaxPendingConnections int
 	// HandshakeTimeout limits how long a connection may stay pending, that is, with its protocol still unknown.
 	HandshakeTimeout time.Duration
@@ -51,12 +50,10 @@ type Config struct {
 	// KeepaliveTimeout is how long the server waits for the answer to a ping.
 	KeepaliveTimeout time.Duration
 
-	// Serving is closed once the server accepts clients. Until then, the server reports that it is not ready. A nil
-	// channel counts as closed.
+	// Serving, if not nil, is closed once the server accepts clients. Until then, the server is not ready.
 	Serving <-chan struct{}
 
-	// RequestTimeout limits the duration of a write, except for a range delete or a lease revocation. If the client's
-	// deadline is earlier, that deadline applies.
+	// RequestTimeout limits the duration of a write, except for a range delete or a lease revocation.
 	RequestTimeout time.Duration
 	// ElectionTimeout is the store's election timeout. A stream that requires a leader is ended after three
 	// election timeouts without a leader.
@@ -65,8 +62,8 @@ type Config struct {
 	SlowRequest time.Duration
 	// WatchProgressInterval is the interval between progress notifications on an idle watch that asks for them.
 	WatchProgressInterval time.Duration
-	// MaxWatchResponseBytes limits the size of a watch response that carries one very large revision (see
-	// watch_large.go). The default is 2 GiB, which is the largest message that etcd's clients accept.
+	// MaxWatchResponseBytes limits a watch response that carries one very large revision. The default is 2 GiB, the
+	// most that etcd's clients accept.
 	MaxWatchResponseBytes int
 
 	// ServerVersion, ClusterVersion and StorageVersion are reported to clients. kube-apiserver enables some
@@ -81,8 +78,7 @@ type Config struct {
 
 	// CorruptCheckTime is the interval at which the leader compares the members' data. 0 disables the check.
 	CorruptCheckTime time.Duration
-	// CompactHashCheckTime is the interval at which the leader looks for a new compaction. If there has been one since
-	// the last comparison, the leader compares the members' data. 0 disables the check.
+	// CompactHashCheckTime is like CorruptCheckTime, but compares the data only if there has been a new compaction.
 	CompactHashCheckTime time.Duration
 
 	// Hub fans out the store's events. The caller creates the hub, because the store needs it before the Server
@@ -91,8 +87,8 @@ type Config struct {
 	// Prefix is kube-apiserver's --etcd-prefix. If it is set, a linearizable read of a resource's root key (such as
 	// /registry/pods) makes the watches of that resource send a progress notification.
 	Prefix route.Prefix
-	// Authors, if set, returns the users who may have written v. prev is the element before v in the History service's
-	// answer, or nil. If prev is the previous version of the same key, comparing the two shows what v changed.
+	// Authors, if set, returns the users who may have written v. prev precedes v in the History service's answer, and
+	// may be nil or belong to another key.
 	Authors func(prev, v *historypb.Version) []*historypb.Author
 
 	// Search implements the Search service. If it is nil, searches are refused.
@@ -101,8 +97,7 @@ type Config struct {
 	// Admission decides when requests may run. If it is nil, every request runs immediately.
 	Admission *admission.Limiter
 
-	// TLS, if set, secures the listeners passed to Serve. Certificates are fetched at each handshake, so
-	// callbacks such as GetCertificate can rotate them.
+	// TLS, if set, secures the listeners passed to Serve. Its callbacks can rotate the certificates.
 	TLS *tls.Config
 
 	// Tokens issues authentication tokens. Nil selects etcd's "simple" tokens.
@@ -126,8 +121,7 @@ type Config struct {
 	TracerProvider trace.TracerProvider
 	// TracesPerMillion is the sampling rate for calls that arrive without a trace context.
 	TracesPerMillion int32
-	// Routes maps keys to raft groups. The gateway uses it for quotas and alarms, and to decide which resources have
-	// their own request counters.
+	// Routes maps keys to raft groups, for quotas, alarms and request counters.
 	Routes *route.Table
 
 	// ExtensiveMetrics adds histograms of the time that calls take.

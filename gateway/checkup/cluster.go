@@ -33,7 +33,7 @@ type Cluster struct {
 	// Findings is sorted by urgency. A finding that several members share appears once.
 	Findings []Finding
 	Members  []Member
-	// LastBackup is when a member last served a backup or a snapshot. It is zero if no member has a record of one.
+	// LastBackup is when a member last served a backup or a snapshot, or zero if unknown.
 	LastBackup time.Time
 	// Followed is set while "backup follow" is copying the cluster's changes.
 	Followed bool
@@ -46,8 +46,8 @@ type Member struct {
 	// Report is nil if the member sent no health report. The Absence field then holds a brief reason.
 	Report  *Report
 	Absence string
-	// Offset is how far the member's clock is ahead of the local clock, or negative if it is behind. Offset may
-	// underestimate the difference by up to the round-trip time.
+	// Offset is how far the member's clock is ahead of the local one. It may understate the difference by one round
+	// trip.
 	Offset time.Duration
 	// Behind is a lower bound on the member's lag, in revisions.
 	Behind   int64
@@ -96,8 +96,7 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 		}
 	}
 	asking.Wait()
-	// Read the local revision after all members' health reports have arrived. Otherwise the reports could include later
-	// writes, and this member would seem to lag.
+	// Read the local revision after the reports have arrived, or this member would seem to lag.
 	closed, newest := source.Closed(), int64(0)
 	for _, one := range c.Members {
 		if one.Report != nil {
@@ -137,8 +136,7 @@ func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 		// Nothing to do here: Member.addFindings will later note that the health report is missing.
 	default:
 		other.Report, other.Behind = &r, max(0, closed-r.Revision)
-		// If the clocks agreed, r.Time would lie between the request and the reply. The offset is how far r.Time lies
-		// outside that interval.
+		// If the clocks agreed, r.Time would lie between the request and the reply.
 		other.Offset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
 	}
 }

@@ -18,9 +18,7 @@ const (
 
 // diskLevel rates the free space. It warns below 15%, as the monitoring alerts do.
 func diskLevel(left, total uint64) Level {
-	// Each threshold is a percentage of the volume, with a minimum and a maximum in bytes. The minimum makes the
-	// warning come early enough on a small volume. The maximum avoids a warning while a large volume still has
-	// plenty of room.
+	// Clamp the percentages, or the warning would come too late on a small volume, and too early on a large one.
 	switch {
 	case total == 0:
 		return Good
@@ -52,8 +50,7 @@ func diskFindings(left, total uint64) []Finding {
 // once an hour.
 type diskLog struct {
 	logger *slog.Logger
-	// The fields below describe the last warning that was logged. Once the disk has enough free space again,
-	// diskLog.level is reset to [Good].
+	// These fields describe the last warning. level is reset to [Good] once there is enough space again.
 	level Level
 	left  uint64
 	at    time.Time

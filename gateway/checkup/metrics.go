@@ -22,8 +22,7 @@ const (
 	// shortWindow and longWindow are the time windows that the monitoring alerts use.
 	shortWindow = 5 * time.Minute
 	longWindow  = 15 * time.Minute
-	// slowSync and slowWait are thresholds for 99th percentiles, in seconds. slowSync applies to the duration of
-	// log syncs. slowWait applies to the time that requests wait for admission.
+	// slowSync and slowWait are thresholds, in seconds, for the 99th percentiles of log syncs and admission waits.
 	slowSync = 0.512
 	slowWait = 1.0
 	// fewOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could determine the
@@ -38,8 +37,7 @@ const (
 // A rule produces a Finding if any series of a metric exceeds a limit.
 type rule struct {
 	metric string
-	// window is the period over which a counter's increase is measured and compared with rule.limit. It is 0 if the
-	// metric is a gauge.
+	// window is the period over which a counter's increase is measured. It is 0 for a gauge.
 	window time.Duration
 	limit  float64
 	Finding
@@ -98,8 +96,8 @@ type sample struct {
 	at time.Time
 	// series holds the values of the metrics that rules refer to, indexed by metric name and then by labels.
 	series map[string]map[string]float64
-	// syncs is the histogram of log sync durations, and waits is the histogram of admission wait times. Both map a
-	// bucket's upper bound to its cumulative count.
+	// syncs and waits are the histograms of log syncs and admission waits. They map a bucket's upper bound to its
+	// cumulative count.
 	syncs, waits map[float64]float64
 	// expires holds the expiry times of the certificates, indexed by side: "clients" or "members".
 	expires map[string]time.Time
@@ -171,11 +169,8 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the 99th percentile of the observations made between two samples of a histogram, or 0 if there are none.
-// The result is rounded up to a bucket's bound, and capped at the last finite bound.
-//
-// With few observations, a single slow one would decide the result. So up to minOutliers observations may lie above the
-// result, even if they are more than 1%.
+// p99 returns the 99th percentile of the observations between two samples of a histogram, or 0 if there are none. The
+// result is the bound of a finite bucket. Up to minOutliers observations may exceed it, even if they are more than 1%.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]
 	if total == 0 {

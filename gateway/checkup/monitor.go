@@ -22,8 +22,8 @@ const (
 	readTimeout = time.Second
 	// maxBackups is how many backups a member remembers.
 	maxBackups = 4
-	// "backup follow" counts as running if the member serves at least minFetches calls of Backup.Changes in five
-	// minutes. A one-off backup also makes such calls, but fewer.
+	// minFetches is how many calls of Backup.Changes within shortWindow show that "backup follow" is running. A one-off
+	// backup makes fewer.
 	minFetches = 5
 )
 
@@ -66,8 +66,7 @@ type Monitor struct {
 	reporting chan struct{}
 
 	mu sync.Mutex // guards the fields below, and is held while the metrics are gathered
-	// samples holds the samples of the last 15 minutes, oldest first. At startup it holds one all-zero sample,
-	// because counters start at 0.
+	// samples covers the last 15 minutes, oldest first. It starts with an all-zero sample, as counters start at 0.
 	samples []*sample
 	// latest is the newest sample. It may be missing from Monitor.samples, which keeps at most one sample per
 	// sampleInterval.
@@ -151,10 +150,8 @@ func (m *Monitor) ReportJSON(ctx context.Context) []byte {
 	return text
 }
 
-// report builds this member's health report. It returns nil if ctx is done first.
-//
-// Only one report is built at a time. Otherwise goroutines would pile up on a hung disk, because disk I/O cannot be
-// interrupted.
+// report builds this member's health report, or returns nil if ctx is done first. Only one report is built at a time,
+// or goroutines would pile up on a hung disk.
 func (m *Monitor) report(ctx context.Context) *Report {
 	select {
 	case m.reporting <- struct{}{}:

@@ -15,8 +15,7 @@ const (
 	Bad  Level = "bad"
 )
 
-// These topics say which aspect of a member a [Finding] is about. The console shows one measurement per topic for each
-// member.
+// These are the topics of a [Finding]. The console shows one measurement for each.
 const (
 	TopicDisk        = "disk"
 	TopicSync        = "sync"
@@ -42,15 +41,13 @@ type Finding struct {
 type Report struct {
 	Version string    `json:"version"`
 	Started time.Time `json:"started"`
-	// Time is the time on the member's clock when the report was completed. Revision is the revision up to which the
-	// member has applied everything.
+	// Time and Revision are the member's clock and closed revision when it completed the report.
 	Time     time.Time `json:"time"`
 	Revision int64     `json:"revision"`
-	// DiskLeft and DiskTotal are the free and total bytes of the data directory's file system. Both are 0 if they are
-	// unknown.
+	// DiskLeft and DiskTotal are the free and total bytes of the data directory's file system, or 0 if unknown.
 	DiskLeft  uint64 `json:"diskLeft"`
 	DiskTotal uint64 `json:"diskTotal"`
-	// Sync is an upper bound on the 99th percentile of recent log sync durations. It is 0 if there were no syncs.
+	// Sync is an upper bound on the 99th percentile of recent log syncs, or 0 if there were none.
 	Sync time.Duration `json:"sync"`
 	// Expires is the earliest expiry of the member's certificates, or zero if it has none.
 	Expires time.Time `json:"expires,omitzero"`

@@ -28,8 +28,7 @@ const (
 	SecretKey  = "test-secret-key"
 )
 
-// patience is how long a test waits before it assumes a hang. It must be longer than the lifetime of a lock
-// that a killed command leaves in the repository.
+// patience is how long a test waits before it assumes a hang. It must outlast the repository lock of a killed command.
 const patience = 5 * time.Minute
 
 // Bucket is a running S3 server with an empty bucket.
@@ -38,8 +37,7 @@ type Bucket struct {
 	URL string
 }
 
-// Env returns environment variables that hold the bucket's credentials. The variables also stop a command from
-// asking the EC2 metadata service for credentials.
+// Env returns environment variables that hold the bucket's credentials and disable EC2 metadata lookups.
 func Env() []string {
 	return []string{"AWS_ACCESS_KEY_ID=" + AccessKey, "AWS_SECRET_ACCESS_KEY=" + SecretKey, "AWS_EC2_METADATA_DISABLED=true"}
 }

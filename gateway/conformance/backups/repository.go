@@ -107,8 +107,7 @@ type Span struct {
 	From, To backup.Point
 }
 
-// WaitFor waits until the last row of "backup list --coverage" is a restorable span that reaches the given revision. It
-// returns all rows.
+// WaitFor waits until the repository's last span is restorable and reaches revision. It returns all spans.
 func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 	tb.Helper()
 	Eventually(tb, fmt.Sprint("the repository reaches revision ", revision), func(ctx context.Context) error {
@@ -129,9 +128,8 @@ func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 // WholeHistory is the flag that makes a member keep the history of all resources. CompareMoments needs it.
 const WholeHistory = "--history-retention=24h,events#24h,leases#24h,masterleases#24h,peerserverleases#24h"
 
-// CompareMoments picks n random moments within spans, and restores each moment from the repository. It compares the
-// restored keys with the history of the source cluster. It passes the moments to "restore --at" alternately as a
-// revision and as a time.
+// CompareMoments restores n random moments within spans, alternately by revision and by time. It compares the restored
+// keys with the source cluster's history.
 func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans []Span, n int) {
 	tb.Helper()
 	random := rand.New(rand.NewPCG(seeds.First(), 1))
@@ -148,14 +146,12 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 		urls, err := server.FreeURLs(1)
 		require.NoError(tb, err)
 		said := r.Run(tb, "restore", "--at="+at, "--data-dir="+dir, "--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
-		// Find out which revision was restored. The keys must be read at that revision and not at the latest one,
-		// because leases can expire once the restored member runs.
+		// Read the keys at the restored revision, because leases can expire once the member runs.
 		var restoredAt int64
 		_, err = fmt.Sscanf(said[strings.LastIndex(said, ", revision "):], ", revision %d", &restoredAt)
 		require.NoError(tb, err, said)
 		if i%2 == 1 {
-			// The cluster records the time of a revision only to about a second. So a restore to a time may yield any
-			// revision that was current in the two seconds before that time.
+			// Revision times are accurate only to about a second, so accept any revision of the previous two seconds.
 			earliest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: when.Add(-2 * time.Second).UnixMilli()}})
 			latest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: when.UnixMilli()}})
 			require.LessOrEqual(tb, earliest, restoredAt, at)

@@ -5,8 +5,7 @@ import (
 	"sort"
 )
 
-// Model holds the expected contents of the store: every version of every key. Compactions remove nothing from it. T is
-// the type that a test uses to represent an Item.
+// Model holds every expected version of every key, and ignores compactions. T is a test's representation of an Item.
 type Model[T any] struct {
 	// Revision is the last applied revision.
 	Revision int64

@@ -14,10 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Rerun runs this program again in a new network namespace, and returns the child's exit code. The child gets the same
-// arguments, and must call RaiseLoopback. Rerun forwards SIGINT and SIGTERM.
-//
-// marker is a NAME=value pair for the child's environment. It lets the program detect that it is the child.
+// Rerun runs this program again in a new network namespace, and returns the child's exit code. The child must call
+// RaiseLoopback. marker is a NAME=value pair for its environment, by which it knows that it is the child.
 func Rerun(marker string) (int, error) {
 	self, err := os.Executable()
 	if err != nil {
