@@ -13,8 +13,7 @@ import (
 type conn struct {
 	// Wrapper holds the raw connection, or a TLS connection on top of it.
 	//
-	// NB: [conn.Read] does not see all traffic. Without TLS, gateway/transport bypasses it after the HTTP/2 preface,
-	// and uses the socket directly (SyscallConn).
+	// NB: without TLS, gateway/transport bypasses [conn.Read] after the HTTP/2 preface.
 	entrance.Wrapper
 	raw  net.Conn
 	slot *entrance.Slot
@@ -23,15 +22,13 @@ type conn struct {
 	tlsOptional bool
 	// peeked holds bytes that were read ahead. Read returns them first.
 	peeked []byte
-	// passedToHTTP is set once the connection has been handed to the HTTP server. Only the goroutine that runs the
-	// handshake accesses it.
+	// passedToHTTP is set once the HTTP server has the connection. Only the handshake's goroutine accesses it.
 	passedToHTTP bool
 	// offersBoth is set if the client offered both HTTP/2 and HTTP/1.1 in the TLS handshake.
 	offersBoth bool
 }
 
-// sniff reports whether the client starts with the HTTP/2 preface. It stops reading at the first byte that differs
-// from the preface.
+// sniff reports whether the client starts with the HTTP/2 preface. It stops reading at the first mismatch.
 func (c *conn) sniff() (bool, error) {
 	buf := make([]byte, len(http2Preface))
 	for n := 0; n < len(buf); {

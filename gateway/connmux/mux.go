@@ -55,12 +55,11 @@ type Mux struct {
 	failed throttle.Throttle
 
 	onlyGRPC bool
-	// http2Conns holds the HTTP/2 connections that net/http serves, as a map from *tls.Conn to *conn. It is used only
-	// if the gRPC server can serve nothing but gRPC calls (Config.OnlyGRPC).
+	// http2Conns maps *tls.Conn to *conn for the HTTP/2 connections that net/http serves if onlyGRPC is set.
 	http2Conns sync.Map
 
-	// limiter limits the number of connections. It also tracks the pending connections, which are still in their
-	// handshake. Mux.Close closes these connections, because gRPC's shutdown would wait for the handshakes.
+	// limiter tracks the open and pending connections. Close closes the pending ones, or gRPC's shutdown would wait for
+	// their handshakes.
 	limiter *entrance.Limiter
 }
 
@@ -145,8 +144,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands the connection c to the HTTP server. The second argument is the same connection, in the form that
-// net/http needs. passToHTTP always returns an error, so that gRPC abandons its handshake.
+// passToHTTP hands c, in its wrapped form, to the HTTP server. It always returns an error, so that gRPC abandons its
+// handshake.
 func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	c.passedToHTTP = true
 	c.slot.MarkEstablished()
@@ -159,8 +158,7 @@ func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	}
 }
 
-// ConnState must be installed as the HTTP server's ConnState hook. It tells the connection limiter when the HTTP server
-// has closed an HTTP/2 connection. The HTTP server gets such connections only if Config.OnlyGRPC is set.
+// ConnState releases the slots of closed HTTP/2 connections. It must be the HTTP server's ConnState hook.
 func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	if state != http.StateClosed {
 		return

@@ -25,23 +25,21 @@ const (
 	// maxRows limits the number of changes on a page. maxDescribeTime limits the time spent describing them.
 	maxRows         = 500
 	maxDescribeTime = 150 * time.Millisecond
-	// maxPairs and maxPairBytes limit the number and total size of the changes collected for one page. Each change is a
-	// pair: a key's versions before and after.
+	// maxPairs and maxPairBytes limit the number and total size of the changes collected for one page.
 	maxPairs     = 2000
 	maxPairBytes = 4 << 20
 	// maxChangesRead and maxVersionsRead limit how much is read for one page.
 	maxChangesRead  = 10_000
 	maxVersionsRead = 10_000
-	// firstRevisions is the number of revisions in the first batch of readByRevision. Each later batch is twice as
-	// large as the one before.
+	// firstRevisions is the number of revisions in the first batch of readByRevision.
 	firstRevisions = 64
 )
 
 type changesPage struct {
 	problem
 	scope scope
-	// Of, From and To are the URL's query parameters, as in ?of=deployments/&from=2h&to=1h. The first selects the
-	// objects or keys, and is empty for all objects (see scopeOf). The other two bound the period.
+	// Of, From and To are the URL's query parameters, as in ?of=deployments/&from=2h&to=1h. An empty Of selects all
+	// objects.
 	Of, From, To string
 	Status       bool
 	Changes      []versionRow // the newest first
@@ -59,8 +57,7 @@ type changesPage struct {
 // maxNamed limits how many objects are named in the page's suggested command.
 const maxNamed = 5
 
-// arguments returns the arguments of "pebbledash history" that select the same keys as the page, or nil if that
-// selection cannot be expressed as arguments.
+// arguments returns the arguments of "pebbledash history" that select the page's keys, or nil if none can.
 func (p *changesPage) arguments() (args []string) {
 	switch s := p.scope; {
 	case p.Of == "":
@@ -118,8 +115,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
 	ask.Changed = true
-	// The cost of readByKey grows with the number of keys, and the cost of readByRevision with the number of changes.
-	// Prefer readByKey if the page selects a namespace or a name, and so has few keys.
+	// Prefer readByKey if there are few keys. The cost of readByRevision grows with the number of changes instead.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
 	if !isNarrow {
@@ -161,8 +157,7 @@ type pair struct{ before, after *historypb.Version }
 
 func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value) }
 
-// pairs is a list of the newest changes. Each element holds a key's versions before and after one change. The list is
-// trimmed to maxPairs and maxPairBytes whenever it grows to twice one of these limits.
+// pairs collects the newest changes. It can grow to twice maxPairs or maxPairBytes before it is trimmed.
 type pairs struct {
 	all   []pair
 	bytes int
@@ -228,8 +223,7 @@ func (c *console) readByRevision(ctx context.Context, ask *member.VersionsReques
 	return all, nil
 }
 
-// loadPrevious sets change.before to the key's previous version, if the store still has that version. This step is
-// needed because readByRevision loads only change.after.
+// loadPrevious fills in change.before, which readByRevision omits, if the store still has that version.
 func (c *console) loadPrevious(change *pair) error {
 	if change.before != nil || change.after.Version == 1 || change.after.Revision <= c.Source.Compacted() {
 		return nil
@@ -311,12 +305,10 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 	return nil
 }
 
-// continueAt makes the next, older page start at nextRev, and ensures that paging advances. newestRev is the revision
-// at the top of the current page.
+// continueAt makes the next, older page start at nextRev. newestRev is at the top of the current page.
 func (p *changesPage) continueAt(nextRev, newestRev int64) {
 	if p.Older = nextRev; nextRev == newestRev {
-		// The next page would start at the same revision as this page, and so repeat it. Skip the remaining changes of
-		// that revision, and show a warning.
+		// Skip the rest of this revision, or the next page would repeat this one.
 		p.Older, p.Partly = nextRev-1, true
 	}
 }

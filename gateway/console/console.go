@@ -207,8 +207,8 @@ func isForeign(r *http.Request) bool {
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
 		return true
 	}
-	// An old browser may send neither Sec-Fetch-Site nor Origin. It is safe to allow such a request, because the
-	// browser does not let a page of another site read the response.
+	// An old browser may send neither Sec-Fetch-Site nor Origin. That is safe, because it does not let another site
+	// read the response.
 	return httpaccess.HasForeignOrigin(r)
 }
 
@@ -237,8 +237,7 @@ func notFoundAt(h *historypb.Head, key string) error {
 	return notFound{cmp.Or(historyEnded(h), errNotFoundAtMoment), key}
 }
 
-// historyEnded returns an error if the member's history does not reach back to the requested revision, h.From. The
-// history then cannot tell whether a key existed at that revision.
+// historyEnded returns an error if the member's history does not reach back to h.From.
 func historyEnded(h *historypb.Head) error {
 	if h.From >= h.Since {
 		return nil
@@ -295,14 +294,13 @@ func failureOf(err error) failure {
 	return f
 }
 
-// problem is an error in a form's input. The page shows it below the form, so that the user can correct it.
+// problem is an error in a form's input. The page shows it below the form.
 type problem struct {
 	Problem string
 	code    int
 }
 
-// capture handles an error that the user can correct: it stores err in p, and returns nil. It returns any other error
-// unchanged.
+// capture stores err in p if the user can correct it. Otherwise it returns err.
 func (p *problem) capture(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
 		p.Problem, p.code = failureOf(err).Text, code

@@ -117,16 +117,14 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 // describe fills in an entry's size, revisions and creation time from a version of its key.
 func (e *entry) describe(value []byte, create, mod int64) {
 	e.Count, e.Bytes, e.create, e.mod = 1, int64(len(value)), create, mod
-	// Take the creation time from the object's metadata. If the value cannot be decoded, fillTimes later uses the time
-	// of the key's create revision.
+	// Prefer the object's own creation time. fillTimes falls back to the time of the create revision.
 	plain, _ := objects.Decompress(value)
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		e.Created = metadata.Created.UnixMilli()
 	}
 }
 
-// fillTimes sets e.Changed to the time of the entry's mod revision. If e.Created is not set yet, fillTimes sets it to
-// the time of the create revision.
+// fillTimes derives e.Changed, and e.Created if it is missing, from the entry's revisions.
 func (c *console) fillTimes(ctx context.Context, e *entry) (err error) {
 	if e.mod > 0 {
 		e.Changed, err = c.revisionTime(ctx, e.mod)
@@ -148,8 +146,7 @@ func keyAfter(prefix, name string) []byte {
 // lister lists the keys and folders right below a prefix.
 type lister struct {
 	prefix string
-	// nextKey is the key at which to continue filling the current page. It is nil once the page is complete, because it
-	// is full or because no key can follow.
+	// nextKey is the key at which to continue, or nil once the page is complete.
 	nextKey []byte
 	// end is the range end, as in a Range request.
 	end []byte
@@ -166,8 +163,7 @@ func (l *lister) add(key []byte) bool {
 	}
 	name := string(key[len(l.prefix):])
 	e := entry{Name: name, Key: string(key)}
-	// name is relative to the current folder. Show a key in a subfolder as that subfolder: "shop/web" becomes "shop/".
-	// A leading slash is part of the name, so "/registry/pods" becomes "/registry/".
+	// Show "shop/web" as the folder "shop/". A leading slash does not count, so "/registry/pods" becomes "/registry/".
 	if i := strings.IndexByte(name[min(1, len(name)):], '/'); i >= 0 {
 		e.Name = name[:i+2]
 		e.Key, e.IsFolder = l.prefix+e.Name, true
@@ -183,13 +179,11 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys is how many of a folder's keys are counted between two checks of countTime. A folder with no more keys
-	// than this is always counted in full.
+	// fewKeys is how many of a folder's keys are counted between two checks of countTime.
 	fewKeys = 250
 )
 
-// listCurrent lists the current keys and folders (prefixes that end with a slash). It does not read the values of keys
-// inside folders.
+// listCurrent lists the current keys and folders. It does not read the values inside folders.
 func (c *console) listCurrent(ctx context.Context, l *lister) error {
 	began := c.Clock.Now()
 	var kv mvccpb.KeyValue
@@ -218,8 +212,7 @@ func (c *console) listCurrent(ctx context.Context, l *lister) error {
 	return nil
 }
 
-// isInLast reports whether key is inside the folder that was listed last. It returns false if the last entry is not a
-// folder.
+// isInLast reports whether the last entry is a folder that contains key.
 func (l *lister) isInLast(key []byte) bool {
 	if len(l.all) == 0 {
 		return false
@@ -228,8 +221,7 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// maxSkipped limits the keys that listAt reads in vain. One key is enough to list a subfolder, so listAt skips the
-// subfolder's other keys. After skipping maxSkipped keys, listAt starts a new read past the subfolder.
+// maxSkipped is how many keys of a subfolder listAt skips before it starts a new read past the subfolder.
 const maxSkipped = 20
 
 // listAt lists the keys that existed at the past time or revision t.

@@ -21,8 +21,7 @@ const (
 	maxChanges = 200
 	// A newly opened page stops looking for older changes once it has found fewChanges of them.
 	fewChanges = 50
-	// firstLiveBatch is the number of revisions in the first batch that a newly opened page reads. Each later
-	// batch is twice as large as the one before.
+	// firstLiveBatch is the number of revisions in the first batch that a newly opened page reads.
 	firstLiveBatch = 100
 	// maxRecent limits how far back, in revisions, a newly opened page looks for changes.
 	maxRecent = 1500
@@ -76,11 +75,9 @@ type changes struct {
 	Next int64 `json:"next"`
 	// Missed is set if the requested revisions are compacted.
 	Missed bool `json:"missed,omitempty"`
-	// Cut is set if the response reached maxChanges in the middle of a revision. The remaining changes of that revision
-	// are left out.
+	// Cut is set if the response reached maxChanges in the middle of a revision, and omits the rest of it.
 	Cut bool `json:"cut,omitempty"`
-	// OlderFrom and OlderTo are set if a newly opened page has no room for all recent changes. They give the range of
-	// revisions that was left out. Otherwise both are 0.
+	// OlderFrom and OlderTo bound the revisions for which a newly opened page had no room, if any.
 	OlderFrom, OlderTo int64 `json:"-"`
 }
 
@@ -114,8 +111,7 @@ func (c *console) changesSince(r *http.Request, of scope, from int64) (answer ch
 			answer.Changes, answer.Next = answer.Changes[:0], c.Source.Compacted()+1
 		}
 	default:
-		// The page has just been opened, so fill it with recent changes. Read backwards from the newest revision, in
-		// batches that double in size.
+		// The page has just been opened. Read backwards to fill it with recent changes.
 		first := max(1, closed-maxRecent, c.Source.Compacted()+1)
 		for revisions := int64(firstLiveBatch); s.to >= first && len(answer.Changes) < fewChanges && err == nil; revisions *= 2 {
 			older := changes{Next: closed + 1}
@@ -161,8 +157,7 @@ type changeRange struct {
 	hidesHeartbeats bool
 }
 
-// changesIn appends the changes selected by s to out.Changes. If there are more than maxChanges, it stops and sets
-// out.Next to the revision at which to continue.
+// changesIn appends the changes selected by s to out. If it stops at maxChanges, it sets out.Next.
 func (c *console) changesIn(ctx context.Context, s *changeRange, out *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
 		if !s.scope.has(c.Prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.root(), string(e.Kv.Key)) {

@@ -18,8 +18,7 @@ type finding struct {
 	Advice string `json:"advice"`
 }
 
-// A part is a fragment of the advice in a checkup.Finding. Each command-line flag in the advice is a separate part, so
-// that the page does not break a line inside a flag.
+// A part is a fragment of a finding's advice. Flags are separate parts, so that no line breaks inside one.
 type part struct {
 	Text   string
 	IsFlag bool

@@ -32,11 +32,8 @@ func InitialCluster(peerURLs []string) string {
 // MemberName returns the name of the member with index i: m1 for 0, m2 for 1, and so on.
 func MemberName(i int) string { return fmt.Sprintf("m%d", i+1) }
 
-// StartCluster starts a new cluster of n members, m1 to mn, and waits until all serve clients. If one member fails to
-// start, all are killed.
-//
-// Member m1 uses the data directory <cfg.DataDir>/m1. It logs to <cfg.LogPath>-m1, or by default to
-// <cfg.DataDir>/m1.log.
+// StartCluster starts a new cluster of n members, m1 to mn, and waits until all serve clients. If one fails to start,
+// all are killed. Each member's name is appended to cfg.DataDir and cfg.LogPath.
 func StartCluster(ctx context.Context, cfg Config, n int) ([]*Server, error) {
 	urls, err := FreeURLs(2 * n)
 	if err != nil {

@@ -20,10 +20,8 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// dieWithParent kills the child when the thread that started it exits, so hold on to this thread.
-		//
-		// Unlock the thread at the end. Otherwise Go would terminate the thread, and so kill any other child that the
-		// thread has started.
+		// Stay on this thread for dieWithParent. Unlock it at the end, or Go would terminate it, and so kill its other
+		// children.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

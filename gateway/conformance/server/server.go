@@ -85,8 +85,7 @@ func (c *Config) args() []string {
 }
 
 func (c *Config) environ() []string {
-	// Go's test cache ignores environment variables that only TestMain reads. So read these two again here, while a
-	// test is running. Selecting another server then invalidates the cached results.
+	// Read these variables during a test, so that Go's test cache depends on them. It ignores reads in TestMain.
 	_, _ = os.Getenv(TargetVariable), os.Getenv(BinaryVariable)
 	var env []string
 	for _, kv := range os.Environ() {
@@ -111,8 +110,8 @@ type Server struct {
 	startup time.Duration
 }
 
-// New returns a member without starting its process. Call Restart or Begin to start it. Methods that use the process
-// must not be called before then, except for Kill.
+// New returns a member that is not running. Until Restart or Begin starts it, methods that use the process must not be
+// called, except for Kill.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err
@@ -120,8 +119,7 @@ func New(cfg Config) (*Server, error) {
 	return &Server{cfg: cfg, clk: clock.Real{}}, nil
 }
 
-// Start starts a member and waits up to a minute until it serves clients. Start gives up if the process exits or ctx is
-// done. The error then quotes the end of the process's output.
+// Start starts a member and waits up to a minute until it serves clients.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
 	s, err := New(cfg)
 	if err != nil {
@@ -238,8 +236,7 @@ func (s *Server) Kill() error {
 }
 
 // Stop sends SIGTERM and waits for the process to exit. After stopTimeout, it kills the process and returns an error.
-//
-// Pebbledash exits normally. If the server is etcd, it dies from the signal, and the ProcessState has no exit code.
+// Unlike Pebbledash, etcd dies from the signal, and so has no exit code.
 func (s *Server) Stop() (*os.ProcessState, error) {
 	p := s.current()
 	if err := p.signal(syscall.SIGTERM); err != nil {

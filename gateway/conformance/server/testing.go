@@ -12,8 +12,7 @@ import (
 // ID matches the ID of a member, a cluster or a lease in etcdctl's output, which omits leading zeros.
 var ID = regexp.MustCompile(`\b[0-9a-f]{11,16}\b`)
 
-// RunTests is the body of a TestMain. It finds the program under test and stores it in *target. It then runs
-// the tests and returns the exit code.
+// RunTests is the body of a TestMain. It sets *target to the program under test, and returns the tests' exit code.
 func RunTests(m *testing.M, target **Binary) int {
 	binary, err := Resolve(context.Background())
 	if err != nil {
@@ -82,8 +81,7 @@ func killOnCleanup(tb testing.TB, s *Server) {
 	tb.Cleanup(func() { End(tb, s) })
 }
 
-// End kills a member at the end of a test, and shows the end of its log if the test has failed. It does nothing if
-// s is nil.
+// End kills s, if it is not nil, and shows the end of its log if the test has failed.
 func End(tb testing.TB, s *Server) {
 	tb.Helper()
 	if s == nil {

@@ -12,10 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// AwaitWatchers waits until the server at endpoint has exactly n watches.
-//
-// Use AwaitWatchers before cancelling a Lock or Campaign call. Such a call waits by watching the key of the previous
-// waiter. If the call is cancelled before that watch has started, it may leave its own key behind.
+// AwaitWatchers waits until the server at endpoint has exactly n watches. Use it before cancelling a Lock or Campaign
+// call, which may leave its key behind if its watch has not started yet.
 func AwaitWatchers(tb testing.TB, endpoint string, n int) {
 	tb.Helper()
 	want := fmt.Appendf(nil, "\netcd_debugging_mvcc_watcher_total %d\n", n)
