@@ -8,8 +8,7 @@ import (
 )
 
 const (
-	// closeLimit bounds the duration of Close. Close spends most of its time flushing the state. If the flush
-	// does not finish, the next start replays the missing entries from the log.
+	// closeLimit bounds the duration of Close. If the state is not flushed in time, the next start replays the log.
 	closeLimit = 20 * time.Second
 	// failedLimit bounds the wait for goroutines to exit after the member has failed or Open was cancelled.
 	failedLimit = 3 * time.Second
@@ -19,8 +18,7 @@ const (
 func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 	m.stop()
 	released := startTask(func() error {
-		// Opening may be stuck in a disk operation that can still write to the data directory. Keep the directory
-		// locked until opening has returned.
+		// Keep the directory locked until opening has returned, because it may still write there.
 		<-opened.done
 		return m.close()
 	})

@@ -13,17 +13,15 @@ import (
 // maxPending bounds the number of compactions that wait to take effect.
 const maxPending = 64
 
-// compactions tracks the pending compactions. A compaction becomes pending when the core group applies it. It stays
-// pending until it takes effect in this member's stores (docs/protocol.md, 5).
+// compactions tracks the compactions that core has applied, until they take effect in this member's stores
+// (docs/protocol.md, 5).
 type compactions struct {
 	*env
 	backend *backend
 
-	// decided is the revision of the newest compaction that the core group has applied. It is a copy of pending.Decided
-	// that can be read without mu.
+	// decided is a copy of pending.Decided that can be read without mu.
 	decided atomic.Int64
-	// next is the revision of the oldest pending compaction, or 0. It is a copy of pending.First() that can be read
-	// without mu.
+	// next is a copy of pending.First() that can be read without mu.
 	next atomic.Int64
 	// effective is notified when the compacted revision has grown.
 	effective notifier
@@ -34,8 +32,7 @@ type compactions struct {
 	pending keyspace.PendingCompactions
 }
 
-// decide queues a compaction at rev. It is called once the core group has applied the compaction's log entry, and is
-// idempotent. [compactions.advance] later puts the compaction into effect.
+// decide queues a compaction that core has applied. It is idempotent.
 func (c *compactions) decide(rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -44,11 +41,9 @@ func (c *compactions) decide(rev int64) {
 	c.next.Store(c.pending.First())
 }
 
-// advance puts a pending compaction into effect. It does so only once every revision up to the compaction revision has
-// been published to watchers.
+// advance puts pending compactions into effect once their revisions have been published to watchers.
 func (c *compactions) advance() {
-	// Wait until the revisions are published, not just applied. Publishing a bulk delete reads the deleted versions
-	// from the store, so a compaction must not free those versions before they are published.
+	// Being applied is not enough: publishing a bulk delete reads versions that the compaction would free.
 	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
 		return
@@ -58,10 +53,8 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// A compaction has two steps: refusing reads below rev, and raising each store's compacted revision. A raft
-		// snapshot may have done the first step already (see Space.RaiseFloor), but the second is still needed.
-		//
-		// Because c.mu is held, [compactions.lastEffective] sees the new revision in all stores or in none.
+		// The stores need this even if a raft snapshot has already raised the key space's floor. Holding c.mu makes the
+		// change atomic for lastEffective.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()
@@ -79,9 +72,9 @@ func compactionRevision(op evaluate.Op) int64 {
 	return 0
 }
 
-// wait blocks until a compaction at rev has taken effect on this member, so that reads below rev fail.
+// wait blocks until this member refuses reads below rev.
 //
-// REQUIRES: the core group has accepted a compaction at rev or later.
+// REQUIRES: core has accepted a compaction at rev or later.
 func (c *compactions) wait(ctx context.Context, rev int64) error {
 	for {
 		effective := c.effective.wait()
@@ -106,8 +99,7 @@ func (c *compactions) wakeScrubber() {
 	}
 }
 
-// lastEffective returns the revision of the last compaction that has taken effect in this member's stores. The core
-// group may have applied a later compaction that has not taken effect yet (see compactions.advance).
+// lastEffective returns the revision of the last compaction that has taken effect in this member's stores.
 func (c *compactions) lastEffective() (rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -41,8 +41,8 @@ type Comparison struct {
 // IsTie reports whether the members differ and no majority agrees. Any of them may then hold the correct data.
 func (c Comparison) IsTie() bool { return len(c.Different) > 0 && len(c.Different) == len(c.Compared) }
 
-// Compare checks whether all members hold the same data. Each member reads all its keys and computes a checksum, which
-// covers every write acknowledged before the call. An error means that this member could not compute its own checksum.
+// Compare checks whether all members hold the same data, including every write acknowledged before the call. Each
+// member reads all its keys. An error means that this member could not compute its own checksum.
 func (m *Member) Compare(ctx context.Context) (Comparison, error) {
 	return m.comparer.compare(ctx)
 }
@@ -60,9 +60,8 @@ func (cp *comparer) compare(ctx context.Context) (Comparison, error) {
 	return cp.compareLive(ctx, c, slices.Concat(again.otherCompaction, again.compactedPast), again.limit)
 }
 
-// CompareSelf is like Compare, but returns as soon as a majority agrees with this member. A starting member
-// calls it to check its own keys. If this member lags or has no quorum, CompareSelf compares at the revision
-// that this member has reached so far.
+// CompareSelf is like Compare, but returns as soon as a majority agrees with this member. If this member lags or has no
+// quorum, it compares at its own closed revision.
 func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
@@ -73,8 +72,7 @@ const maxOvertaken = 2
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	for overtaken := 0; ; {
-		// Checksums are comparable only if the members have the same compacted revision. This member might not have
-		// applied the latest compaction yet, so try to catch up first.
+		// Try to catch up first, because checksums are comparable only at the same compacted revision.
 		if _, err := cp.reads.readIndex(ctx); err != nil && ctx.Err() == nil {
 			cp.cfg.Logger.Warn("this member has not caught up; comparing checksums at an older revision", "error", err)
 		}
@@ -91,8 +89,7 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	}
 }
 
-// compareSelfAt compares this member's data at revision rev with the data of the other members. It stops waiting for
-// answers once a majority of the members agree.
+// compareSelfAt compares the members' data at rev. It stops waiting for answers once a majority agrees.
 func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, recheck, error) {
 	members := cp.membership.list()
 	for minAgreeing := len(members)/2 + 1; ; minAgreeing = len(members) {
@@ -100,9 +97,8 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 		if err != nil || len(again.otherCompaction) == 0 {
 			return c, again, err
 		}
-		// Members with a different compacted revision have incomparable checksums, so compare their live keys instead.
-		// compareAt assumed that these members agree, and may have stopped early. If no majority agrees after all,
-		// compare once more, and wait for every member's checksum.
+		// compareAt assumed that the members with another compacted revision agree. Check their live keys. If there is
+		// no majority after all, compare again and wait for every member.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, again, err
@@ -148,15 +144,13 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Allow the other members twice our own hashing time, plus the request timeout. They started when we did, so one
-	// hashing time has already passed.
+	// Allow the others twice our hashing time in total, plus the request timeout.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
-	// Collect hashes until minAgreeing members agree, including this one. Optimistically count the members with a
-	// different compacted revision too. The caller checks those afterwards, by comparing only their live keys.
+	// Count the members with another compacted revision as agreeing. The caller checks them afterwards.
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < minAgreeing; {
 		select {
 		case <-limit.C():

@@ -12,19 +12,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Two members cannot compare their checksums if their compacted revisions differ. The difference is usually
-// brief, but it persists if the members began with different states. As a fallback, the members compare only
-// the keys that are live at a chosen revision. This works because a compaction at or below that revision does
-// not affect those keys.
+// Members with different compacted revisions cannot compare their checksums. They compare only their live keys instead,
+// which compaction does not affect. Waiting would not always help: the difference persists if the members began with
+// different states.
 
-// liveHashRequest is sent with the peer RPC methodHash to ask for the checksum of the live keys. A member that runs an
-// older release answers with an error. The JSON encoding is part of the protocol between members.
+// liveHashRequest asks methodHash for the checksum of the live keys. Older releases answer with an error. Its JSON is
+// part of the peer protocol.
 type liveHashRequest struct {
 	Revision int64 `json:"live_at"`
 }
 
-// recheck holds the members whose checksums need a second comparison. compareAt could not compare them, because their
-// compacted revision differs from this member's.
+// recheck holds the members that compareAt could not compare, because their compacted revision differs.
 type recheck struct {
 	// otherCompaction lists the members that can read the compared revision, but have a different compacted revision.
 	otherCompaction []uint64
@@ -44,9 +42,8 @@ func (r *recheck) note(a hashAnswer) {
 	}
 }
 
-// compareLive compares the given members by a hash of the keys that exist at c.Revision. It waits for their answers
-// until the timeout, and returns the updated comparison. It does nothing if c already shows that a member differs from
-// the majority.
+// compareLive adds the given members to c, by comparing the keys that exist at c.Revision. It does nothing if c already
+// shows that a member differs from the majority.
 func (cp *comparer) compareLive(
 	ctx context.Context, c Comparison, ids []uint64, timeout time.Duration,
 ) (Comparison, error) {
@@ -54,8 +51,7 @@ func (cp *comparer) compareLive(
 		return c, nil
 	}
 	agreeing := c.Compared
-	// The first comparison, which covered old versions too, found no majority. The members in ids could break the tie,
-	// but can be compared only by their live keys. So compare everyone by live keys.
+	// The members in ids can break a tie only if everyone is compared by live keys.
 	if c.IsTie() {
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
@@ -76,16 +72,14 @@ func (cp *comparer) compareLive(
 		if theirs.CompactRevision <= c.Revision {
 			hashes[id] = theirs.Hash
 		} else if now, err := cp.reads.readIndex(ctx); err == nil && theirs.CompactRevision > now {
-			// The other member sent no hash, because it has compacted a revision that the cluster has not even reached.
-			// Its data must be wrong. Make up a mismatching hash, so that it is reported as different.
+			// The member has compacted a revision that the cluster has not reached, so report it as different.
 			hashes[id] = ^own.Hash
 		}
 	}
 	different := outvoted(hashes)
 	wasTied := func(id uint64) bool { return slices.Contains(c.Compared, id) }
 	if c.IsTie() && (len(hashes) <= len(ids) || !slices.ContainsFunc(different, wasTied)) {
-		// The earlier comparison, c, was a tie. The live keys did not break that tie, so keep c. Either a member did
-		// not answer, or the tied members all have the majority's live keys.
+		// The live keys did not break the tie: a member did not answer, or no tied member was outvoted.
 		return c, nil
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different
@@ -93,8 +87,8 @@ func (cp *comparer) compareLive(
 	return c, nil
 }
 
-// askLive asks the given members for their checksums of the keys that exist at rev. The result omits members that
-// fail or do not answer within the time limit.
+// askLive asks the given members for their checksums of the keys that exist at rev. It omits those that fail or time
+// out.
 func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, limit time.Duration) (map[uint64]HashResult, error) {
 	payload, err := json.Marshal(liveHashRequest{rev})
 	if err != nil {

@@ -40,8 +40,8 @@ type Config struct {
 	// ForceNewCluster makes an existing member the only member of its cluster, after a permanent loss of quorum.
 	// Writes that reached only the other members are lost.
 	ForceNewCluster bool
-	// HoldLeases keeps leases from expiring until Member.ReleaseLeases is called. Set it if clients will be unable to
-	// renew their leases for some time after the member is ready.
+	// HoldLeases keeps leases from expiring until Member.ReleaseLeases is called. Set it if clients cannot renew them
+	// yet.
 	HoldLeases bool
 	// Routes assigns keys to groups, and must be the same on all members. If it is nil, core owns all keys.
 	Routes *route.Table
@@ -77,8 +77,7 @@ type Config struct {
 	Clock         clock.Clock
 	Logger        *slog.Logger
 	Registerer    prometheus.Registerer
-	// History configures the history, which keeps old versions of keys after they are compacted. If History is nil, any
-	// existing history is deleted.
+	// History configures the history. If it is nil, any existing history is deleted.
 	History *HistoryConfig
 	// Traced means that the contexts of requests may carry a tracing.Request.
 	Traced bool
@@ -87,29 +86,24 @@ type Config struct {
 	MaxMessageBytes int
 	// MaxAnswerBytes bounds the answer to a forwarded request. It defaults to peer.MaxPayloadBytes.
 	MaxAnswerBytes int
-	// MaxListed is the maximum number of deleted keys that a log entry lists individually. If a request deletes more
-	// keys, the entry names only their key range or their lease. If MaxListed is 0, [group.Limits] supplies the
+	// MaxListed is the number of keys above which a deletion is logged as a bulk delete. [group.Limits] supplies the
 	// default.
 	MaxListed int
-	// Formats is the newest format level that this member can read. It defaults to group.NewestFormats. Tests set
-	// it to run members of several versions.
+	// Formats is the newest format level that this member can read. It defaults to group.NewestFormats.
 	Formats group.Formats
 	// Events receives all changes. May be nil.
 	Events revline.Sink
-	// Through is an optional function that wraps the Reader used for client reads, for example to add a cache. The
-	// wrapper must not change the results.
+	// Through, if set, wraps the Reader for client reads, for example in a cache. It must not change the results.
 	Through func(evaluate.Reader) evaluate.Reader
 	// RecordsChanged is called after a change to a table of records is applied. It must not wait for the
 	// member. May be nil.
 	RecordsChanged func(table string)
-	// ProgressWanted is called when another member calls [Member.RequestProgress], and gets the same arguments. It
-	// should make the watches of the key's resource send progress notifications. It must not block or retain the key.
-	// May be nil.
+	// ProgressWanted handles another member's [Member.RequestProgress]. It must not block or retain the key. May be
+	// nil.
 	ProgressWanted func(key []byte, revision int64)
 	// Report returns this member's encoded health report when another member calls [Member.AskReport]. May be nil.
 	Report func(context.Context) []byte
-	// Fatal is called once, after a failure that stops the member. From then on every request fails with
-	// group.ErrStopped, and the member should be closed. May be nil.
+	// Fatal is called once, after a failure that stops the member. The member should then be closed. May be nil.
 	Fatal func(error)
 	// CacheBytes bounds the state's block cache. MemTableBytes bounds the state's memtable.
 	CacheBytes    int64
@@ -127,14 +121,10 @@ const (
 	defaultElectionTicks = 10
 	defaultSnapshotCount = 10_000
 	defaultCatchUp       = 5000
-	// logCacheBytes is the size of the block cache for raft logs that are stored in Pebble. The cache is small, because
-	// a raft log is read only at startup and for lagging replicas.
+	// logCacheBytes sizes the block cache for raft logs in Pebble. It is small, because the logs are rarely read.
 	logCacheBytes = 8 << 20
-	// logMemTables is the size of the raft logs' memtable, as a multiple of the state's memtable. It applies only if
-	// the logs are stored in Pebble.
-	//
-	// The larger size keeps most log entries from ever being written to sstables. The state is flushed first, and the
-	// logs are then truncated while their entries are still in memory.
+	// logMemTables sizes the memtable for raft logs in Pebble, as a multiple of the state's. The state is thus flushed
+	// first, and most entries are truncated before they reach an sstable.
 	logMemTables = 2
 )
 
@@ -191,8 +181,7 @@ func (c *Config) dialConfig() peer.DialConfig {
 	return peer.DialConfig{TLS: c.PeerTLS, Addr: c.PeerLocalAddr, Timeout: c.dialTimeout()}
 }
 
-// dialTimeout limits the time to connect to another member. As in etcd, it grows with the election timeout, which
-// operators raise for slow networks.
+// dialTimeout limits the time to connect to another member. As in etcd, it grows with the election timeout.
 func (c *Config) dialTimeout() time.Duration {
 	return time.Second + max(c.electionTimeout(), time.Second)
 }

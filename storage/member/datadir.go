@@ -67,9 +67,8 @@ const (
 	FixturesName = "fixtures"
 )
 
-// maxForeignFiles limits how many unrelated files a new data directory may already contain. RKE2, OpenShift and
-// the Bitnami images keep a few files there. A directory with more, such as /etc, was probably given by
-// mistake.
+// maxForeignFiles limits the unrelated files in a new data directory, to catch mistakes such as /etc. RKE2, OpenShift
+// and the Bitnami images keep a few files there.
 const maxForeignFiles = 10
 
 // dirMode is the mode that etcd uses. It keeps other users from reading keys and values.
@@ -106,10 +105,8 @@ type DataDir struct {
 	others []string
 }
 
-// HoldsMember reports whether dir contains a member's VERSION file. The directory need not exist.
-//
-// If the file is missing and dir is unsuitable for a new member, HoldsMember returns the error that
-// OpenDataDir would return.
+// HoldsMember reports whether dir contains a VERSION file. If not, it returns an error if dir is unfit for a new
+// member. The directory need not exist.
 func HoldsMember(dir string) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
 		return err == nil, err
@@ -201,8 +198,7 @@ func (d *DataDir) CreatedBy() string {
 
 // Bind durably stores an identity in a new directory, or checks the identity of an existing one.
 //
-// For a new directory, want must be complete. For an existing one, Bind checks only the name, IDs and routes, and skips
-// those that are unset in want. As in etcd, the initial members matter only at the first start.
+// For a new directory, want must be complete. For an existing one, Bind checks only the name, IDs and routes, if set.
 func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
 	if d.version != nil {
 		if err := d.check(want); err != nil {
@@ -218,8 +214,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // decodeVersion returns nil for an empty list, so use nil here too.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// A member of a new cluster starts at format level [group.LogFileFormats]. A joining member adopts the level of the
-	// existing cluster instead (see bindDir), so that it can be downgraded to the release that the other members run.
+	// A joining member adopts its cluster's level instead, so that it can be downgraded to the other members' release.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -231,11 +226,10 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	return want, true, nil
 }
 
-// blockEtcd keeps etcd from starting in this data directory by mistake, for example after "kubeadm upgrade" without
-// --patches. etcd would ignore Pebbledash's data and serve an empty store. blockEtcd creates a file named member/snap,
-// where etcd needs a directory.
+// blockEtcd keeps etcd from starting here by mistake and serving an empty store, as after "kubeadm upgrade" without
+// --patches. It creates a file where etcd needs a directory.
 //
-// blockEtcd only logs errors, because a member must be able to start on a full disk.
+// Errors are only logged, because a member must be able to start on a full disk.
 func (d *DataDir) blockEtcd() {
 	if d.blocksEtcd() {
 		return
@@ -259,12 +253,11 @@ func (d *DataDir) blocksEtcd() bool {
 	return err == nil && !info.IsDir()
 }
 
-// LogDir returns the old location of the raft logs, a Pebble database. At startup, openLogs moves the logs to
-// [DataDir.LogFiles] if the format level allows it.
+// LogDir returns the old location of the raft logs, a Pebble database.
 func (d *DataDir) LogDir() string { return d.path(logName) }
 
-// LogFiles returns the directory for the raft log files. It also reports whether the raft logs are stored there. If
-// not, they are still in their old location, [DataDir.LogDir].
+// LogFiles returns the directory for the raft log files, and reports whether the logs are there rather than in
+// [DataDir.LogDir].
 func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	dir = d.path(logFilesName)
 	switch _, err := d.fs.Stat(dir); {
@@ -340,11 +333,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Newer formats keep the raft logs in raft/, but that directory may be missing while the logs are still in
-		// Pebble, in log/.
-		//
-		// log/ counts as a Pebble database if it has files, or if state/ is empty, as on a joining member before its
-		// first start. Otherwise log/ is just a mount point.
+		// raft/ may be missing while the logs are still in Pebble. An empty log/ is just a mount point, unless state/
+		// is empty too, as on a joining member.
 		hasPebbleLog := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -362,8 +352,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 	return nil, d.inspectNew(names)
 }
 
-// checkLinks returns an error if the state directory or the raft log directory is a broken symbolic link. Without this
-// check, a starting member would treat the logs as missing and replace the link.
+// checkLinks returns an error if state/ or raft/ is a broken symbolic link. A starting member would otherwise treat the
+// logs as missing and replace the link.
 func (d *DataDir) checkLinks() error {
 	names, err := d.list("")
 	for _, name := range names {
@@ -380,8 +370,7 @@ func errBrokenLink(path string) error {
 	return fmt.Errorf("%s is a broken symbolic link: check that all volumes are mounted", path)
 }
 
-// inspectNew checks that a directory without a VERSION file is fit for a new member. It returns an error if the
-// directory holds etcd's data, has data in one of Pebbledash's subdirectories, or has too many unrelated files.
+// inspectNew checks that a directory without a VERSION file is fit for a new member.
 func (d *DataDir) inspectNew(names []string) error {
 	for _, sub := range []string{"snap", "wal"} {
 		if sub == "snap" && d.blocksEtcd() {
@@ -449,8 +438,7 @@ func (d *DataDir) listContents(sub string) ([]string, error) {
 	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
 }
 
-// checkRemoved returns nil if the subdirectory sub is gone or empty. Otherwise it returns err, the error from the
-// attempt to remove sub.
+// checkRemoved returns err, the error from removing sub, unless sub is gone or empty.
 func (d *DataDir) checkRemoved(sub string, err error) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -490,11 +478,9 @@ func (d *DataDir) makeDir() error {
 			return err
 		}
 	}
-	// Also sync the parents that already existed. An earlier process may have created them, and been killed before it
-	// could sync them.
+	// Sync existing parents too. An earlier process may have created them without syncing.
 	for i, parent := range parents {
-		// A parent might not allow a sync, for example because it is read-only. Ignore the failed sync if we have
-		// created nothing in that parent. An earlier process presumably could not create anything there either.
+		// Tolerate a parent that cannot be synced, such as a read-only one, if we created nothing in it.
 		if err := engine.SyncDir(d.fs, parent); err != nil && (i < numMissing || !cantSync(err)) {
 			return err
 		}
@@ -511,8 +497,7 @@ func cantSync(err error) bool {
 // create initializes the directory, and writes VERSION last.
 func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
-	// Check that the encoded file can be decoded back to v. The check fails if the file is too long, or if a name is
-	// invalid UTF-8, which JSON cannot hold.
+	// Check that the file decodes back to v.
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
 		return fmt.Errorf("cannot write the %s file: a member name is not valid UTF-8, or the list of members is too long", versionName)
 	}
@@ -520,8 +505,7 @@ func (d *DataDir) create(v *versionFile) error {
 	if v.format >= group.LogFileFormats {
 		logDir, unusedLogDir = unusedLogDir, logDir
 	}
-	// Older formats keep the raft logs in log/, and newer ones in raft/. Remove the directory that v.format does not
-	// use. An earlier start may have created that directory and left it empty.
+	// An earlier start may have left an empty log directory of the other format.
 	if err := d.checkRemoved(unusedLogDir, d.fs.Remove(d.path(unusedLogDir))); err != nil {
 		return err
 	}
@@ -631,8 +615,7 @@ func (d *DataDir) writeHolder() error {
 	return d.writeFile(holderName, fmt.Appendf(nil, "%d %s\n", os.Getpid(), host), false)
 }
 
-// holder describes the process that holds the lock. It includes the host name, because a process ID is ambiguous
-// in a container or on a network file system.
+// holder describes the process that holds the lock. It names the host too, because a process ID alone is ambiguous.
 func (d *DataDir) holder() string {
 	content, err := d.readFile(holderName)
 	if err != nil {

@@ -100,8 +100,8 @@ type dbSample struct {
 	historyBytes uint64
 }
 
-// sample reads and returns fresh statistics. If that takes longer than sampleWait, it returns the previous
-// sample. A scrape must succeed even while the disk hangs, because the scrape's other metrics reveal the hang.
+// sample returns fresh statistics, or the previous ones after sampleWait. A scrape must succeed while the disk hangs,
+// so that the other metrics can reveal the hang.
 func (d *dbCollector) sample() *dbSample {
 	timer := d.m.cfg.Clock.NewTimer(sampleWait)
 	defer timer.Stop()

@@ -26,9 +26,8 @@ type env struct {
 	// workers counts the goroutines started by env.run, and the callers of env.hold that have not yet called
 	// env.release.
 	workers sync.WaitGroup
-	// startMu prevents a worker from being added after Member.close has begun to wait for the workers. It is
-	// read-locked to check stopCtx and add a worker in one step. Member.close write-locks it once, after stopCtx has
-	// ended.
+	// startMu keeps workers from being added after Member.close has begun to wait for them. It is read-locked to check
+	// stopCtx and add a worker.
 	startMu sync.RWMutex
 	failure atomic.Pointer[error]
 	// failed is a channel that is closed once an error is stored in env.failure.
@@ -76,10 +75,8 @@ func (e *env) err() error {
 	return nil
 }
 
-// hold keeps the databases open until release is called. It returns false if the member has stopped.
-//
-// Pebble panics if a closed database is used. So any goroutine that env.run did not start must call hold before
-// reading.
+// hold keeps the databases open until release is called. It returns false if the member has stopped. A goroutine not
+// started by env.run must call hold before reading, because Pebble panics after Close.
 func (e *env) hold() bool {
 	e.startMu.RLock()
 	defer e.startMu.RUnlock()

@@ -10,8 +10,7 @@ import (
 )
 
 // forceNewCluster implements --force-new-cluster. It removes the other members by appending entries to every group's
-// log. Uncommitted entries are kept, unless [sequencer.FindAbandoned] proves that they were never acknowledged. The
-// sequencer later completes unfinished multi-group changes, as after any failure.
+// log. It keeps uncommitted entries, unless they were provably never acknowledged.
 func (be *backend) forceNewCluster(ctx context.Context) error {
 	if !be.cfg.ForceNewCluster {
 		return nil
@@ -41,8 +40,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// If a group has its part of a multi-group change that core has not logged, the new cluster would have half a
-	// transaction. Refuse before any log is modified, so that the member can still rejoin its old cluster.
+	// A completion without its decision would leave half a transaction. Refuse before modifying any log, so that the
+	// member can still rejoin its old cluster.
 	if found.MissingDecision > 0 {
 		return errHalfRestored
 	}
@@ -51,9 +50,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		be.cfg.Logger.Warn("cannot verify that this member has all parts of the last multi-group transaction: " +
 			"the transaction's revision has been compacted")
 	}
-	// Core's next raft term becomes the next epoch, which must exceed all earlier epochs. Core's term can be too low
-	// for that. For example, this member missed core's election for term 7, but received entries of epoch 7 in another
-	// group.
+	// Core's next term becomes the next epoch, so it must exceed all earlier epochs. The term can be too low if this
+	// member missed an election in core.
 	hard, _, _ := be.core.log.InitialState()
 	mustRaiseTerm := hard.GetTerm() < newestEpoch
 	if alone && !mustRaiseTerm {
@@ -81,30 +79,22 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	return nil
 }
 
-// mightBeInOldCluster reports whether a peer might still be in the old cluster, after this member was started with
-// --force-new-cluster. Such a peer must be refused. Its raft messages and its promises (see [revline.Promise]) refer to
-// the old cluster's logs, which differ from this member's.
+// mightBeInOldCluster reports whether a peer might still be in the cluster from before --force-new-cluster. Such a peer
+// must be refused, because its messages refer to different logs.
 func (m *Member) mightBeInOldCluster(id uint64) bool {
 	if !m.readiness.wasSequencer.Load() {
-		// The member list might still be the one from before --force-new-cluster, so it cannot tell old peers from new
-		// ones. Refuse all peers until this member has become the sequencer.
+		// Until this member becomes the sequencer, the member list may still be the old one.
 		return true
 	}
-	// Refuse unknown peers, because the old cluster may have added them while this member was down. Allow anonymous
-	// callers, which have ID 0.
+	// The old cluster may have added unknown peers while this member was down. ID 0 is an anonymous caller.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }
 
 // checkNotHalfRestored returns errHalfRestored if this member is the only voter and its groups are inconsistent. After
-// --force-new-cluster, the groups' logs may end at different points, and no other member can supply the rest. The
-// member must not serve if:
-//   - a group has applied only part of a large entry,
-//   - a group has applied its part of a multi-group change, but core has not, or
-//   - the compacted revision is above the current revision.
+// --force-new-cluster, their logs may end at different points, and no other member can supply the rest.
 //
-// Call checkNotHalfRestored when an epoch begins. The check cannot be part of forceNewCluster, which runs before the
-// logs are applied.
+// Call it when an epoch begins, because the logs must have been applied.
 func (be *backend) checkNotHalfRestored() error {
 	if len(be.core.Replicas().Voters) > 1 {
 		return nil
@@ -127,17 +117,15 @@ func (be *backend) checkNotHalfRestored() error {
 	return nil
 }
 
-// warnIfGroupLagged logs a warning if --force-new-cluster has left a group behind the others. The sequencer cannot
-// repair that, because it completes only the last multi-group change, and the group may have missed several. The member
-// serves anyway, because it may have the only copy of the data.
+// warnIfGroupLagged warns if --force-new-cluster has left a group further behind than the sequencer can repair. The
+// member serves anyway, because it may have the only copy of the data.
 //
 // REQUIRES: an epoch is beginning, and no request has been evaluated in it.
 func (m *Member) warnIfGroupLagged() error {
 	if !m.cfg.ForceNewCluster {
 		return nil
 	}
-	// There are two signs of a lagging group: the current revision is below the compacted revision, or the group still
-	// has keys of a revoked lease.
+	// The signs of lag are a compaction above the current revision, and keys of a revoked lease.
 	lagged := m.compactions.decided.Load() > m.backend.line.Present()
 	for _, r := range m.backend.replicas[1:] {
 		err := r.store.AttachedLeases(func(id int64) error {
