@@ -25,8 +25,7 @@ func DefaultWeights() Weights {
 
 // Keys returns the default keys. Some are prefixes of others, and some contain the boundary bytes 0x00 and 0xff.
 func Keys() [][]byte {
-	// Do not add a thirteenth key. etcd's sort is stable only for up to twelve elements. The model's sort is always
-	// stable, so the two could order ties differently.
+	// Do not add a thirteenth key. Unlike the model's sort, etcd's is stable only for up to twelve elements.
 	return [][]byte{
 		[]byte("\x00"), []byte("a"), []byte("a\x00"), []byte("a\x00\x00b"), []byte("aa"), []byte("b\xff"),
 		[]byte("b\xff\xff"), []byte("c/"), []byte("c/1"), []byte("c/10"), []byte("c/2"), []byte("\xff"),
@@ -49,8 +48,7 @@ type Generator struct {
 	BigValue int
 	// LeaseBase is added to the generated lease IDs, which are 1 to 8.
 	LeaseBase int64
-	// Rewrites allows a txn to put a key twice, or to delete and put the same key, even where etcd's API would
-	// refuse the txn.
+	// Rewrites allows txns that etcd would refuse for writing a key twice.
 	Rewrites bool
 
 	rng    *rand.Rand
@@ -135,8 +133,7 @@ func (g *Generator) Span() (key, end []byte) {
 	}
 }
 
-// Revision picks a possibly invalid revision for a read. About half of the time it returns 0, which means the
-// latest revision.
+// Revision picks a possibly invalid revision for a read. About half of the time it returns 0.
 func (g *Generator) Revision(s State) int64 {
 	switch g.rng.IntN(12) {
 	case 0:
@@ -293,10 +290,8 @@ func (g *Generator) branch(s State, depth int) []evaluate.Op {
 	return ops
 }
 
-// writes returns the keys that ops could put and the spans that ops could delete. ok is false if etcd would refuse ops.
-//
-// etcd refuses a txn that could put a key twice, or both put and delete it. Its check misses one case, a put and a
-// later delete in separate nested txns: [Txn{Put k}, Txn{Delete k}] is allowed, but the reverse order is not.
+// writes returns the keys that ops could put and the spans that ops could delete. ok is false if etcd would refuse ops
+// for writing a key twice. Like etcd, it allows [Txn{Put k}, Txn{Delete k}], but not the reverse.
 func writes(ops []evaluate.Op) (puts []string, dels []*evaluate.DeleteRange, ok bool) {
 	hit := func(k string) bool {
 		return slices.ContainsFunc(dels, func(d *evaluate.DeleteRange) bool { return within(k, d.Key, d.End) })

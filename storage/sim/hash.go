@@ -11,20 +11,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// HashKV returns etcd's checksum of the key versions up to a revision; 0 means the latest. A real etcd may instead
-// return a hash that it stored during a compaction; see IsHashKV.
+// HashKV returns etcd's checksum of the key versions up to a revision; 0 means the latest. See also IsHashKV.
 func (m *Model) HashKV(revision int64) (uint32, error) { return m.hashKV(revision, m.compacted) }
 
-// IsHashKV reports whether etcd's HashKV could return hash for the given revision. At the revision of the last
-// compaction there are several valid answers, because etcd may return a hash that it saved while compacting.
+// IsHashKV reports whether etcd's HashKV could return hash for the given revision.
 func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	if revision <= 0 {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
-	// A hash depends on how far the store was compacted. When etcd compacts at revision 20, it saves the hash that
-	// revision 20 had before this compaction, with the store compacted only up to, say, 10. Try each past compaction in
-	// the role of 10.
+	// At the compacted revision, etcd may return a hash that it saved while compacting. That hash depends on the
+	// previous compaction, so try them all.
 	if revision == m.compacted {
 		before = m.compactions
 	}
@@ -43,8 +40,7 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// anchorRev decides which old changes are hashed. A change at or below the compacted revision counts only if it is
-	// still its key's current version at anchorRev.
+	// A compacted change is hashed only if it is still its key's current version at anchorRev.
 	anchorRev := revision
 	// A quirk of etcd: if no key exists at the requested revision, it hashes everything that the compaction has left.
 	if len(m.live([]byte{0}, []byte{0}, revision)) == 0 {

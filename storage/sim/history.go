@@ -19,10 +19,8 @@ type Target interface {
 	Do(op evaluate.Op) (evaluate.Result, error)
 	// RangeStream streams the keys of r and assembles them into one result; see Collect.
 	RangeStream(r *evaluate.Range) (evaluate.Result, error)
-	// Changes, Previous, HashKV, Revision, Compacted, Leases and Lease behave like the methods of Model, with two
-	// exceptions:
-	//   - Changes omits PrevKv.
-	//   - Compacted returns 0 if there was no compaction.
+	// The following methods behave like those of Model, but Changes omits PrevKv, and Compacted returns 0 if there was
+	// no compaction.
 	Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error)
 	Previous(key []byte, revision int64) (*mvccpb.KeyValue, error)
 	HashKV(revision int64) (uint32, error)
@@ -36,8 +34,7 @@ type Target interface {
 	Crash(rng *rand.Rand) error
 }
 
-// Chances holds the frequency of each extra action that a History runs between requests. A value of n means once in n
-// requests, on average. 0 disables the action.
+// Chances sets how often a History runs each extra action: once in n requests on average, or never if n is 0.
 type Chances struct {
 	Stream, Pages, Changes, Hash, Leases, Restart, Crash int
 }
@@ -115,8 +112,7 @@ func NewHistoryFrom(src rand.Source, target Target) *History {
 	return h
 }
 
-// Run runs n requests, with extra actions such as restarts between them (see [Chances]). At the first difference from
-// the model, it returns an error that describes the difference and the last steps before it.
+// Run runs n requests, with extra actions between them. It returns an error at the first difference from the model.
 func (h *History) Run(n int) error {
 	h.Tally.Histories++
 	for range n {
@@ -181,8 +177,7 @@ func (h *History) stream() error {
 	return differ(FormatResult(r, got, gotErr), FormatResult(r, want, wantErr))
 }
 
-// pages reads a key range page by page, and compares each page with the model. All pages are read at the revision of
-// the first page.
+// pages reads a key range page by page at one revision, and compares each page with the model.
 func (h *History) pages() error {
 	r := &evaluate.Range{Limit: 1 + h.rng.Int64N(3), Revision: h.Generator.Revision(h.Model), KeysOnly: h.rng.IntN(2) == 0}
 	r.Key, r.End = h.Generator.Span()

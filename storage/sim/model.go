@@ -15,8 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Semantic returns the sentinel error in err if it is a normal answer to a request, such as mvcc.ErrCompacted. It
-// returns nil for any other error, such as a disk failure.
+// Semantic returns the etcd API error that err wraps, such as mvcc.ErrCompacted, or nil if there is none.
 func Semantic(err error) error {
 	for _, e := range []error{
 		mvcc.ErrCompacted, mvcc.ErrFutureRevision, evaluate.ErrKeyNotFound,
@@ -31,8 +30,7 @@ func Semantic(err error) error {
 
 // A change is one put or deletion of one key. It is never modified.
 type change struct {
-	// kv is the key's new state. For a deletion it holds only the key and the revision of the deletion, as in
-	// etcd's events.
+	// kv is the key's new state. For a deletion it holds only the key and the revision.
 	kv      *mvccpb.KeyValue
 	deleted bool
 	// sub is this change's position among the changes of its revision.
@@ -44,9 +42,8 @@ type Model struct {
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
 	// Quirks makes the model reproduce two deviations of etcd 3.7 from its API documentation:
-	//   - Keys-only responses omit leases, unless the responses are sorted by value.
-	//   - etcd can apply the limit before it sorts: it takes the first limit+1 keys, and sorts only those. This affects
-	//     a range that has a sort target, but no sort order and no revision filter.
+	//   - Keys-only responses omit leases, unless they are sorted by value.
+	//   - A range with a sort target, but no sort order or revision filter, sorts only the first limit+1 keys.
 	Quirks bool
 
 	// revision is the revision of the last change, or 1 in a new store.
@@ -104,8 +101,7 @@ func (m *Model) Do(op evaluate.Op) (evaluate.Result, error) {
 	case *evaluate.Txn:
 		return m.run(op)
 	case *evaluate.Range, *evaluate.Put, *evaluate.DeleteRange:
-		// A single op behaves like a txn that contains only that op. There is one exception: outside a txn, a Range
-		// with a negative revision reads the latest revision.
+		// Run the op as a txn. But outside a txn, a negative revision means the latest.
 		if r, ok := op.(*evaluate.Range); ok && r.Revision < 0 {
 			head := *r
 			head.Revision = 0
@@ -165,8 +161,7 @@ func (m *Model) live(key, end []byte, revision int64) []*mvccpb.KeyValue {
 	return kvs
 }
 
-// now returns the revision at which the running txn reads. This is the current revision until the txn changes a key,
-// and the txn's new revision afterwards.
+// now returns the revision at which the running txn reads. It advances with the txn's first change.
 func (m *Model) now() int64 {
 	if n := len(m.history); n > 0 {
 		return max(m.revision, m.history[n-1].kv.ModRevision)
@@ -182,8 +177,7 @@ type step struct {
 }
 
 func (m *Model) run(t *evaluate.Txn) (evaluate.Result, error) {
-	// First evaluate all compares, including nested ones, and validate the ops that they select. This must use the
-	// state from before the txn.
+	// Compares and validation use the state from before the txn, even in nested txns.
 	s := m.decide(t)
 	if err := m.check(s); err != nil {
 		return evaluate.Result{}, err
@@ -230,8 +224,7 @@ func (m *Model) decide(op evaluate.Op) step {
 func (m *Model) holds(c evaluate.Compare) bool {
 	kvs := m.live(c.Key, c.End, m.revision)
 	if len(kvs) == 0 {
-		// If the span has no keys, a comparison of the value is false. Other comparisons use 0 for the version,
-		// revisions and lease.
+		// A missing key fails any value comparison. Its other fields count as 0.
 		if c.Target == evaluate.CompareValue {
 			return false
 		}
@@ -501,11 +494,9 @@ func (m *Model) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 	return ttl, m.attached(id), nil
 }
 
-// Changes returns the events of a span in the revisions [from, to], in order. It fills in each event's PrevKv with
-// [Model.Previous].
+// Changes returns the events of a span in the revisions [from, to], in order and with PrevKv.
 func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
-	// The requested revisions may start at the compacted revision itself. If a key changed in that revision, the
-	// compaction keeps the key's last change in that revision, even a deletion.
+	// The compacted revision itself is allowed: each key's last change in it survives, even a deletion.
 	if from < m.compacted {
 		return nil, mvcc.ErrCompacted
 	}

@@ -21,8 +21,7 @@ type Call struct {
 	Result evaluate.Result
 	// Err is an error that etcd's API defines (see Semantic), or nil.
 	Err error
-	// Unknown is set if the call failed with an error that etcd's API does not define. The call may or may not have
-	// taken effect. Its worker makes no further calls.
+	// Unknown is set if the call failed, but might have taken effect. Its worker makes no further calls.
 	Unknown bool
 	// Begin and End are the Recorder's logical times before and after the call.
 	Begin, End int64
@@ -68,30 +67,21 @@ func (r *Recorder) Do(worker int, op evaluate.Op, fn func(evaluate.Op) (evaluate
 // REQUIRES: recording has ended.
 func (r *Recorder) Calls() []*Call { return slices.Concat(r.calls...) }
 
-// A Replay puts concurrent calls in order, runs them through the model, and compares every response.
+// A Replay runs concurrent calls through the model in revision order, and compares every response. A failed call has no
+// revision, and may be placed wherever its start and end times allow.
 //
-// Calls are ordered as follows:
-//   - A call that changed a key is placed at its revision.
-//   - A successful call that changed nothing is placed just after the revision in its response.
-//   - A failed call has no revision. It may be placed anywhere in the range of revisions that its start and end times
-//     allow.
-//
-// This order relies on two conditions: workers share no leases, and only worker 0 compacts.
+// REQUIRES: workers share no leases, and only worker 0 compacts.
 type Replay struct {
 	Model *Model
 	Calls []*Call
-	// UpTo is the store's last revision, or 0 for no limit. The replay stops there, and ignores calls that may belong
-	// to a later revision.
+	// UpTo is the revision at which the replay stops, or 0 for no limit. Calls that may come later are ignored.
 	UpTo int64
-	// Witness returns the store's events at a revision. Replay calls it for a revision that no acknowledged call
-	// accounts for. Witness may be nil if there are no such revisions.
+	// Witness returns the store's events at a revision. It may be nil if acknowledged calls account for all revisions.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
-	// Crash is the logical time of a crash, or 0. If it is set, the replay tolerates gaps in the revisions: one group
-	// may have lost an unacknowledged change, while another group kept a later one. The replay also excuses the answers
-	// of calls that were still running at the crash, because they may have seen the lost change.
+	// Crash is the logical time of a crash, or 0. One group may lose an unacknowledged change while another keeps a
+	// later one. The replay tolerates such a gap, and excuses calls that may have seen the lost change.
 	Crash int64
-	// Compacted is the store's compacted revision, or 0. It tells the replay whether an unanswered Compact call took
-	// effect. If so, other calls are allowed to have seen that compaction.
+	// Compacted is the store's compacted revision, or 0. It shows whether an unanswered Compact took effect.
 	Compacted int64
 
 	// queues holds, for each worker, the calls that have not been run through the model yet.
@@ -178,8 +168,7 @@ func (r *Replay) sort() error {
 	return nil
 }
 
-// changes reports whether the result of op shows that a key was changed. It always returns false for a LeaseRevoke,
-// whose result does not list the deleted keys.
+// changes reports whether the result of op shows that a key was changed. A LeaseRevoke's result never does.
 func changes(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:
@@ -250,8 +239,7 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// The crash lost this revision, so the model cannot check a call that saw it. Discard such a call. It was still
-	// running at the crash, so its worker's later calls began after the crash. Discard them too.
+	// Discard the calls that saw the lost revision, and their workers' later calls, which began after the crash.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
@@ -271,9 +259,7 @@ func (r *Replay) confirmRevision(c *Call, revision int64) error {
 	return nil
 }
 
-// witnessed explains a revision that no acknowledged call created. It tries each unanswered call in the model, and
-// keeps the one that produces the same events as the real store. done is true if the store has no events at that
-// revision.
+// witnessed replays the unanswered call that created the revision. done is true if the store has no events there.
 func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	events, err := r.Witness(revision)
 	if err != nil || len(events) == 0 {
@@ -297,9 +283,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no recorded call explains the store's events at revision %d:\n%s", revision, want)
 }
 
-// place replays the calls that fit the model's current revision, and compares their recorded answers with the model's.
-// It removes these calls from their workers' queues. A failed call may fit several revisions, and is placed at the
-// first one where the model agrees.
+// place replays and dequeues the calls that fit the model's current revision. A failed call is placed at the first
+// revision where the model agrees.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -342,8 +327,7 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	}
 }
 
-// try runs a call in the model. If the model's answer differs from the recorded answer, try returns an error and leaves
-// the model unchanged.
+// try runs a call in the model. If the answers differ, it returns an error and leaves the model unchanged.
 func (r *Replay) try(c *Call) error {
 	var diff error
 	latest := r.Model.compacted
@@ -352,8 +336,7 @@ func (r *Replay) try(c *Call) error {
 	if u := r.unansweredCompact; u != nil && u.Begin < c.End && r.Compacted <= r.Model.revision {
 		candidates = append(slices.Clip(candidates), compaction{r.Compacted, math.MaxInt64})
 	}
-	// A read that overlaps a Compact call can run before or after it. The revisions in their responses do not
-	// tell which came first. So try each compacted revision that may have been in force during the call.
+	// Revisions do not order a read and a concurrent Compact, so try each compaction that may have been in force.
 	for _, last := range slices.Backward(candidates) {
 		if last.supersededAt < c.Begin || compacts && last.revision != latest {
 			break
@@ -376,8 +359,7 @@ func (r *Replay) try(c *Call) error {
 	return diff
 }
 
-// rest returns an error if a call with a known outcome has not been replayed. Such a call fits nowhere in the serial
-// order of calls.
+// rest returns an error if a call with a known outcome has not been replayed.
 func (r *Replay) rest() error {
 	for _, q := range r.queues {
 		if len(q) == 0 || q[0].Unknown {
@@ -405,8 +387,8 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt copies the compacted revision and the uncertain leases from the store under test into the model. Compactions
-// and lease grants create no revision, so a replay cannot tell whether unanswered ones took effect.
+// Adopt copies the compacted revision and the uncertain leases from target. A replay cannot infer them, because
+// compactions and grants create no revision.
 func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 	if m.compacted = target.Compacted(); m.compacted == 0 {
 		m.compacted = -1
@@ -424,8 +406,7 @@ func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 		}
 	}
 	for _, id := range ids {
-		// Take the TTL from the store, even if the model knows the lease. Calls with an unknown outcome may have
-		// revoked the lease and granted it again with another TTL.
+		// Copy even a known lease. Unanswered calls may have granted it again with another TTL.
 		if isUncertain(id) {
 			if m.leases[id], _, err = target.Lease(id); err != nil {
 				return err
@@ -437,8 +418,7 @@ func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 
 // bounds computes the lowest and the highest revision at which a call could have taken effect.
 type bounds struct {
-	// byEnd has one element per call, sorted by Call.End. Each element holds the greatest revision of the calls up to
-	// that position.
+	// byEnd holds the running maximum of the calls' revisions, in the order of Call.End.
 	byEnd []bound
 	// byBegin is like byEnd, but sorted by Call.Begin.
 	byBegin []bound
@@ -474,8 +454,6 @@ func newBounds(calls []*Call) bounds {
 }
 
 // revisionRange returns the revisions between which c can have taken effect, judging by the other calls' responses.
-//   - low is the newest revision from the calls that ended before c began. c must have seen it.
-//   - high is the newest revision from the calls that began before c ended. c cannot have seen a later one.
 func (b bounds) revisionRange(c *Call) (low, high int64) {
 	return before(b.byEnd, c.Begin).revision, before(b.byBegin, c.End).revision
 }

@@ -46,8 +46,8 @@ func sameMarks(t Target, m *Model) error {
 		fmt.Sprintf("revision %d, compacted %d", m.Revision(), max(0, m.Compacted())))
 }
 
-// sameChanges checks that the store and the model have the same events for a key range in the revisions [from, to]. It
-// also compares each event's previous value. It returns the number of events.
+// sameChanges compares a key range's events in the revisions [from, to], including their previous values. It returns
+// the number of events.
 func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, error) {
 	want, wantErr := m.Changes(key, end, from, to)
 	got, gotErr := t.Changes(key, end, from, to)
@@ -70,8 +70,7 @@ func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, erro
 	return len(want), nil
 }
 
-// dropSuperseded drops the events that a compaction may already have removed from a store. If a key changed several
-// times at the compacted revision, only the last of these events is sure to remain, as in etcd.
+// dropSuperseded keeps only each key's last event at the compacted revision. A store may have removed the earlier ones.
 func dropSuperseded(events []*mvccpb.Event, compacted int64) []*mvccpb.Event {
 	var kept []*mvccpb.Event
 	for i, e := range events {

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// HashKV returns the hash that a member would compute for the file's data at a revision, if it were compacted at the
-// given compacted revision (see [mvcc.HashKV]). It also returns the greatest revision in the file.
+// HashKV is like [mvcc.HashKV] for the file's data, assuming the given compacted revision. It also returns the greatest
+// revision in the file.
 func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint32, maxRevision int64, err error) {
 	live, maxRevision, err := f.liveAt(ctx, revision)
 	if err == nil && len(live) == 0 {
@@ -24,8 +24,7 @@ func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint3
 		if err := decodeVersion(key, value, &v); err != nil {
 			return err
 		}
-		// A row with an empty key only records the store's revision (see doc.go). Unlike etcd, never hash this row,
-		// because a member has no such row.
+		// Unlike etcd, skip the row with an empty key (see doc.go), because a member has no such row.
 		if len(v.Key) > 0 && v.Rev.Main <= revision && (v.Rev.Main > compacted || live[string(v.Key)] == v.Rev) {
 			sum = crc32.Update(crc32.Update(sum, table, key), table, value)
 		}
@@ -34,8 +33,7 @@ func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint3
 	return sum, maxRevision, err
 }
 
-// liveAt returns the keys that exist at the given revision, each mapped to its mod revision at that point. It also
-// returns the greatest revision in the file.
+// liveAt returns the mod revision of each key that exists at revision, and the greatest revision in the file.
 func (f *File) liveAt(ctx context.Context, revision int64) (live map[string]mvcc.Revision, maxRevision int64, err error) {
 	live = map[string]mvcc.Revision{}
 	maxRevision, err = f.Versions(ctx, func(v *mvcc.Version) error {

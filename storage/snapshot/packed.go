@@ -50,9 +50,8 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 	return plain, cleanup, nil
 }
 
-// unlinkEarly unlinks the temporary file f, so that a killed process leaves no copy of the store behind. It returns a
-// path in /proc through which the file can still be opened. Without /proc, unlinkEarly leaves the file in place and
-// returns the file's name. cleanup closes the file, and removes it if it still exists.
+// unlinkEarly unlinks f, so that a killed process leaves no copy of the store behind. It returns a path that still
+// opens the file. Without /proc, the file stays until cleanup is called.
 func unlinkEarly(f *os.File) (path string, cleanup func()) {
 	path = fmt.Sprint("/proc/self/fd/", f.Fd())
 	if _, err := os.Stat(path); err == nil && os.Remove(f.Name()) == nil {

@@ -29,8 +29,7 @@ type File struct {
 	db   *bbolt.DB
 }
 
-// hasHash reports whether a file of n bytes ends with a checksum. Without a checksum, the file consists of whole pages,
-// so its size is a multiple of 512.
+// hasHash reports whether a file of n bytes ends with a checksum. The pages alone are a multiple of 512 bytes.
 func hasHash(n int64) bool { return n%512 == sha256.Size }
 
 // Open opens a snapshot and verifies the checksum at its end. If skipHash is set, the file needs no checksum, and
