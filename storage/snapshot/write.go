@@ -16,8 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// fileVersion is the etcd version that is written into a snapshot file. etcd 3.6 refuses a file with a higher version.
-// A 3.6 file also suits etcd 3.7, which has the same buckets.
+// fileVersion is the etcd version in a snapshot file. etcd 3.6 refuses a higher one, and 3.7 has the same buckets.
 const fileVersion = "3.6.0"
 
 // Source is the content of a snapshot.
@@ -71,8 +70,7 @@ type Writer struct {
 	key         []byte
 }
 
-// New plans the layout of a snapshot of src. The caller keeps ownership of the View, which must
-// stay open until the snapshot is written.
+// New plans the layout of a snapshot. The caller owns src.View, and must keep it open until the snapshot is written.
 func New(ctx context.Context, src Source) (*Writer, error) {
 	wr := &Writer{src: src, leaseIDs: map[int64]bool{}}
 	err := src.View.Leases(func(id, ttl, remaining int64) {
@@ -138,8 +136,7 @@ func (wr *Writer) noteLease(id int64) {
 		return
 	}
 	wr.leaseIDs[id] = true
-	// The key's lease is missing, so it was revoked after the snapshot's revision (see [mvcc.View.Leases]). Add a lease
-	// with the same ID and a short TTL, or the key would never expire.
+	// The lease was revoked after the snapshot's revision. Recreate it, so that its keys expire.
 	at, _ := slices.BinarySearchFunc(wr.leases, id, func(l Lease, id int64) int {
 		return cmp.Compare(uint64(l.ID), uint64(id))
 	})
