@@ -19,8 +19,8 @@ func EscapeLine(s string) string {
 	return s
 }
 
-// EscapeText replaces invalid UTF-8 and control characters with Go escape sequences. It keeps newlines and tabs. If s
-// is the output of a JSON or YAML encoder, the escaped text has the same meaning as s.
+// EscapeText escapes invalid UTF-8 and control characters, except newlines and tabs. The output of a JSON or YAML
+// encoder keeps its meaning.
 func EscapeText(s string) string { return escape(s, nil) }
 
 func escape(s string, allowed []string) string {
@@ -46,10 +46,8 @@ func escape(s string, allowed []string) string {
 	return string(out) + s[copied:]
 }
 
-// Writer applies [EscapeText] to each write.
-//
-// Do not wrap a Writer in a buffer; buffer its destination instead. A buffer could split a UTF-8 character or an
-// allowed escape sequence across two writes, and Writer would then escape both parts.
+// Writer applies [EscapeText] to each write. Do not wrap it in a buffer, which could split a character or an allowed
+// sequence across two writes.
 type Writer struct {
 	To io.Writer
 	// Allowed lists escape sequences that pass unchanged, such as the program's own colours.

@@ -17,8 +17,7 @@ type Throttle struct {
 	skipped int
 }
 
-// Allow reports whether a line may be logged now. If so, it also returns how many lines were suppressed since the
-// last logged one.
+// Allow reports whether a line may be logged now, and if so, how many were suppressed since the last one.
 func (t *Throttle) Allow(now time.Time) (skipped int, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -32,19 +32,16 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// Confirming and Confirmed apply only to a write that changed nothing, and so has no raft entry to commit. Between
-	// these two steps, the write waits for two things. Raft must confirm that the sequencer is still in charge, and
-	// every change that the write saw must be applied.
+	// Confirming and Confirmed mark the wait of a write that changed nothing. Raft must confirm that the sequencer
+	// still leads, and every change that the write saw must be applied.
 	Confirming
 	Confirmed
 
 	// ReadPointRequested is when a read asks the sequencer which revision to read at.
 	ReadPointRequested
-	// ReadPointReceived is when the sequencer has told a read which revision to read at. This revision is the read
-	// point.
+	// ReadPointReceived is when the sequencer's answer arrives.
 	ReadPointReceived
-	// Ready is when this member has applied the revision that the request needs. A read needs the revision that it got
-	// at ReadPointReceived. A forwarded write needs the revision in the sequencer's answer.
+	// Ready is when this member has applied the revision that a read or a forwarded write needs.
 	Ready
 	Reading
 	Read
@@ -63,7 +60,7 @@ type Request struct {
 // New returns a Request in which no step is recorded yet.
 func New(c clock.Clock) *Request { return &Request{clock: c} }
 
-// Mark records the current time for step s. If a retry reaches the step again, the later time replaces the earlier one.
+// Mark records the current time for step s, replacing any earlier time.
 func (r *Request) Mark(s Step) {
 	if r != nil {
 		r.at[s].Store(r.clock.Now().UnixNano())

@@ -65,8 +65,8 @@ const (
 	fieldKind   = 2
 )
 
-// Buckets converts the rows of the alarm table to etcd's alarm bucket. It omits the alarms that a raft group's quota
-// has raised, because etcd has no such quotas. A restored cluster raises these alarms again if necessary.
+// Buckets converts the alarm table to etcd's alarm bucket. It omits the alarms of group quotas, which etcd lacks. A
+// restored cluster raises them again if necessary.
 func Buckets(rows map[string][]byte) map[string]map[string][]byte {
 	out := map[string][]byte{}
 	for row := range rows {

@@ -23,11 +23,8 @@ const (
 
 var errBadCursor = errors.New("auditlog: another member sent a malformed cursor")
 
-// Outbox returns a new cursor, followed by the audited requests that come after the given cursor in this member's
-// outbox. Pass the new cursor to the next call to get more.
-//
-// Other members call Outbox through [Config.Fetch] to copy the requests. The outbox holds only the requests that
-// kube-apiserver reported to this member, not those copied from other members.
+// Outbox lets other members copy the requests that kube-apiserver reported directly to this one. It returns the cursor
+// for the next call, followed by the requests after the given cursor.
 func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 	if len(cursor) != cursorLen {
 		return nil, errBadCursor
@@ -123,8 +120,7 @@ func (l *Log) readNumber(key []byte) ([]byte, error) {
 	return number, err
 }
 
-// decodeAnswer decodes the requests in an answer from another member's [Log.Outbox]. It skips requests that are too old
-// to match any version in this member's history (see Config.Horizon).
+// decodeAnswer decodes an answer of [Log.Outbox]. It skips requests older than Config.Horizon.
 func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
 	if len(answer) < cursorLen {
 		return nil, errBadCursor

@@ -23,9 +23,8 @@ type Config struct {
 	FS  engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Horizon returns the time at which a key's retained history begins. The log drops older requests for that key. If
-	// history is turned off for the key, Horizon returns a time in the future, so the log drops all requests for the
-	// key.
+	// Horizon returns the time at which a key's history begins, or a future time if the key has history turned off. The
+	// log drops older requests.
 	Horizon func(key []byte) time.Time
 	// CatchUp is how long an audit event that this member has received stays available for other members to copy (see
 	// [Log.Outbox]).
@@ -45,15 +44,13 @@ const (
 	memTableBytes = 2 << 20
 	// maxQueuedBytes limits the size of the requests that wait to be written.
 	maxQueuedBytes = 16 << 20
-	// maxEntryBytes is the target size of a batch of requests that other members copy. It applies both to the stored
-	// batches (outbox entries) and to the answers of [Log.Outbox].
+	// maxEntryBytes is the target size of an outbox entry, and of an answer of [Log.Outbox].
 	maxEntryBytes = 512 << 10
 	// minFreeBytes is the free disk space below which the log stops writing.
 	minFreeBytes = 512 << 20
 	// maxFound is the maximum number of requests that one call of Find returns.
 	maxFound = 512
-	// maxDecoded limits the number of requests that one call of Find decodes. It exceeds maxFound, because Find also
-	// has to decode some requests that began after the interval it searches.
+	// maxDecoded limits the requests that one call of Find decodes, including those that do not match.
 	maxDecoded = 16 * maxFound
 )
 
@@ -80,8 +77,7 @@ type Log struct {
 	bytesSinceTrim atomic.Int64
 	// floor is a Unix time in minutes. Requests that ended before floor may have been deleted because the log was full.
 	floor atomic.Int64
-	// sequence is the sequence number of the last entry in the outbox (see [Log.Outbox]). Once the log is open, only
-	// Log.writeQueue uses this field.
+	// sequence is the number of the last outbox entry. Once the log is open, only writeQueue uses it.
 	sequence uint64
 
 	closeMu sync.RWMutex // read-locked while db is in use; guards closed
@@ -232,8 +228,7 @@ func (l *Log) runWriter(ctx context.Context) {
 	}
 }
 
-// writeQueue writes the queued requests to tableRequests. It also adds them to the outbox, from which the other members
-// copy them (see [Log.Outbox]).
+// writeQueue writes the queued requests to tableRequests and to the outbox.
 func (l *Log) writeQueue() {
 	l.mu.Lock()
 	rows := l.queue
@@ -254,10 +249,7 @@ func (l *Log) writeQueue() {
 	}
 }
 
-// commit writes the rows of audited requests in one synced batch. It adds key and value to the batch as one more row,
-// whose meaning depends on the origin of the requests:
-//   - If this member received them directly, the row is an entry of its outbox (see [Log.Outbox]).
-//   - If they were copied from another member, the row records how far that member's outbox has been read.
+// commit writes rows in one synced batch. key and value form one more row: an outbox entry or a cursor.
 func (l *Log) commit(rows []row, key, value []byte) error {
 	err := l.do(func() error {
 		if left, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && left < minFreeBytes {
@@ -279,9 +271,7 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 	return err
 }
 
-// Find returns the requests for key that overlap the interval [from, to]. It returns nothing if the result could be
-// incomplete: that is, if the interval starts before Config.Horizon, or if requests from that time were deleted for
-// lack of room.
+// Find returns the requests for key that overlap [from, to]. It returns nothing if some of them may have been deleted.
 func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 	resource := l.cfg.Prefix.ResourcePath([]byte(key))
 	if resource == nil || from.Before(l.cfg.Horizon([]byte(key))) {

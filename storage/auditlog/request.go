@@ -11,8 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Verb is the kind of a write request to kube-apiserver. [Remove] and [Finalize] are not Kubernetes verbs. This package
-// adds them for requests that are known to have removed their object.
+// Verb is the kind of a write request to kube-apiserver. [Remove] and [Finalize] are not Kubernetes verbs.
 type Verb string
 
 // The values of Verb. They are part of the file format.
@@ -30,8 +29,7 @@ const (
 // Request is a successful write request to kube-apiserver. The body is not stored, because it may be a Secret. The JSON
 // encoding of Request is part of the file format.
 type Request struct {
-	// Key is the object's key. If the request names no object, Key is the key prefix of the
-	// collection, and ends with a slash.
+	// Key is the object's key, or the collection's prefix with a trailing slash.
 	Key         string `json:"key"`
 	Verb        Verb   `json:"verb"`
 	Subresource string `json:"sub,omitempty"`
@@ -44,9 +42,8 @@ type Request struct {
 	// Revision and UID identify the object in the response. They are zero if unknown.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote is set if this request certainly created Revision: the response's resourceVersion differs from the
-	// resourceVersion that the update specified. A nonzero Revision alone is no proof, because an update that changes
-	// nothing returns an earlier writer's revision.
+	// Wrote is set if this request certainly created Revision. An update that changes nothing returns an earlier
+	// writer's revision.
 	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies is set if the audit event included the request and response bodies.
 	HadBodies bool `json:"bodies,omitempty"`
@@ -67,11 +64,8 @@ const (
 	tableRequests = 'r'
 )
 
-// durationClasses divides requests into classes by duration. Each element is the longest duration of a class.
-//
-// The classes keep Find's scans short. Rows are sorted by the request's end time, and a request that overlaps an
-// interval can end after it. So Find must scan past the interval's end, as far as the longest duration in the class.
-// Most requests are in the shortest class, where this extra scan is small.
+// durationClasses holds the longest duration of each class of requests. Rows are sorted by end time, so Find must scan
+// that far past its interval. The classes keep this scan short for most requests.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.
@@ -101,8 +95,7 @@ func newRow(prefix route.Prefix, r *Request) (row, error) {
 
 func minuteOf(millis int64) int64 { return max(millis, 0) / time.Minute.Milliseconds() }
 
-// minuteKey returns the key at which a resource's rows for the given minute begin. Rows are filed under the minute in
-// which the request ended.
+// minuteKey returns the key prefix of a resource's requests that ended in the given minute.
 func minuteKey(resource []byte, minute int64) []byte {
 	return binary.BigEndian.AppendUint64(append(append([]byte{tableRequests}, resource...), 0), uint64(minute))
 }

@@ -33,8 +33,7 @@ func (l *Log) tryTrim(ctx context.Context) {
 	}
 }
 
-// trim deletes the requests that are too old to match any version in the history (see [Config.Horizon]). If the log
-// still exceeds Config.MaxBytes, trim deletes the oldest requests until it fits.
+// trim deletes the requests older than [Config.Horizon], and then more until the log fits in Config.MaxBytes.
 func (l *Log) trim(ctx context.Context) error {
 	l.trimMu.Lock()
 	defer l.trimMu.Unlock()
@@ -56,16 +55,15 @@ func (l *Log) trim(ctx context.Context) error {
 		if int64(used) <= l.cfg.MaxBytes || floor > now {
 			return nil
 		}
-		// The audit log is still too large. Advance the cutoff time, so that the next pass deletes the oldest quarter
-		// of the remaining time range.
+		// The log is still too large. Delete the oldest quarter of the remaining time range.
 		floor = max(floor, min(oldest, now))
 		floor += (now-floor)/4 + 1
 		l.cfg.Logger.Info("the audit log is full; deleting the oldest events", "before", time.Unix(floor*60, 0), "max_bytes", l.cfg.MaxBytes)
 	}
 }
 
-// deleteBefore deletes the requests that ended before floor or before [Config.Horizon], whichever is later. It returns
-// a lower bound on the end times of the remaining requests. Both floor and the result are Unix times in minutes.
+// deleteBefore deletes the requests that ended before floor or [Config.Horizon]. It returns a lower bound on the
+// remaining end times. floor and oldest are Unix times in minutes.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {
@@ -89,8 +87,7 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 	return oldest, l.trimOutbox(ctx, time.Unix(floor*60, 0))
 }
 
-// trimOutbox deletes the outbox entries that are older than Config.CatchUp, the period in which other members can copy
-// them. It also deletes those written before floor, the cutoff that Log.trim chooses when the log is full.
+// trimOutbox deletes the outbox entries that are older than Config.CatchUp or than floor.
 func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	now := l.cfg.Clock.Now()
 	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.CatchUp).UnixNano()))
@@ -99,8 +96,7 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// An entry's number is max(now, previous+1). The last number lies far in the future, so the clock must have
-		// gone back, and the numbers no longer show the entries' age. Keep a fixed number of entries instead.
+		// The clock has gone back, so sequence numbers no longer show the entries' age. Keep a fixed number of entries.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

@@ -63,8 +63,7 @@ func (st *State) DeleteUser(name string) ([]Write, error) {
 	return st.withNextRevision(Write{Key: userPrefix + name}), nil
 }
 
-// ChangePassword sets a user's password. If the user was created with NoPassword, ChangePassword sets no password, and
-// only invalidates the user's tokens.
+// ChangePassword sets a user's password. For a user with NoPassword, it only invalidates the tokens.
 func (st *State) ChangePassword(name string, hash []byte) ([]Write, error) {
 	old, err := st.User(name)
 	if err != nil {

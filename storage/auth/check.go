@@ -47,8 +47,7 @@ func (st *State) check(who Identity, key, end []byte, write bool) error {
 	return nil
 }
 
-// CheckAdmin returns an error unless the caller is an administrator. As in etcd, it does not check whether the caller's
-// auth revision is out of date.
+// CheckAdmin returns an error unless the caller is an administrator. As in etcd, it ignores the auth revision.
 func (st *State) CheckAdmin(who Identity) error {
 	if !st.enabled {
 		return nil
@@ -84,9 +83,7 @@ func (st *State) CheckRole(who Identity, role string) error {
 	return err
 }
 
-// Credentials returns a user's password hash. The slow comparison with a password is left to the caller.
-//
-// The possible errors are ErrAuthNotEnabled, ErrNoPasswordUser and ErrAuthFailed (no such user).
+// Credentials returns a user's password hash. The slow comparison is left to the caller.
 func (st *State) Credentials(name string) ([]byte, error) {
 	if !st.enabled {
 		return nil, ErrAuthNotEnabled

@@ -2,7 +2,7 @@ package auth
 
 import "errors"
 
-// These errors are returned by changes to the auth state and by permission checks. Their texts are the same as in etcd.
+// Errors of auth changes and permission checks. The texts are etcd's.
 var (
 	ErrRootUserNotExist     = errors.New("auth: root user does not exist")
 	ErrRootRoleNotExist     = errors.New("auth: root user does not have root role")

@@ -60,9 +60,8 @@ func (st *State) Buckets() (map[string]map[string][]byte, error) {
 	}, nil
 }
 
-// FromBuckets converts etcd's buckets to rows, in order. It returns no rows if auth was never configured.
-//
-// The rows include no signing secret. No token is valid until the first login creates a secret.
+// FromBuckets converts etcd's buckets to rows, in order. It returns none if auth was never configured. The rows include
+// no signing secret; the first login creates one.
 func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 	users, roles := buckets[bucketUsers], buckets[bucketRoles]
 	m := metaRow{Revision: firstRevision}

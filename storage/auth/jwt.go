@@ -70,10 +70,8 @@ func ParseTokenSpec(spec string) (kind string, options map[string]string, err er
 	return "", nil, fmt.Errorf("%w: unknown kind of token %q", errOptions, kind)
 }
 
-// jwts issues and verifies JSON web tokens. A token contains a user name and the auth revision at login.
-//
-// Changing a user or a password raises the auth revision, so older tokens lose access to keys. But they pass Verify
-// until they expire, and [State.CheckAdmin] ignores their revision.
+// jwts issues and verifies JSON web tokens, which carry a user name and the auth revision at login. A token with an
+// outdated revision loses access to keys, but passes Verify and [State.CheckAdmin] until it expires.
 type jwts struct {
 	method  jwt.SigningMethod
 	private any // nil if this server only verifies tokens

@@ -21,8 +21,7 @@ const (
 type Permission struct {
 	Type PermissionType `json:"type"`
 	Key  []byte         `json:"key"`
-	// End is the exclusive end of the range. It is empty for a single key, and equals unboundedEnd if the range has no
-	// upper bound.
+	// End is the exclusive end of the range, or unboundedEnd. It is empty for a single key.
 	End []byte `json:"end,omitempty"`
 }
 
@@ -38,8 +37,7 @@ func (p *Permission) isValid() bool {
 func grant(permissions []Permission, p Permission) []Permission {
 	i := sort.Search(len(permissions), func(i int) bool { return bytes.Compare(permissions[i].Key, p.Key) >= 0 })
 	with := slices.Clone(permissions)
-	// If a permission for the same range exists, update its type. Like etcd, look only at the first permission
-	// that starts at p.Key.
+	// Like etcd, look for the same range only in the first permission that starts at p.Key.
 	if i < len(with) && bytes.Equal(with[i].Key, p.Key) && bytes.Equal(with[i].End, p.End) {
 		with[i].Type = p.Type
 		return with

@@ -9,8 +9,7 @@ import (
 	"sync"
 )
 
-// Table is the name of the record table that stores users and roles. It is part of the file format,
-// and should not be changed.
+// Table names the table of users and roles. It is part of the file format.
 const Table = "auth"
 
 // Root is the name of both the root role and the root user. The root role has all permissions. The root user
@@ -34,8 +33,7 @@ const (
 // firstRevision is the auth revision of a State that was never changed.
 const firstRevision = 1
 
-// metaRow holds the global settings in the auth table. The JSON form of metaRow is part of the file format and should
-// not be changed. The same applies to User and Role.
+// metaRow holds the global auth settings. The JSON forms of metaRow, User and Role are part of the file format.
 type metaRow struct {
 	Enabled  bool   `json:"enabled"`
 	Revision uint64 `json:"revision"`
@@ -89,7 +87,7 @@ type account struct {
 	read, write spans
 }
 
-// Load builds a State from the rows of the auth table at the given table version. It keeps no reference to rows.
+// Load builds a State from the auth table. It keeps no reference to rows.
 func Load(version int64, rows map[string][]byte) (*State, error) {
 	st := &State{version: version, revision: firstRevision, users: map[string]*account{}, roles: map[string]*Role{}}
 	for key, value := range rows {
@@ -140,8 +138,8 @@ func (st *State) User(name string) (*User, error) {
 // Users returns the users' names, sorted.
 func (st *State) Users() []string { return slices.Sorted(maps.Keys(st.users)) }
 
-// Role returns the named role, or ErrRoleNotFound. The caller must not modify the result. For the role "root",
-// the result always grants access to all keys.
+// Role returns the named role, or ErrRoleNotFound. The root role always covers all keys. The caller must not modify the
+// result.
 func (st *State) Role(name string) (*Role, error) {
 	r := st.roles[name]
 	switch {
