@@ -24,8 +24,7 @@ import (
 )
 
 const (
-	// streamWindow and connWindow are fixed flow control windows, which bound the memory of a connection. By default,
-	// gRPC would estimate the bandwidth with pings, and grow the windows up to 16 MiB.
+	// The flow control windows are fixed, to bound the memory of a connection. gRPC would grow them up to 16 MiB.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
 )
@@ -40,11 +39,8 @@ type Server struct {
 	mux *connmux.Mux
 	// grpc serves clients.
 	grpc grpcServer
-	// inner is a second gRPC server. It serves the calls that this server makes to itself on behalf of clients
-	// (gateway/loopback), and the gRPC calls that arrive through net/http.
-	//
-	// It does not limit concurrent streams, because waiting Lock calls could exhaust any limit. Its load is still
-	// bounded, because the clients' original calls are limited.
+	// inner serves loopback calls, and gRPC calls that arrive through net/http. It has no stream limit, because waiting
+	// Lock calls could exhaust it. The limit on the original calls bounds its load.
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server
@@ -115,8 +111,7 @@ func New(cfg Config, store Store) *Server {
 	return s
 }
 
-// QuotaReached reports whether a NOSPACE alarm is raised. During such an alarm, deletes and compactions should not be
-// delayed, because they free space.
+// QuotaReached reports whether a NOSPACE alarm is raised. Deletes and compactions should then not be delayed.
 func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
 
 // IsCorrupt reports whether a CORRUPT alarm is raised, for any member.
@@ -203,8 +198,7 @@ func (s *Server) serveGRPC(l net.Listener) error {
 	return err
 }
 
-// ServeOps serves the HTTP pages of a metrics listener (see [Server.Ops]) on l, which may be a TLS listener. It returns
-// nil when the server stops.
+// ServeOps serves the pages of [Server.Ops] on l. It returns nil when the server stops.
 func (s *Server) ServeOps(l net.Listener) error {
 	err := s.ops.Serve(l)
 	if errors.Is(err, http.ErrServerClosed) {
@@ -213,8 +207,8 @@ func (s *Server) ServeOps(l net.Listener) error {
 	return err
 }
 
-// Stop refuses new calls, ends watches and keep-alives, and waits until the other calls are answered. If ctx
-// ends first, Stop aborts the calls that are still running.
+// Stop refuses new calls, ends watches and keep-alives, and waits for the other calls. It aborts them if ctx ends
+// first.
 func (s *Server) Stop(ctx context.Context) {
 	s.beginStop()
 	done := make(chan struct{})

@@ -13,13 +13,12 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
 
-// leaderlessTimeouts is the grace period, in election timeouts, for open streams that require a leader. These streams
-// end if this member has no leader for longer. They get a grace period because restarting them is costly. New calls
-// that require a leader are refused at once.
+// leaderlessTimeouts is how many election timeouts a stream that requires a leader survives without one. Streams get
+// this grace period because restarting them is costly.
 const leaderlessTimeouts = 3
 
-// stream is the gRPC interceptor for streaming calls. It keeps the call's state in a heap-allocated [serverStream]
-// instead of in local variables. That lets the runtime shrink the goroutine stack of an idle watch.
+// stream is the gRPC interceptor for streaming calls. It keeps its state on the heap, so that the stack of an idle
+// watch can shrink.
 func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
 	wrapped := s.beginStream(ss, info.FullMethod)
 	defer wrapped.end(&err)
@@ -39,7 +38,7 @@ type serverStream struct {
 	ctx     context.Context
 	began   time.Time
 	traced  *tracedCall
-	// cancel is called to end ctx when the cluster has no leader. It is nil if the client does not require a leader.
+	// cancel ends ctx. It is nil unless the client requires a leader.
 	cancel context.CancelCauseFunc
 }
 
@@ -133,8 +132,7 @@ func (l *leaderStreams) end() {
 	clear(l.streams)
 }
 
-// monitorLeader runs until the server stops. It ends the streams that require a leader whenever the cluster has had no
-// leader for too long.
+// monitorLeader ends the streams that require a leader whenever there has been none for too long.
 func (s *Server) monitorLeader() {
 	ticker := s.clock.NewTicker(s.cfg.ElectionTimeout)
 	defer ticker.Stop()

@@ -46,8 +46,7 @@ type snapshotSender struct {
 	buf     []byte
 	// left counts the bytes that are still to be sent.
 	left int64
-	// mayContinue returns an error if the transfer has exceeded its time limit, or if the user is no longer an
-	// administrator (see newCopyGuard).
+	// mayContinue fails once the transfer has taken too long, or the user is no longer an administrator.
 	mayContinue func() error
 }
 

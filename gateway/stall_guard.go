@@ -18,14 +18,12 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// While the server sends a list or a backup, it pins an old state of the store, and deleted data cannot be freed. So
-// the server limits how long it waits for a client that has stopped reading.
+// Sending a list or a backup pins an old state of the store, so the server limits how long it waits for the client.
 
 const (
 	// maxStall is a call's time budget for waiting on its client. The call is ended when the budget runs out.
 	maxStall = time.Minute
-	// stallCredit lets a slow but steady client finish. Waiting drains a call's time budget, and each message that the
-	// client reads adds stallCredit back, up to maxStall.
+	// stallCredit is added to the budget for each message, so that a slow but steady client can finish.
 	stallCredit = 10 * time.Second
 )
 
@@ -40,8 +38,7 @@ var pinningMethods = map[string]bool{
 
 var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client has stopped reading or sending")
 
-// stallMonitor counts and logs the calls that are ended because their client has stalled. It also creates the
-// [stallGuard] that watches each call.
+// stallMonitor counts and logs the calls that are ended because their client has stalled.
 type stallMonitor struct {
 	log     *slog.Logger
 	clock   clock.Clock
@@ -64,8 +61,7 @@ type stallGuard struct {
 	method  string
 	// left is how much longer the call may wait for its client to read or send.
 	left time.Duration
-	// stopping is closed when the server stops. The call then no longer waits for its client. The channel is nil if the
-	// call is allowed to finish during a graceful stop.
+	// stopping ends the wait when the server stops. It is nil if the call may finish during a graceful stop.
 	stopping <-chan struct{}
 }
 
@@ -128,14 +124,12 @@ func (g *stallGuard) waitReady(m *transport.LongMessage) error {
 	})
 }
 
-// nextStallBudget returns how much longer a call may wait for its client. Use it each time the client has read or sent
-// a message.
+// nextStallBudget returns a call's time budget after its client has read or sent a message.
 func nextStallBudget(left, waited time.Duration) time.Duration {
 	return min(maxStall, left-waited+stallCredit)
 }
 
-// isReadOnlyAnswer reports whether answer belongs to a read-only call. If the client reads slowly, the
-// transport may discard such an answer and run the call's handler again later.
+// isReadOnlyAnswer reports whether answer belongs to a read-only call, which the transport may run again.
 func isReadOnlyAnswer(answer any) bool {
 	switch a := answer.(type) {
 	case *pb.RangeResponse, *heldAnswer:

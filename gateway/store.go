@@ -16,12 +16,11 @@ import (
 
 // Store is the part of *member.Member that the gateway uses. All methods may be called concurrently.
 type Store interface {
-	// Do runs a write, and returns when its effects are committed and applied on this member. If the request was
-	// checked against a table of records, such as the auth table, pass the version of that table. If the table has
-	// changed since, Do changes nothing and returns evaluate.ErrRecordsChanged.
+	// Do runs a write, and returns when it is applied on this member. If the checked table has changed, Do has no
+	// effect and returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
-	// NewWriteBatch returns an empty batch, which submits writes without blocking the caller. For each write that
-	// the batch accepts, the caller must later call ObserveWrite or ObserveAbandonedWrite.
+	// NewWriteBatch returns a batch that submits writes without blocking. Call ObserveWrite or ObserveAbandonedWrite
+	// for each write that it accepts.
 	NewWriteBatch() member.WriteBatch
 	// ObserveWrite updates the metrics when a batched write has finished.
 	ObserveWrite(p *group.Proposal)
@@ -33,8 +32,7 @@ type Store interface {
 	// Read answers a *evaluate.Range or a read-only *evaluate.Txn. It returns group.ErrTimeout if a linearizable read
 	// has to wait too long.
 	Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error)
-	// RangeStream is like Read, but passes the keys of a range to w, in order. The Result has Revision,
-	// More and Count, but no KVs.
+	// RangeStream is like Read, but passes the keys to w, in order, instead of returning them.
 	RangeStream(ctx context.Context, r *evaluate.Range, serializable bool, checked member.TableVersion,
 		w *evaluate.Walk) (evaluate.Result, error)
 	// Alive checks that the store responds. It reads key from the local state, without contacting other members.
@@ -43,9 +41,8 @@ type Store interface {
 	// has been applied here.
 	ReadIndex(ctx context.Context) (revision int64, err error)
 
-	// RequestProgress asks the other members to send progress notifications to their watches of a resource. key is the
-	// resource's root key, such as /registry/pods. Each of those members passes key and revision to
-	// Server.ProgressWanted. RequestProgress does not block.
+	// RequestProgress asks the other members to send progress notifications to their watches of the resource at key,
+	// such as /registry/pods. It does not block.
 	RequestProgress(key []byte, revision int64)
 
 	// Revision returns the highest revision that may be shown to clients.
@@ -86,28 +83,25 @@ type Store interface {
 	MemberRemove(ctx context.Context, id uint64) ([]member.Info, error)
 	MemberUpdate(ctx context.Context, id uint64, peerURLs []string) ([]member.Info, error)
 	MemberPromote(ctx context.Context, id uint64) ([]member.Info, error)
-	// Records returns a table of cluster data, such as users or alarms, and its version. It reads this member's applied
-	// state.
+	// Records returns a table and its version from this member's applied state.
 	Records(table string) (version int64, rows map[string][]byte, err error)
 	// LinearizableRecords is like Records, but linearizable.
 	LinearizableRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
-	// WriteRecords changes a table of cluster data, such as users or alarms, and returns the table's new version. If
-	// the table no longer has the given version, it returns evaluate.ErrRecordsChanged.
+	// WriteRecords changes a table and returns its new version. It returns evaluate.ErrRecordsChanged unless the table
+	// still has the given version.
 	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)
 	// Bytes returns the size of all key versions that compaction has not freed.
 	Bytes() int64
 	// GroupBytes is like Bytes, for one group.
 	GroupBytes(group mvcc.GroupID) int64
-	// Snapshot writes a backup in etcd's file format. It passes the backup's size to the function begin, which returns
-	// the writer. If a quorum is reachable, the backup includes every write acknowledged before Snapshot was called.
+	// Snapshot writes a backup in etcd's file format to the writer that begin returns. If a quorum is reachable, the
+	// backup includes every write acknowledged before the call.
 	Snapshot(ctx context.Context, begin func(size int64) io.Writer) error
-	// Checkpoint pins the state's files so that a backup can copy them. The checkpoint includes the same writes
-	// that a call of Snapshot would include.
+	// Checkpoint pins the state's files for a backup. It includes the same writes as Snapshot.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
 	// WriteChanges writes to w all changes after the revision that the [backup.Mark] identifies.
 	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error
-	// CheckMark checks that mark identifies a revision that this cluster has created. The check can fail if the cluster
-	// was restored from a backup after the mark was made.
+	// CheckMark checks that mark identifies a revision of this cluster. A restore can invalidate a mark.
 	CheckMark(ctx context.Context, mark backup.Mark) error
 	// Versions reads the versions of keys, including those that compactions have freed.
 	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error

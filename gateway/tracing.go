@@ -18,9 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 )
 
-// Only unary calls and RangeStream are traced, because other streams live as long as their clients. The packages that
-// handle a call record its steps in a tracing.Request, which the call's context carries. When the call ends, the
-// intervals between these steps become child spans.
+// Only unary calls and RangeStream are traced, because other streams live as long as their clients. A call records its
+// steps in a tracing.Request, and the intervals between them become child spans.
 
 // tracer creates the spans of calls. A nil tracer means that tracing is off.
 type tracer struct {
@@ -49,8 +48,7 @@ type tracedCall struct {
 	marks *tracing.Request
 }
 
-// begin starts the span of a call if the call is sampled. It follows the client's sampling decision if there is one,
-// and otherwise samples at random.
+// begin starts the span of a sampled call. It samples at random unless the client has decided.
 func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tracedCall) {
 	parents := metadata.ValueFromIncomingContext(ctx, "traceparent")
 	if len(parents) > 0 && isUnsampled(parents[0]) {
@@ -79,8 +77,8 @@ func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tr
 
 const million = 1_000_000
 
-// isUnsampled reports whether a traceparent header marks the call as not sampled. It is a fast path that avoids
-// parsing the whole header: even a client that has tracing enabled leaves most of its calls unsampled.
+// isUnsampled reports whether a traceparent header marks the call as not sampled. It saves parsing the header in this
+// common case.
 func isUnsampled(parent string) bool {
 	const version, length = "00-", 55
 	return len(parent) == length && strings.HasPrefix(parent, version) && strings.IndexByte("02468ace", parent[length-1]) >= 0
@@ -100,12 +98,10 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 	return ctx, trace.SpanContextFromContext(ctx).IsValid()
 }
 
-// childSpans lists the phases of a call that get their own spans. If the call fails during a phase, that phase's span
-// ends at the same time as the call.
+// childSpans lists the phases of a call that get their own spans.
 var childSpans = []struct {
 	name string
-	// These two lists hold the candidate steps for the span's start and for its end. From each list, the span uses the
-	// first step that the call has reached.
+	// from and to are the steps that can start and end the span, in order of preference.
 	from, to []tracing.Step
 }{
 	{"queue", []tracing.Step{tracing.Queued}, []tracing.Step{tracing.Admitted}},

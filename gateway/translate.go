@@ -6,13 +6,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// This file turns requests into the store's operations. Every request that has passed validate.go can be
-// translated. The operations share the request's bytes, which must not change afterwards.
+// This file turns validated requests into the store's operations. These share the request's bytes, which must not
+// change afterwards.
 
 // toRange translates a range request.
 func toRange(r *pb.RangeRequest) evaluate.Range {
-	// Do not replace a negative revision with 0. Both normally mean the current revision. But inside a transaction, a
-	// negative revision gives a "compacted" error if the store has ever been compacted.
+	// Do not replace a negative revision with 0. In a transaction, it must fail if the store has ever been compacted.
 	return evaluate.Range{
 		Key:        r.Key,
 		End:        r.RangeEnd,
@@ -48,8 +47,7 @@ func toDelete(r *pb.DeleteRangeRequest) evaluate.DeleteRange {
 // translating one takes a single allocation.
 type translatedTxn struct {
 	txn evaluate.Txn
-	// serializable is set if a read-only transaction has at least one range, all its ranges are serializable, and it
-	// has no nested transaction.
+	// serializable is set if a read-only transaction consists of one or more serializable ranges.
 	serializable bool
 
 	compares [1]evaluate.Compare
@@ -146,8 +144,7 @@ func toCompares(from []*pb.Compare, to []evaluate.Compare) []evaluate.Compare {
 // toCompare translates a comparison. If alwaysTrue is set, the comparison needs no evaluation.
 func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 	cmp = evaluate.Compare{Key: c.Key, End: c.RangeEnd}
-	// As in etcd, the operand in c.TargetUnion counts as 0 or empty if it is missing, or if its type does not match
-	// c.Target.
+	// As in etcd, a missing or mistyped operand counts as 0 or empty.
 	switch c.Target {
 	case pb.Compare_VERSION:
 		u, _ := c.TargetUnion.(*pb.Compare_Version)

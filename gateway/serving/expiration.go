@@ -37,8 +37,7 @@ func expirationOf(pair *dynamiccertificates.DynamicCertKeyPairContent) (first ti
 	return first
 }
 
-// validFrom returns the time from which all certificates in the chain are valid. It returns the zero time if there
-// are no certificates.
+// validFrom returns the time from which the whole chain is valid, or the zero time if pair is nil.
 func validFrom(pair *dynamiccertificates.DynamicCertKeyPairContent) (last time.Time) {
 	if pair == nil {
 		return last

@@ -21,14 +21,12 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// checkInterval is how often Run reloads the TLS files and logs any problem with them. Polling is needed because some
-// file systems send no change notifications.
+// checkInterval is how often Run polls the TLS files. Some file systems send no change notifications.
 const checkInterval = 2 * time.Second
 
 // TLSConfig configures TLS between a member and its clients or its peers.
 type TLSConfig struct {
-	// CertFile and KeyFile name the files of the serving certificate and its key. They are empty if the member does
-	// not serve TLS.
+	// CertFile and KeyFile hold the serving certificate and its key, if the member serves TLS.
 	CertFile string
 	KeyFile  string
 	// DialCertFile and DialKeyFile name the files of the client certificate and key for outgoing connections. They
@@ -42,13 +40,12 @@ type TLSConfig struct {
 	CRLFile string
 	// AllowedNames, if set, lists the common names that are accepted in the other side's certificate.
 	AllowedNames []string
-	// AllowedHosts, if set, requires the other side's certificate to be valid for at least one of these hosts.
-	// Do not set it together with AllowedNames.
+	// AllowedHosts, if set, requires the other side's certificate to be valid for one of these hosts. Do not combine it
+	// with AllowedNames.
 	AllowedHosts []string
 	// DialHost is the name that a server's certificate must have. It defaults to the dialed host.
 	DialHost string
-	// CheckAddress requires a client to connect from a host named in its certificate. The check is skipped if the
-	// certificate names no hosts.
+	// CheckAddress requires a client to connect from a host that its certificate names, if it names any.
 	CheckAddress bool
 	// SelfSigned is set if both ends of a connection use self-signed certificates, which cannot be verified.
 	SelfSigned bool
@@ -86,11 +83,9 @@ type source struct {
 	run func(context.Context)
 	// pair holds the loaded certificate and key. It is nil for other kinds of files.
 	pair *dynamiccertificates.DynamicCertKeyPairContent
-	// loggedNotAfter is the expiry time of the last certificate chain that was logged as expired. It prevents logging
-	// the same chain twice.
+	// loggedNotAfter identifies the last chain that was logged as expired.
 	loggedNotAfter time.Time
-	// loggedNotBefore prevents logging twice that a certificate chain is not yet valid. It holds the NotBefore time of
-	// the last such chain.
+	// loggedNotBefore identifies the last chain that was logged as not yet valid.
 	loggedNotBefore time.Time
 	// lastError is the error message from the last check of the file. Only Run's goroutine accesses it.
 	lastError string
@@ -264,8 +259,8 @@ func (t *TLS) Server() *tls.Config {
 	return c
 }
 
-// ServerRequestingCert is like Server, but the handshake only asks for a client certificate. It neither requires nor
-// verifies one. The caller checks each HTTP request later, with Verify.
+// ServerRequestingCert is like Server, but only requests a client certificate. The caller must check each HTTP request
+// with Verify.
 func (t *TLS) ServerRequestingCert() *tls.Config {
 	if t.controller == nil {
 		return nil
@@ -283,8 +278,8 @@ func (t *TLS) ServerRequestingCert() *tls.Config {
 	return c
 }
 
-// Verify checks the client certificate of an HTTP request, and sets r.TLS.VerifiedChains. It makes the same checks as a
-// handshake with the configuration from [TLS.Server]. If CAs are configured, a request without TLS fails.
+// Verify checks the client certificate of an HTTP request as [TLS.Server] would in a handshake, and sets
+// r.TLS.VerifiedChains.
 func (t *TLS) Verify(r *http.Request) error {
 	if t.ca == nil {
 		return nil
@@ -355,8 +350,7 @@ func (t *TLS) admit(shown []*x509.Certificate) error {
 	return t.revoked.check(shown)
 }
 
-// admitFrom checks a client's certificate chain with TLS.admit. If TLSConfig.CheckAddress is set, it also checks the
-// client's address against the hosts that the certificate names.
+// admitFrom is like admit, but also enforces TLSConfig.CheckAddress.
 func (t *TLS) admitFrom(ctx context.Context, shown []*x509.Certificate, from string) error {
 	if err := t.admit(shown); err != nil || !t.cfg.CheckAddress {
 		return err
@@ -364,8 +358,7 @@ func (t *TLS) admitFrom(ctx context.Context, shown []*x509.Certificate, from str
 	return checkAddress(ctx, shown[0], from)
 }
 
-// checkAddress checks that the client connects from one of the hosts that its certificate names. A certificate
-// that names no hosts passes.
+// checkAddress checks that the client connects from a host that its certificate names, if it names any.
 func checkAddress(ctx context.Context, cert *x509.Certificate, from string) error {
 	host, _, err := net.SplitHostPort(from)
 	if err != nil || len(cert.IPAddresses)+len(cert.DNSNames) == 0 {
@@ -375,8 +368,7 @@ func checkAddress(ctx context.Context, cert *x509.Certificate, from string) erro
 	if len(cert.IPAddresses) > 0 && cert.VerifyHostname(ip) == nil {
 		return nil
 	}
-	// Check whether the address resolves to a name in the certificate. Failing that, check whether a name in
-	// the certificate resolves to the address.
+	// Try a reverse lookup of the address, then a forward lookup of the certificate's names.
 	called, _ := net.DefaultResolver.LookupAddr(ctx, host)
 	for _, name := range called {
 		if cert.VerifyHostname(name) == nil {

@@ -5,13 +5,10 @@ import (
 	"time"
 )
 
-// HandleBatch registers a batch handler for the given methods. Calls that arrive in one socket read form one batch, and
-// get no goroutines of their own. The handler usually runs on the goroutine that reads the connection, and must not
-// block.
+// HandleBatch registers a batch handler for the given methods. Calls that arrive in one socket read form a batch.
 //
-// The handler must do one of two things with each call:
-//   - Pass the call on with Call.Serve.
-//   - Answer the call exactly once through Answers. This may happen later, on another goroutine.
+// The handler must not block. It must either pass each call on with Call.Serve, or answer it exactly once through
+// Answers. It may answer later, on another goroutine.
 //
 // REQUIRES: Server.Serve has not been called.
 func (s *Server) HandleBatch(handler func(calls []*Call), methods ...string) {
@@ -32,7 +29,7 @@ func (s *Call) Message() []byte {
 // Len returns the size of the encoded request.
 func (s *Call) Len() int { return len(s.body) - messagePrefix }
 
-// Serve hands a call from a batch handler (see HandleBatch) over to the registered service.
+// Serve passes a call from a batch handler to the registered service.
 //
 // REQUIRES: the call is unanswered, and the batch handler has not returned.
 func (s *Call) Serve() { s.conn.server.assign(s) }
@@ -40,13 +37,10 @@ func (s *Call) Serve() { s.conn.server.assign(s) }
 // ErrTimeLimit means that a call has exceeded the time limit that was passed to [Call.OnEnd].
 var ErrTimeLimit = errors.New("transport: the call exceeded its time limit")
 
-// OnEnd registers a callback for giving up on a call. The callback runs at most once, on the first of these events:
-//   - The call is canceled, or the client's deadline passes. The callback receives the context's error.
-//   - The server's own timeLimit passes. The callback receives ErrTimeLimit. The call and its context stay open.
+// OnEnd arranges to call onEnd at most once: with the context's error when the context ends, or with ErrTimeLimit at
+// timeLimit. The time limit does not end the call. If the context has already ended, onEnd runs at once.
 //
-// If the context has already ended, OnEnd runs the callback at once.
-//
-// NB: the callback can race with the normal answer. The caller must ensure that only one of them answers the call.
+// NB: onEnd can race with the normal answer. The caller must ensure that only one of them answers the call.
 func (s *Call) OnEnd(onEnd func(error), timeLimit time.Time) {
 	c := s.conn
 	c.mu.Lock()
@@ -76,8 +70,7 @@ func (s *Call) notifyEnded(err error) {
 // block.
 func (s *Call) Flush() { s.conn.flushAsync() }
 
-// Answers collects the answers of a batch handler, so that all answers for a connection go out in one write.
-// It is not safe for concurrent use.
+// Answers collects a batch handler's answers into one write per connection. It is not safe for concurrent use.
 type Answers struct{ conns []*conn }
 
 // Add answers a call. It sends nothing if the call has ended.

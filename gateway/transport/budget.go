@@ -7,58 +7,44 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// This file limits the memory of unread answers. A client may start thousands of calls at once, and the size of an
-// answer is unknown until its handler has run. So the limit is checked when the answer is ready.
-//
-// If the answer to a read-only call does not fit, the answer is dropped. The call runs again once room is reserved for
-// the answer.
+// This file limits the memory of unread answers. The size of an answer is known only after its handler has run. So if
+// the answer to a read does not fit, it is dropped, and the call runs again once room is reserved for it.
 
-// A budget limits the memory held by a connection's unary answers that the client has not read yet. A connection has
-// one budget for each kind of answer: keptAnswers, fittingReads and wideReads. conn.mu guards the budgets.
+// A budget limits the memory of a connection's unread unary answers of one kind. conn.mu guards it.
 //
 // Invariant: on an open connection, budget.waiting is empty unless the budget is full.
 type budget struct {
-	// bytes is the memory charged for queued answers. It includes room reserved for the answers of calls that are
-	// running a second time, after their first answer did not fit.
+	// bytes is the memory charged for queued answers, or reserved for calls that are running again.
 	bytes   int
 	waiting list.List // of *Call
 }
 
 func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 
-// These constants are the kinds of answers, and serve as indexes into conn.budgets. Each kind has its own memory
-// [budget].
-//
-// Several clients may share a connection through a proxy. If one of them does not read its large lists, these lists
-// fill only the budget for wideReads. The other clients' writes and small reads go on.
+// Each kind of answer has its own [budget], because clients may share a connection through a proxy. One client's unread
+// lists must not hold up the others' writes and small reads.
 const (
-	// keptAnswers are short answers, and the answers of calls that are unsafe to repeat. If their memory [budget] is
-	// full, the server still queues them, but makes new calls wait.
+	// keptAnswers are short, or belong to calls that are unsafe to repeat. If their budget is full, they are still
+	// queued, but new calls wait.
 	keptAnswers = iota
-	// fittingReads are answers that fit into their stream's send window, and belong to read-only calls. Such an answer
-	// never waits for the client to read that particular stream.
+	// fittingReads belong to read-only calls, and fit into their stream's send window.
 	fittingReads
-	// wideReads are answers that exceed their stream's send window, and belong to read-only calls. Such an answer
-	// stays queued until the client reads from its stream.
+	// wideReads are like fittingReads, but exceed the window. They stay queued until the client reads the stream.
 	wideReads
 	answerKinds
 )
 
-// errUnread is sent instead of a large answer if the connection's unread answers use too much memory (see
-// maxOverdrawn).
+// errUnread replaces a large answer beyond maxOverdrawn.
 //
-// NB: the gRPC code must not suggest that the call was refused. Clients would otherwise retry a write that has already
-// taken effect.
+// NB: its code must not suggest that the call was refused, or clients would retry a write that has taken effect.
 var errUnread = status.Error(codes.Unknown,
 	"transport: the request was executed, but its response was dropped because the client has too many unread responses on this connection")
 
-// budgetLocked returns the connection's memory [budget] that an answer of the given size counts against. It also
-// reports whether the call must wait for room in that budget.
+// budgetLocked returns the budget for an answer, and reports whether the call must wait for room in it.
 func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	switch {
 	case s.budget != nil:
-		// The call is running again, because its first answer did not fit in the budget. Room for the new answer is
-		// already reserved.
+		// The call is running again, and room for its answer is reserved.
 		return s.budget, false
 	case !repeatable || s.headerSent:
 		return &s.conn.budgets[keptAnswers], false
@@ -70,19 +56,17 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	return b, b.full()
 }
 
-// chargeOf returns the number of bytes to charge to a memory [budget] for an answer of the given size. The charge stays
-// the same until the whole answer is sent, because one unsent byte may keep the whole buffer in memory.
+// chargeOf returns the charge for an answer of the given size. It applies until the last byte is sent, because that
+// byte may pin the whole buffer.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
-// chargeLocked counts the call's answer against budget b. If the call has already reserved room in b, the new charge
-// replaces the reservation. The caller computes the charge with chargeOf.
+// chargeLocked counts the call's answer against b, replacing any reservation.
 func (s *Call) chargeLocked(b *budget, charge int32) {
 	b.bytes += int(charge - s.charge)
 	s.budget, s.charge = b, charge
 }
 
-// dischargeLocked removes a finished call from the [budget] that limits the memory of unread answers. It then resumes
-// waiting calls if there is room.
+// dischargeLocked removes a finished call from its budget, and resumes waiting calls if there is room.
 func (c *conn) dischargeLocked(s *Call) {
 	b := s.budget
 	if s.budgetElem != nil {
@@ -94,8 +78,8 @@ func (c *conn) dischargeLocked(s *Call) {
 	c.resumeLocked(b)
 }
 
-// postponeLocked makes a call wait until budget b has room for its answer. If the connection has no memory left to hold
-// the request meanwhile, postponeLocked resets the call and returns false.
+// postponeLocked makes a call wait for room in b. If there is no memory to hold its request, it resets the call and
+// returns false.
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.copyBody()
