@@ -11,19 +11,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// One request may delete any number of keys: a range, or all keys of a lease. If there are many keys, the log
-// does not list them. Instead it holds a BulkDelete with the keys' bounds, their count and the revision. All
-// replicas have the same versions before that revision, so every replica finds the same keys.
+// A request that deletes many keys is logged as a BulkDelete, which does not list them. Every replica finds the same
+// keys in its own state.
 //
-// Applying a BulkDelete writes one row, which hides the keys from that revision on. Their tombstones are
-// written later, in small batches, while other requests are served (bulk_tombstones.go). So neither the memory use
-// nor the delay of other requests grows with the number of deleted keys.
+// Applying a BulkDelete writes one row, which hides the keys. Their tombstones follow in small batches
+// (bulk_tombstones.go), so neither memory use nor the delay of other requests grows with the number of keys.
 //
 // Two invariants hold:
 //
-//  1. A BulkDelete deletes only versions from earlier revisions. No other change in its own revision touches
-//     a key that it deletes.
-//  2. A reader never misses a deletion: it finds either the pending BulkDelete or the tombstone (see Store.view).
+//  1. A BulkDelete deletes only versions from earlier revisions. No other change in its revision touches its keys.
+//  2. A reader always finds either the pending BulkDelete or the tombstone (see Store.view).
 
 // BulkDelete deletes the keys in [First, Last] that exist before its revision. If Lease is not 0, it deletes only the
 // keys of that lease.
@@ -79,8 +76,8 @@ type bulkDelete struct {
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
 type bulkDeletes []*bulkDelete
 
-// deletes reports whether a BulkDelete hides a version of key from a read at maxRev. modRev is the version's revision.
-// getLease returns the version's lease, and is called only if a BulkDelete revokes a lease.
+// deletes reports whether a BulkDelete hides key's version at modRev from a read at maxRev. It calls getLease only if
+// it needs the version's lease.
 func (bd bulkDeletes) deletes(key []byte, modRev, maxRev int64, getLease func() (int64, error)) (bool, error) {
 	h := Head{Mod: modRev}
 	known := false
@@ -102,14 +99,12 @@ func (bd bulkDeletes) deletes(key []byte, modRev, maxRev int64, getLease func() 
 	return false, nil
 }
 
-// deletesHead reports whether a BulkDelete in bd deletes a version of key. h is that version's metadata. BulkDeletes
-// with a revision greater than maxRev are ignored.
+// deletesHead reports whether a BulkDelete up to maxRev deletes version h of key.
 func (bd bulkDeletes) deletesHead(key []byte, h Head, maxRev int64) bool {
 	return bd.next(key, h, maxRev) != 0
 }
 
-// next returns the revision of the first BulkDelete that deletes the given version. It ignores BulkDeletes after
-// maxRev, and returns 0 if it finds none.
+// next returns the revision of the first BulkDelete up to maxRev that deletes version h of key, or 0.
 func (bd bulkDeletes) next(key []byte, h Head, maxRev int64) int64 {
 	for _, d := range bd {
 		if d.Rev.Main > maxRev {
@@ -122,14 +117,12 @@ func (bd bulkDeletes) next(key []byte, h Head, maxRev int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a BulkDelete revokes the given lease and has the given key within its bounds. Such a
-// BulkDelete finds its keys in the lease index, so the key's row there must stay until the BulkDelete has read it.
+// mayUseRow reports whether a BulkDelete of lease may read key's row in the lease index. The row must stay until then.
 func (bd bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// needs reports whether a BulkDelete has yet to read key's row in the lease index. A BulkDelete that revokes a lease
-// reads the lease's rows in key order, so it needs only the rows that sort after its current position.
+// needs reports whether a BulkDelete has yet to read key's row in the lease index.
 //
 // REQUIRES: Store.commitMu is held.
 func (bd bulkDeletes) needs(lease int64, key []byte) bool {
@@ -138,8 +131,7 @@ func (bd bulkDeletes) needs(lease int64, key []byte) bool {
 	})
 }
 
-// mayDetach reports whether the lease index might still attach the given key to the given lease, although the key is
-// deleted. A BulkDelete hides its keys at once, but removes them from the index only later.
+// mayDetach reports whether a BulkDelete may have deleted key without yet removing it from the lease index.
 func (bd bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
@@ -171,14 +163,12 @@ func (s *Store) pending() bulkDeletes {
 	return nil
 }
 
-// view returns a new iterator and the pending BulkDeletes. A pending BulkDelete has not written all its tombstones yet,
-// so the iterator might still see keys that are already deleted.
+// view returns a new iterator, and the pending BulkDeletes, whose keys the iterator may still see.
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		ingestsAtStart := s.ingestCount.Load()
-		// Load the pending BulkDeletes before opening the iterator. Otherwise a BulkDelete could finish in between, and
-		// the reader would see neither it nor its tombstones. A BulkDelete that is added in between does not matter,
-		// because it is newer than the revision being read.
+		// Load the BulkDeletes first, or one could finish in between, and the reader would see neither it nor its
+		// tombstones. One that is added in between is newer than the read.
 		pending := s.pending()
 		if s.beforeViewHook != nil {
 			s.beforeViewHook()
@@ -187,16 +177,14 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 		if err != nil || s.ingestCount.Load() == ingestsAtStart {
 			return it, pending, err
 		}
-		// A raft snapshot was ingested after the list of pending BulkDeletes was loaded. The list may lack the
-		// snapshot's BulkDeletes, so try again.
+		// A raft snapshot was ingested meanwhile, and pending may lack its BulkDeletes.
 		if err := it.Close(); err != nil {
 			return nil, nil, err
 		}
 	}
 }
 
-// addIngestedBulk adds the BulkDeletes of a received snapshot to the store's pending list, and drops duplicates. It is
-// called before the snapshot's rows are ingested.
+// addIngestedBulk adds a snapshot's BulkDeletes to the pending list, before the snapshot's rows are ingested.
 func (s *Store) addIngestedBulk(more bulkDeletes) {
 	s.noteBulk(more...)
 	l := append(slices.Clone(s.pending()), more...)
@@ -218,8 +206,7 @@ func (s *Store) setPending(bd bulkDeletes) {
 // LastBulk returns an upper bound on the revisions of the store's BulkDeletes, pending or finished.
 func (s *Store) LastBulk() int64 { return s.lastBulk.Load() }
 
-// noteBulk raises s.lastBulk to the highest revision of the given bulk deletes. Only Open and the goroutine that
-// applies log entries call it.
+// noteBulk raises s.lastBulk to the highest revision in l. Only Open and the applying goroutine call it.
 func (s *Store) noteBulk(l ...*bulkDelete) {
 	for _, d := range l {
 		s.lastBulk.Store(max(s.lastBulk.Load(), d.Rev.Main))
@@ -252,10 +239,7 @@ func (b *Batch) addBulk(r *effectReader) error {
 	return b.pb.Set(b.store.group.bulkKey(nil, d.Rev), d.encode(), nil)
 }
 
-// encode returns the value of the row that stores a pending bulk delete (a 'b' row). The encoding is part of the file
-// format, and should not be changed.
-//
-// The row holds d's fields in order, except the revision. Numbers are varints, and byte strings have a length prefix.
+// encode returns the value of d's 'b' row. The encoding is part of the file format, and should not be changed.
 func (d *bulkDelete) encode() []byte {
 	e := Effects{}
 	for _, v := range []int64{d.Keys, d.KeyBytes, d.Lease} {
@@ -299,8 +283,7 @@ func decodeBulk(key, row []byte) (*bulkDelete, error) {
 	return d, nil
 }
 
-// viewBulk returns the BulkDeletes whose tombstones are not all written yet. It reads the BulkDeletes from the given
-// iterator's view of the database.
+// viewBulk returns the BulkDeletes that are pending in the iterator's view.
 func (s *Store) viewBulk(it *engine.Iterator) (bd bulkDeletes, err error) {
 	lower, upper := s.group.bounds(tableBulk)
 	rows, err := it.Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{LowerBound: lower, UpperBound: upper}})

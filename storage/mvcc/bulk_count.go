@@ -27,8 +27,7 @@ type Selected struct {
 	First, Last []byte
 }
 
-// Change updates sel's counts and bounds after key has changed from version prev to version cur. prevLive and curLive
-// report whether the key exists before and after the change.
+// Change updates sel after key has changed from prev to cur. prevLive and curLive report whether these versions exist.
 func (sel *Selected) Change(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
 	had, has := s.has(key, prev, prevLive), s.has(key, cur, curLive)
 	switch {
@@ -52,8 +51,8 @@ func (sel *Selected) add(key []byte) {
 	}
 }
 
-// ErrUnsettled means that keys cannot be counted now, and that the caller should retry. Either a large log entry is
-// only partly applied (see long_entry.go), or the revision to count at has just been compacted.
+// ErrUnsettled means that keys cannot be counted while a long entry or a compaction is being applied. The caller should
+// retry.
 var ErrUnsettled = errors.New("mvcc: cannot count keys while a large write or a compaction is being applied")
 
 // Select counts the keys of a selection at the newest applied revision.
@@ -86,14 +85,12 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 // head returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
 func (s *Store) head() int64 {
-	// s.Revision() counts only this group's changes, whereas a compaction is cluster-wide. So s.Compacted() can be the
-	// greater of the two. The compacted revision is safe to read, because a compaction takes effect only after all
-	// earlier changes are applied.
+	// Compactions are cluster-wide, so one can pass this group's last change. It takes effect only after all earlier
+	// changes are applied.
 	return max(s.Revision(), s.Compacted())
 }
 
-// selectAttached counts the keys that are attached to a lease. It reads the lease index (the 'a' rows), which has no
-// old versions. So it can count only at the newest applied revision.
+// selectAttached counts a lease's keys at the newest applied revision. The lease index has no older versions.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
 	compacted := s.Compacted() // Read before opening the view, so that the view has all changes up to this revision.
 	lower, upper := s.group.span()
@@ -110,8 +107,7 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// A very large log entry is written in several batches (see [Store.IsLong]). The keys cannot be counted until its
-	// last batch is written.
+	// The keys cannot be counted while a long entry is partly written (see [Store.IsLong]).
 	unfinished, err := viewRevision(view, s.group.metaKey(metaUnfinished))
 	if err != nil {
 		return n, err
@@ -123,8 +119,7 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// Find the keys as a bulk delete would. The lease's current keys are exactly those that a revocation at the next
-	// revision would delete.
+	// Find the keys that a revocation at the next revision would delete.
 	all := &bulkDelete{BulkDelete: BulkDelete{Rev: Revision{Main: n.At + 1}, Lease: sel.Lease, First: sel.Span.Key}}
 	keys, err := s.bulkKeysIn(ctx, view, all, sel.Span, pending)
 	if err != nil {
@@ -147,8 +142,8 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	return n, keys.err
 }
 
-// ChangedSince finds the keys in span that may have changed after revision rev, and adds them to the given set. ok is
-// false if the store has more than limit changes after rev, or if the changes cannot be listed.
+// ChangedSince adds to keys each key in span that may have changed after rev. ok is false if the store has more than
+// limit changes after rev, or cannot list them.
 func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit int, keys map[string]struct{}) (ok bool, err error) {
 	_, upper := s.group.bounds(tableRevs)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: s.group.revsKey(nil, Revision{Main: rev + 1}), UpperBound: upper})
@@ -185,15 +180,14 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 	return true, it.Error()
 }
 
-// Reselect updates old, an earlier result of Select, to the newest applied revision. It does so by reading the
-// changes since old.At. ok is false if there are too many changes, or if they cannot be listed.
+// Reselect brings an earlier result of Select up to date. ok is false if the changes since then are too many, or cannot
+// be listed.
 func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
 	n = old
 	// Set n.At before calling ChangedSince. Otherwise ChangedSince could miss a change at or below n.At.
 	n.At = s.head()
 	keys := map[string]struct{}{}
-	// Give up if the number of changes exceeds about a sixteenth of the number of keys. A new scan is then cheaper,
-	// because processing one change costs about as much as scanning sixteen keys.
+	// One change costs about as much as scanning sixteen keys. Give up once a new scan would be cheaper.
 	ok, err = s.ChangedSince(ctx, sel.Span, old.At, int(old.Keys/16)+stepsPerCheck, keys)
 	for key := range keys {
 		if !ok || err != nil {

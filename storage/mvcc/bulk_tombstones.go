@@ -16,23 +16,18 @@ import (
 type bulkKeys struct {
 	store *Store
 	d     *bulkDelete
-	// scan reads the keys as they were just before the bulk delete. It is set only if the bulk delete is for a key
-	// range.
+	// scan reads the keys as they were just before d. It is set only if d deletes a range.
 	scan *Scanner
-	// attached is an iterator over a lease's keys in the lease index. It is set only if the bulk delete revokes a
-	// lease.
+	// attached iterates over the lease index. It is set only if d revokes a lease.
 	attached *engine.Iterator
-	// data is an iterator for looking up the versions of a lease's keys. It is set only if the bulk delete revokes a
-	// lease.
+	// data looks up the versions of the attached keys.
 	data *engine.Iterator
 	// earlier holds the pending bulk deletes whose revisions are lower than that of bulkKeys.d.
 	earlier bulkDeletes
 	begun   bool
-	// visitSpared makes the iterator also visit keys that the lease index still lists, but that were deleted or
-	// detached from the lease before the bulk delete.
+	// visitSpared makes next stop at spared keys too.
 	visitSpared bool
-	// spared is set if the bulk delete skips the current key, because the key is already deleted or no longer belongs
-	// to the lease.
+	// spared is set if the current key is in the lease index, but was deleted or detached before d.
 	spared bool
 
 	key  []byte
@@ -40,10 +35,9 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys that d deletes and that have no tombstone yet. It shares the read view of
-// the given iterator. It skips the keys that an earlier BulkDelete in unfinishedDeletes has already deleted.
+// bulkKeys returns the keys of d that have no tombstone in the given iterator's view.
 //
-// REQUIRES: unfinishedDeletes includes every earlier BulkDelete that is pending in the read view.
+// REQUIRES: unfinishedDeletes includes every earlier BulkDelete that is pending in that view.
 func (s *Store) bulkKeys(
 	ctx context.Context, it *engine.Iterator, d *bulkDelete, unfinishedDeletes bulkDeletes,
 ) (*bulkKeys, error) {
@@ -126,8 +120,8 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	return true
 }
 
-// newestVersion returns the metadata of key's newest version at or below the given main revision. live is false if
-// there is no such version, or if it is a tombstone. *seek is scratch space.
+// newestVersion returns the Head of key's newest version up to main. live is false if that is missing or a tombstone.
+// *seek is scratch space.
 func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, main int64) (h Head, live bool, err error) {
 	*seek = s.group.dataSeek((*seek)[:0], key, main)
 	if !data.SeekPrefixGE(*seek) {
@@ -166,19 +160,18 @@ func (k *bulkKeys) close() error {
 	return err
 }
 
-// ErrBulkDiffers means that this replica has diverged. The number or total size of the keys that the replica found for
-// a [BulkDelete] differs from the value in the raft log entry. The deletion is completed anyway.
+// ErrBulkDiffers means that this replica has diverged: its keys for a [BulkDelete] do not match the logged count or
+// size. The deletion is completed anyway.
 var ErrBulkDiffers = errors.New("mvcc: this replica has diverged: a bulk delete found keys " +
 	"whose count or total size does not match the raft log entry")
 
-// WriteTombstones writes up to n tombstones for keys that a [BulkDelete] has deleted. It reports whether more
-// tombstones remain to be written. Any goroutine may call it. It blocks [Batch.Commit] while it writes.
+// WriteTombstones writes up to n tombstones of a [BulkDelete], and reports whether more remain. Any goroutine may call
+// it. It blocks [Batch.Commit] while it writes.
 func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err error) {
 	if len(s.pending()) == 0 {
 		return false, nil
 	}
-	// NB: holding s.scrubMu keeps out Scrub, [Ingest.Commit] and concurrent calls of WriteTombstones. So no other
-	// goroutine can remove a BulkDelete from s.pending() until this function returns.
+	// NB: while s.scrubMu is held, no other goroutine can remove a BulkDelete from s.pending().
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
 	if len(s.pending()) == 0 {
@@ -188,16 +181,14 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	var keys []bulkKey
 	exhausted := false
 	if d.Lease == 0 {
-		// Scan for the keys before locking s.commitMu. The scan can be slow, because it might have to step over any
-		// number of already deleted keys.
+		// Scan before locking s.commitMu, because the scan may have to step over many deleted keys.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: hold s.commitMu from this scan until d.at, the scan's position, is updated. Batch.Commit relies on the
-		// scan to delete the lease index rows that sort after d.at (see bulkDeletes.needs). Without the lock, the scan
-		// might already have passed such a row, which could then stay forever.
+		// NB: hold s.commitMu until d.at is updated. Batch.Commit leaves the lease index rows after d.at for this scan
+		// to delete, so a row that the scan had already passed would stay forever.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -223,8 +214,7 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 type bulkKey struct {
 	key   []byte
 	lease int64
-	// spared is set if the key gets no tombstone. This happens when a revocation finds a stale row in the lease index:
-	// the key had already been deleted, or had left the lease.
+	// spared is set if the key gets no tombstone, because its row in the lease index is stale.
 	spared bool
 }
 
@@ -254,8 +244,7 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes the tombstones for the next batch of d's keys, and records d's progress. It also updates the
-// lease index (see detachDeleted). laterDeletes holds the pending BulkDeletes after d.
+// writeTombstones writes the tombstones for keys, updates the lease index, and records d's progress.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey, isLastBatch bool) (err error) {
@@ -290,9 +279,8 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	return nil
 }
 
-// detachDeleted removes d's keys from the lease index. A key stays in the index in two cases:
-//   - It was put again with the same lease.
-//   - A later BulkDelete revokes the lease. That BulkDelete reads the index to find its keys.
+// detachDeleted removes d's keys from the lease index. A key stays if it was put again with the same lease, or if a
+// later BulkDelete needs its row.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
@@ -333,14 +321,11 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	return nil
 }
 
-// attachedAgain reports whether a key was put with the same lease again after its bulk delete at minRev. If so, the key
-// must stay in the lease index. seekKey is the engine key at which the key's versions begin.
+// attachedAgain reports whether a key was put with the same lease after its bulk delete at minRev. The key's versions
+// begin at seekKey.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
-	// Check every version back to the newest fully applied one, because a long entry may be partly written.
-	//
-	// For example, a long entry revokes the lease and then puts the key without a lease. The put is written first, so
-	// the newest version has no lease. But the revocation is still to come, and must find the key in the lease index
-	// (TestTombstonesAmidLongEntry).
+	// Check every version back to the newest fully applied one. A partly written long entry may still revoke that
+	// version's lease, and must then find the key in the lease index (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

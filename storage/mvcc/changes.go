@@ -10,11 +10,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Changes calls fn for every change in span with a main revision in [from, to]. The events are in revision order, and
-// have no PrevKv. The store must have applied all its changes with revisions in [from, to].
+// Changes calls fn for every change in span with a main revision in [from, to], in order, until fn fails. The events
+// have no PrevKv. If from is below the compacted revision, Changes returns ErrCompacted without calling fn.
 //
-// If from is below the compacted revision, Changes returns ErrCompacted without calling fn. If fn fails, Changes stops
-// and returns that error.
+// REQUIRES: the store has applied its changes in [from, to].
 func (s *Store) Changes(ctx context.Context, span Span, from, to int64, fn func(*mvccpb.Event) error) error {
 	if span.Single() {
 		return s.changesOfKey(ctx, span.Key, from, to, fn)
@@ -49,11 +48,11 @@ func (s *Store) HasChange(ctx context.Context, rev int64) (bool, error) {
 	return found, w.err
 }
 
-// HasApplied reports whether the store has applied the given encoded [Effects]. It compares them with the changes that
-// are stored at the same revisions. It returns ErrCompacted if a compaction might have removed some of those changes.
+// HasApplied reports whether the encoded [Effects] match the changes stored at their revisions. It may return
+// ErrCompacted.
 //
 // REQUIRES: the effects create a revision, and change only keys.
-// REQUIRES: [Store.Scrub] deletes no compacted versions during the call.
+// REQUIRES: [Store.Scrub] deletes nothing during the call.
 func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 	revisions, err := RevisionsOf(effects)
 	if err != nil {
@@ -68,8 +67,7 @@ func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 	}
 	defer w.close()
 	var main int64
-	// nextIs reads the next stored change, and reports whether it is the expected one. The change must have the
-	// expected main revision, a key in the range [first, last], and the given encoded record.
+	// nextIs reports whether the next stored change has revision main, a key in [first, last], and the given record.
 	nextIs := func(first, last, record []byte) bool {
 		if !w.next() || w.rev.Main != main || bytes.Compare(w.key, first) < 0 || bytes.Compare(w.key, last) > 0 {
 			return false
@@ -282,8 +280,7 @@ func recordAt(data *engine.Iterator, rowKey, key []byte, rev Revision) ([]byte, 
 	return rec, nil
 }
 
-// makeEvent builds the event for a stored version of key. rec is the version's row in [tableData], and is empty for a
-// tombstone. makeEvent copies key and rec.
+// makeEvent builds an event from copies of key and rec. rec is a row of [tableData], and is empty for a tombstone.
 func makeEvent(key, rec []byte, rev Revision) (*mvccpb.Event, error) {
 	buf := make([]byte, len(key)+len(rec))
 	copy(buf[copy(buf, key):], rec)

@@ -2,18 +2,13 @@ package mvcc
 
 import "sync"
 
-// Each page of a paged list reports how many keys remain. Counting the remaining keys for every page would take
-// n²/(page size) steps for n keys. All pages are read at the same revision, so each page instead caches the count for
-// the next page.
-//
-// After a page that ends with key k, the next page covers [k+"\x00", end). Its count is the previous count minus the
-// number of keys returned.
+// Each page of a list reports how many keys remain. Counting them every time would take quadratic time, so each page
+// caches the count for the next.
 
 const (
 	// countsSize is the maximum number of cached counts. Eviction is harmless: the keys are just counted again.
 	countsSize = 1024
-	// maxCountKeyBytes limits the combined length of a span's start and end keys. If they are longer, the span's
-	// count is not cached.
+	// maxCountKeyBytes limits the combined length of a cached span's start and end keys.
 	maxCountKeyBytes = 4096
 )
 

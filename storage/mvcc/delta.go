@@ -9,11 +9,10 @@ import (
 // not wait for Pebble to flush its memtables. It must be closed, and is not safe for concurrent use.
 type Delta struct{ w *walk }
 
-// OpenDelta pins a view of the versions whose main revision is in [from, to]. If a bulk delete in that range
-// still lacks tombstones, ok is false; the caller must then call FinishDeletes and try again.
+// OpenDelta pins a view of the versions whose main revision is in [from, to]. If ok is false, tombstones are missing:
+// call FinishDeletes and try again.
 //
-// NB: the view is complete only from the compacted revision on. Read the compacted revision after OpenDelta returns,
-// because a concurrent compaction can raise it.
+// NB: the view is complete only from the compacted revision on. Read that revision after OpenDelta returns.
 func OpenDelta(ctx context.Context, stores []*Store, from, to int64) (d *Delta, ok bool, err error) {
 	w, err := newWalk(ctx, stores, Span{}, from, to)
 	if err != nil {
@@ -32,8 +31,7 @@ func (d *Delta) Next() bool { return d.w.next() }
 // Revision returns the revision of the current version, without reading its value.
 func (d *Delta) Revision() Revision { return d.w.rev }
 
-// Read fills v with the version at the iterator's position. The key and value in v are valid until the next method call
-// on d.
+// Read fills v with the current version. Its key and value are valid until the next call on d.
 func (d *Delta) Read(v *Version) error {
 	rec, err := d.w.record()
 	if err != nil {

@@ -142,8 +142,8 @@ func (e *Effects) LeaseLeave(id int64, g GroupID) {
 	e.num(int64(g))
 }
 
-// effectFields lists the fields of each kind of effect, with one letter per field: n for a number, and b for a byte
-// string. An effectRecords ends with a list of rows, which is not described here.
+// effectFields lists the fields of each kind of effect: n for a number, b for a byte string. It omits the rows of
+// effectRecords.
 var effectFields = [...]string{
 	effectRevision: "n", effectPut: "nbnnnnb", effectDelete: "nbn", effectGrant: "nn", effectRevoke: "n", effectCheckpoint: "nn",
 	effectCompact: "n", effectJoin: "nn", effectLeave: "nn", effectRecords: "bnn", effectBulk: "nnnnbb", effectTime: "n",

@@ -12,17 +12,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// If a replica needs log entries that have been truncated, it receives its group's rows instead. An Export packs the
-// rows into chunks, and an Ingest on that replica consumes the chunks. There are two kinds of chunk:
+// A raft snapshot is a group's rows, which an Export packs into chunks for an Ingest:
 //
 //	rows   1 | key length | key | value length | value | ... | checksum (4)
 //	end    2 | number of rows (8) | checksum (4)
 //
-// The lengths are varints, and the rows are in key order across all chunks. The checksum is the CRC-32C of all chunks
-// so far, without their checksums. So the receiver notices at once if a chunk is missing, repeated, or from another
-// export. The format is part of the protocol between members, and should not be changed; a kind of chunk may be added.
-//
-// An Export omits the rows metaClosed and metaRestored, because they describe the member and not the group.
+// Lengths are varints, and rows are in key order. The checksum is the CRC-32C of all chunks so far, without their
+// checksums, so it also reveals a missing or repeated chunk. The format is part of the protocol between members, and
+// should not be changed; a kind of chunk may be added.
 const (
 	chunkRows = 1
 	chunkEnd  = 2
@@ -57,8 +54,7 @@ type Export struct {
 	maxBytes int
 	applied  Applied
 	conf     []byte
-	// closedKey and restoredKey are the keys of the metadata rows metaClosed and metaRestored. The export skips both
-	// rows.
+	// closedKey and restoredKey name the rows that are not exported, because they describe the member, not the group.
 	closedKey, restoredKey []byte
 	sums                   chunkSums
 	rows                   uint64
@@ -68,9 +64,7 @@ type Export struct {
 }
 
 // Export waits for the memtables to be flushed, and pins a view of the applied state. It may be called concurrently
-// with any method.
-//
-// The caller reads the view in chunks of about maxBytes, which must be positive. A large row can make a chunk larger.
+// with any method. maxBytes is the approximate size of a chunk, and must be positive.
 func (s *Store) Export(maxBytes int) (*Export, error) {
 	lower, upper := s.group.span()
 	it, err := engine.NewFileIter(context.Background(), s.db, lower, upper)

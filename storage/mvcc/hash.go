@@ -10,11 +10,7 @@ import (
 )
 
 // HashKV returns a checksum of the versions up to rev that survive the last compaction. A rev of 0 means the current
-// revision.
-//
-// The checksum is the same on every member, even if some have not deleted their compacted versions yet. etcd computes
-// the same checksum after the same requests: the CRC-32C of each revision and its KeyValue, in revision order (etcd,
-// storage/mvcc/hash.go).
+// revision. The checksum does not depend on the scrub's progress, and equals etcd's (etcd, storage/mvcc/hash.go).
 func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, compacted int64, err error) {
 	if rev <= 0 {
 		rev = s.Revision()
@@ -26,9 +22,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV, but for several stores. The hash depends on the compacted revision. HashKV uses the
-// highest compacted revision among the stores, and returns that revision too. Pass minCompacted to hash as if a later
-// compaction had happened.
+// HashKV is like Store.HashKV, but for several stores. It uses and returns their highest compacted revision, or
+// minCompacted if that is higher.
 //
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
@@ -44,10 +39,8 @@ func HashKV(
 	if maxCompacted = compactedIn(stores, minCompacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// etcd skips a version at or below the compacted revision unless it is still its key's current value at rev.
-	//
-	// Copy a quirk of etcd: if no key exists at rev, etcd hashes every version that was current at the compacted
-	// revision.
+	// Up to the compacted revision, etcd hashes only the versions that are current at rev. If no key exists at rev, it
+	// instead hashes those that were current at the compacted revision.
 	liveRev := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err

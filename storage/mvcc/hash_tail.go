@@ -2,13 +2,9 @@ package mvcc
 
 import "context"
 
-// HashTail lets a member report the hash at the compacted revision, as etcd does. After a new compaction, that hash has
-// two parts:
-//
-//   - The head covers the versions up to the previous compaction that survive the new one. These versions can still be
-//     read later.
-//   - The tail covers all changes between the two compactions. [Store.Scrub] deletes some of them, so a HashTail
-//     saves their checksum beforehand.
+// HashTail lets a member report the hash at the compacted revision, as etcd does. It saves the checksum of the changes
+// between the last two compactions, the tail, before [Store.Scrub] deletes any. The older versions in the hash, the
+// head, can be read later.
 type HashTail struct {
 	// From is the revision of the previous compaction. The checksum covers the changes after it.
 	From int64
@@ -22,11 +18,10 @@ type HashTail struct {
 	isFullHash bool
 }
 
-// NewHashTail hashes the changes between the previous compaction and a new one at the given revision. Call it before
-// the new compaction is scrubbed. It returns nil if that scrub is done, or if the stores are scrubbed up to different
-// revisions, as can happen after a restart.
+// NewHashTail hashes the changes between the previous compaction and a new one. It returns nil if the new one is
+// already scrubbed, or if the stores are scrubbed up to different revisions.
 //
-// REQUIRES: all changes up to the given revision are applied, and [Store.Scrub] is not running.
+// REQUIRES: all changes up to the new compaction are applied, and [Store.Scrub] is not running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
 	t := &HashTail{From: stores[0].Scrubbed(), To: to}
 	if t.From >= to || !areScrubbed(stores, t.From) {
@@ -38,8 +33,7 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	}
 	var h hasher
 	first := t.From + 1
-	// If no key is left, a quirk of etcd makes the head of the hash (see [HashTail]) cover versions that the new
-	// compaction frees (see [HashKV]). These versions cannot be read later, so hash the head now too.
+	// If no key is left, the head includes versions that the scrub will delete (see [HashKV]), so hash it now too.
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}
@@ -70,11 +64,8 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the hash at revision t.To, as if the compaction at t.To had not happened yet. It hashes the versions
-// up to t.From, which it reads from the stores, and combines the result with the saved checksum of the later changes
-// (see [HashTail]).
-//
-// compactedRev must return the current compacted revision.
+// HashKV returns the hash at t.To, as if the compaction at t.To had not happened yet. compactedRev must return the
+// current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {
 	if t.isFullHash {
 		return t.sum, nil
