@@ -54,8 +54,7 @@ func screenOf(out io.Writer, environ []string) *screen {
 		s.pager = pager
 	}
 	if _, given := env("LESS"); !given {
-		// With the options FRX, the pager "less" exits if the text fits on the screen, shows colours, and does not
-		// clear the screen on exit.
+		// FRX makes less exit if the text fits the screen, show colours, and leave the text on the screen.
 		s.environ = append(slices.Clone(environ), "LESS=FRX")
 	}
 	return s
@@ -81,8 +80,8 @@ func colour(text, code string) string {
 	return style(code) + text + style(uncoloured)
 }
 
-// output runs a callback that writes the command's output. The text is buffered and escaped, and on a terminal it is
-// shown in a pager. It is not an error if the pager or the other end of a pipe stops reading early.
+// output calls write with the command's output, which is buffered, escaped and, on a terminal, paged. It is not an
+// error if the reader stops early.
 func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) error {
 	to := terminal.Raw(cmd.OutOrStdout())
 	withColours := func(out *terminal.Writer) error {
@@ -100,8 +99,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
-	// A closed output, as in "pebbledash ... | head", is not an error. But an EPIPE in err could also come from a
-	// connection to a server. Flush tells them apart: it fails with EPIPE only if the output is closed.
+	// A closed output, as in "pebbledash ... | head", is not an error. Only Flush can tell, because an EPIPE in err may
+	// come from a server connection.
 	flushErr := out.Flush()
 	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		return nil

@@ -30,8 +30,7 @@ const (
 	// A progress bar is between minBarWidth and maxBarWidth columns wide.
 	minBarWidth = 10
 	maxBarWidth = 30
-	// barTextWidth is the number of columns reserved for the text. It is fixed, so that the bar keeps its width
-	// when the numbers change.
+	// barTextWidth is the number of columns reserved for the text, so that changing numbers do not resize the bar.
 	barTextWidth = 52
 	// A terminal is redrawn every barInterval. Other outputs get a new line every lineInterval.
 	barInterval  = 100 * time.Millisecond
@@ -62,8 +61,7 @@ func (l *liveLine) show(now time.Time, fraction float64, text string) {
 		text = withBar(fraction, text, columns)
 	}
 	text = terminal.EscapeText(text)
-	// \x1b[K clears the rest of the row. If the text fills its last row exactly, \x1b[K would erase the last
-	// character. Add a space in that case.
+	// Add a space if the text fills its last row, or \x1b[K (clear to end of row) would erase the last character.
 	if utf8.RuneCountInString(text)%columns == 0 {
 		text += " "
 	}
@@ -131,8 +129,7 @@ func newProgress(out io.Writer, what string, total int64) *progress {
 	return p
 }
 
-// set records the processed and total bytes, and a note to show after the numbers. It redraws the display if an update
-// is due.
+// set updates the progress, and redraws it if due. note is shown after the numbers.
 func (p *progress) set(done, total int64, note string) {
 	p.done, p.total, p.note = done, total, note
 	if now := time.Now(); p.line.due(now) {

@@ -6,8 +6,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// newProxyStubCommands returns stubs for etcd's proxy commands. Each stub tells the user to run etcd's own proxy,
-// which also works with Pebbledash as its backend.
+// newProxyStubCommands returns stubs that refer the user to etcd's proxy commands, which also work with Pebbledash.
 func newProxyStubCommands() []*cobra.Command {
 	var cmds []*cobra.Command
 	for _, c := range []struct{ use, instead string }{

@@ -28,8 +28,7 @@ type section struct {
 	// flags maps keys of the configuration file to flag names. It overrides the default flag name,
 	// section.prefix + key.
 	flags map[string]string
-	// ignoredKeys holds the keys of etcd's configuration file that have no flag and no effect here. Each value explains
-	// why the key is ignored.
+	// ignoredKeys maps each key that has no effect in Pebbledash to the reason.
 	ignoredKeys map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
@@ -62,8 +61,7 @@ var (
 				"allowed-cn": "peer-cert-allowed-cn", "allowed-hostname": "peer-cert-allowed-hostname",
 				"allowed-hostnames": "peer-cert-allowed-hostname",
 			}},
-			// In etcd's file, a certificate revocation list (CRL) cannot be set in the transport-security sections. It
-			// is set in the next two sections, which are named after fields of etcd's embed.Config.
+			// etcd's file can set a CRL only in these two sections, which are named after fields of embed.Config.
 			"clienttlsinfo":  {onlyListed: true, flags: map[string]string{"crlfile": "client-crl-file"}},
 			"peertlsinfo":    {onlyListed: true, flags: map[string]string{"crlfile": "peer-crl-file"}},
 			"socket-options": {prefix: "socket-"},
@@ -86,10 +84,8 @@ type fileReader struct {
 	errs     []error
 }
 
-// ApplyFile sets flags from a YAML configuration file in etcd's format. fs must hold the flags of o. The returned
-// error joins all errors.
-//
-// Keys are named after flags and, as in etcd, are case-insensitive. An empty value counts as unset.
+// ApplyFile sets flags from a YAML configuration file in etcd's format. fs must hold the flags of o. As in etcd, keys
+// are case-insensitive.
 func (o *Options) ApplyFile(fs *pflag.FlagSet, data []byte) (warnings []string, err error) {
 	o.fromFile = true
 	r := &fileReader{fs: fs, setBy: map[string]string{}}
@@ -226,8 +222,7 @@ func isCommandFlag(name string) bool {
 	return name == ConfigFileFlag || name == "version" || name == "help"
 }
 
-// reportUnknown reports an unknown key in the configuration file. A key that looks misspelt is an error. Any other key
-// only causes a warning, and is ignored as in etcd.
+// reportUnknown reports an error for a key that looks misspelt. Other unknown keys, which etcd ignores, get a warning.
 func (r *fileReader) reportUnknown(path, key string, n *yaml.Node, s section) {
 	known := slices.Collect(maps.Keys(s.sections))
 	known = slices.AppendSeq(known, maps.Keys(s.flags))

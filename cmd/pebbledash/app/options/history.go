@@ -53,8 +53,7 @@ func (o *HistoryOptions) Validate() []error {
 	return errs
 }
 
-// perResource parses a comma-separated list of resource#value elements. For each element, it calls fn with the
-// resource's path and the value. A value without a resource applies to all resources, and is passed with an empty path.
+// perResource calls fn for each resource#value in a comma-separated list. For a bare value, path is empty.
 func perResource(text string, fn func(path, value string) error) error {
 	seen := map[string]string{}
 	for s := range strings.SplitSeq(text, ",") {

@@ -8,8 +8,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// ListVar adds a comma-separated list flag that may be repeated. Blanks around elements and extra
-// commas are ignored. An element that contains a comma needs quotation marks.
+// ListVar adds a comma-separated list flag that may be repeated. An element with a comma needs quotation marks.
 func ListVar(fs *pflag.FlagSet, values *[]string, name string, standard []string, usage string) {
 	*values = standard
 	fs.Var(&list{values: values}, name, usage)

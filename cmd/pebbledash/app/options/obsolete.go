@@ -9,14 +9,11 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// obsoleteFlag describes a flag that exists in some etcd release since 3.4, but that etcd 3.7 has removed or ignores.
-// Pebbledash accepts the flag, its environment variable and its key in the configuration file.
+// obsoleteFlag describes a flag of etcd 3.4 or later that etcd 3.7 has removed or ignores. Pebbledash still accepts it.
 type obsoleteFlag struct {
 	name string
-	// successor is the flag that replaces the obsolete flag. It has one of two forms:
-	//
-	//   - "name": the named flag receives the obsolete flag's value.
-	//   - "name=value": the obsolete flag is a boolean. If it is true, the named flag is set to value.
+	// successor names the flag that receives this flag's value. The form "name=value" instead sets a fixed value if
+	// this flag is true.
 	successor string
 	// gate is the feature gate that has replaced this boolean flag.
 	gate string
@@ -99,8 +96,7 @@ type ObsoleteOptions struct {
 	errs     []error
 }
 
-// AddFlags adds obsoleteFlags to fs, which must already contain all other flags. The obsolete flags belong to no
-// section, so --help and /flagz do not show them.
+// AddFlags adds obsoleteFlags to fs, hidden from --help and /flagz. fs must already contain all other flags.
 func (o *ObsoleteOptions) AddFlags(fs *pflag.FlagSet) {
 	o.fs = fs
 	for _, f := range obsoleteFlags {
@@ -135,9 +131,8 @@ func (f *obsoleteFlag) effect() string {
 	return "has no effect: " + f.reason
 }
 
-// Complete copies the value of each obsolete flag to the flag that replaces it. If both flags were given, the obsolete
-// flag wins. etcd 3.6 refuses that combination. Pebbledash allows it, so that configurations written for an earlier
-// Pebbledash release (commit c6eac26) still start.
+// Complete copies each obsolete flag's value to its successor, even if both were given. etcd 3.6 refuses that, but
+// configurations for an earlier Pebbledash release (commit c6eac26) must still start.
 func (o *ObsoleteOptions) Complete() {
 	if o.fs == nil {
 		return

@@ -32,8 +32,7 @@ type Options struct {
 	Obsolete   *ObsoleteOptions
 	Global     *GlobalOptions
 
-	// HostAddress returns the address at which other hosts reach this machine, or "" if it is unknown. The
-	// function may be nil.
+	// HostAddress, if not nil, returns the address at which other hosts reach this machine, or "" if it is unknown.
 	HostAddress func() string
 	// HoldsMember reports whether a data directory holds a member. If this function is nil, the member is assumed
 	// to be new.
@@ -114,8 +113,7 @@ func markSecretFlags(fss *cliflag.NamedFlagSets) {
 // CompletedOptions are options whose empty values have been filled in. Only Options.Complete creates them.
 type CompletedOptions struct{ o *Options }
 
-// Complete fills in the values that depend on other flags. wasSet reports whether a flag was given, on the command
-// line or in the environment.
+// Complete fills in the values that depend on other flags. wasSet reports whether the user set a flag.
 func (o *Options) Complete(wasSet func(flag string) bool) CompletedOptions {
 	o.Obsolete.Complete()
 	o.Member.Complete()

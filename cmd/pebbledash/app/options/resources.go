@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// warnOfAliases warns if a flag names a resource by its singular or short name, such as "secret" or "deploy". The flag
-// accepts such a name, but no Kubernetes key matches it. flagValue is a list of elements of the form resource#value.
+// warnOfAliases warns if a resource#value list uses a singular or short name, such as "secret" or "deploy". No
+// Kubernetes key matches such a name.
 func (c *CompletedConfig) warnOfAliases(flag, flagValue string) {
 	for element := range strings.FieldsFuncSeq(flagValue, func(r rune) bool { return r == ',' || r == ';' }) {
 		name, _, ok := strings.Cut(strings.TrimSpace(element), "#")

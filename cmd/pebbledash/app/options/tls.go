@@ -39,8 +39,7 @@ type sideOptions struct {
 	AllowedNames   []string
 	AllowedHosts   []string
 	AutoTLS        bool
-	// SkipAddress accepts a peer even if the peer connects from an address that its certificate does not name. The
-	// option does not apply to clients.
+	// SkipAddress accepts a peer from an address that its certificate does not name. It does not apply to clients.
 	SkipAddress bool
 }
 
@@ -173,9 +172,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the name, without o.prefix, of one flag of a pair like --client-crl-file and --peer-crl-file. The caller
-// prepends o.prefix, which is "peer-" for peers but empty for clients. So for clients, the result begins with
-// "client-".
+// flag returns the part after o.prefix of a name such as client-crl-file or peer-crl-file. The clients' prefix is
+// empty, so their result includes "client-".
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -196,8 +194,8 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// Without a CA file, peer certificates are verified against the system's CAs. If --discovery-srv is also set, a
-		// peer's certificate must name the SRV domain instead of the peer's host, as in etcd.
+		// As in etcd, with --discovery-srv and no CA file, a peer's certificate must name the SRV domain instead of its
+		// host.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth
@@ -264,8 +262,7 @@ func tlsVersion(flag, name string) (uint16, error) {
 	return math.MaxUint16, fmt.Errorf("--%s: unexpected TLS version %q (must be one of: TLS1.2, TLS1.3)", flag, name)
 }
 
-// cipherSuite returns the ID of the named cipher suite, or 0 if the name is unknown. Like etcd, it accepts Go's older
-// names.
+// cipherSuite returns the ID of the named cipher suite, or 0. Like etcd, it accepts Go's older names.
 func cipherSuite(name string) uint16 {
 	switch name {
 	case "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305":

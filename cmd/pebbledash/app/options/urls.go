@@ -11,8 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// URLs is a flag value that holds a list of URLs. As in etcd, the list is sorted and has no duplicates. Set replaces
-// the whole list, and Set("") clears it.
+// URLs is a flag value that holds sorted URLs without duplicates, as in etcd. Set replaces the whole list.
 type URLs []url.URL
 
 // Set implements pflag.Value.
@@ -61,10 +60,7 @@ func (us *URLs) checkAdvertised(flag string) []error {
 	return errs
 }
 
-// replaceLocalhost makes the advertised URL point to the given host instead of localhost, with the port of the first
-// listen URL. As in etcd, it does so only if both conditions hold:
-//   - The advertised URL equals defaultURL.
-//   - The first listen URL has the address 0.0.0.0.
+// replaceLocalhost advertises host instead of defaultURL if the first listen URL is on 0.0.0.0, as etcd does.
 func (us *URLs) replaceLocalhost(host string, listen URLs, defaultURL string) {
 	if us.String() == defaultURL && len(listen) > 0 && listen[0].Hostname() == net.IPv4zero.String() {
 		(*us)[0].Host = net.JoinHostPort(host, listen[0].Port())
