@@ -34,10 +34,8 @@ func tuneGOMAXPROCS(logger *slog.Logger) {
 // thread.
 const minKeepAwakeThreads = 5
 
-// startSysmonKeepAwake saves CPU by keeping the Go runtime's monitor thread (sysmon) from sleeping.
-//
-// While awake, sysmon backs off to one poll every 10 ms. Each wake-up resets that interval to 20 µs, and each sync of
-// the raft log would wake a sleeping sysmon. See package sysmon.
+// startSysmonKeepAwake saves CPU by keeping the Go runtime's monitor thread awake. Otherwise each sync of the raft log
+// would wake it and make it poll rapidly. See package sysmon.
 func (s *memberServer) startSysmonKeepAwake() {
 	if runtime.GOMAXPROCS(0) >= minKeepAwakeThreads {
 		s.background.Go(func() { sysmon.KeepAwake(s.lifetime, s.env.Clock, s.member.Revision) })
@@ -50,12 +48,11 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 	case given:
 		return goDefault, "GOMAXPROCS is set"
 	case goDefault < processors:
-		// Go has lowered GOMAXPROCS to fit a CPU quota, so keep that value. A higher one would exhaust the quota early,
-		// and the kernel would then pause the whole process, including heartbeats.
+		// More threads would exhaust the CPU quota early, and the kernel would pause the process, including heartbeats.
 		return goDefault, "the control group has a CPU quota"
 	case goDefault < manyProcessors:
-		// Run more threads than there are processors, so that short tasks wait less behind a list or an LSM compaction.
-		// Go preempts such a long task only after ten milliseconds. The kernel switches threads much sooner.
+		// With extra threads, short tasks wait less behind a list or an LSM compaction. The kernel preempts much sooner
+		// than Go's ten milliseconds.
 		n = 2 * goDefault
 		if n+1 >= minKeepAwakeThreads {
 			n++ // an extra thread for the goroutine that startSysmonKeepAwake starts
@@ -65,8 +62,7 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 	return goDefault, "one thread per processor"
 }
 
-// These constants divide the memory limit among the caches, the memtables and the heap. If the limit is 2 GiB or more,
-// all memory flags keep their usual defaults.
+// These constants divide up the memory limit. With 2 GiB or more, all memory flags keep their usual defaults.
 const (
 	// By default, each cache gets at most 1/cacheShare of the memory limit.
 	cacheShare = 8
@@ -74,19 +70,16 @@ const (
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is the memory to reserve for memtables, as a multiple of --memtable-mib.
-	//   - 2 for the state's two memtables. If Pebble needs more, it takes the memory from the block cache.
-	//   - 4 in case the raft log has the older format: a Pebble database whose memtables are twice as large.
+	// memTables is the memory to reserve for memtables, as a multiple of --memtable-mib: 2 for the state, and 4 for a
+	// raft log in the older Pebble format. Further memtables take their memory from the block cache.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10
-	// The heap gets at least 1/minHeapShare of the memory limit, regardless of the flags. With less, the collector
-	// would run all the time.
+	// The heap always gets at least 1/minHeapShare of the memory limit, or the collector would run all the time.
 	minHeapShare = 4
 )
 
-// applyMemoryLimit sizes the caches and the heap to fit the control group's memory limit, to avoid an OOM kill.
-// Explicit flags and GOMEMLIMIT take precedence.
+// applyMemoryLimit fits the caches and the heap into the cgroup's memory limit. Flags and GOMEMLIMIT take precedence.
 func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) {
 	limit, err := memlimit.FromCgroup()
 	switch {

@@ -23,16 +23,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// stopGrace is how long a shutdown waits for requests to finish. It is short because the process should normally exit
-// within 1.5 seconds of SIGTERM, as etcd does.
+// stopGrace is how long a shutdown waits for requests. Like etcd, the process should exit within 1.5 s of SIGTERM.
 const stopGrace = time.Second
 
 // resolveTimeout bounds the DNS lookups of a new cluster's members, as in etcd.
 const resolveTimeout = 30 * time.Second
 
-// Env holds the configuration and the process resources that the server uses. Tests build their own Env.
-//
-// The server closes the listeners when it stops. If it leaves any open, [Run] closes them before returning.
+// Env holds the server's configuration and process resources. [Run] closes any listeners that the server leaves open.
 type Env struct {
 	Config   *options.CompletedConfig
 	Logger   *slog.Logger
@@ -237,8 +234,7 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	r.notify(env.Logger, "STOPPING=1")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
-	// Once stopGrace has passed, wait at most another stopLimit, so that the shutdown cannot hang. [Main] also applies
-	// stopLimit, but only after a signal, not after a failure of the server.
+	// Keep the shutdown from hanging. [Main] applies stopLimit only after a signal, not after a failure.
 	err := withStopLimit(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {

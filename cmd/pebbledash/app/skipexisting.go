@@ -17,8 +17,7 @@ import (
 // restoringSuffix is appended to --data-dir to name the staging directory that --skip-existing restores into.
 const restoringSuffix = ".restoring"
 
-// addSkipExisting adds --skip-existing to a restore command. With the flag, the command does nothing if the data
-// directory already holds a member. So it is safe to run before every start of the member.
+// addSkipExisting adds --skip-existing, which makes a restore command safe to run before every start of the member.
 func addSkipExisting(cmd *cobra.Command) {
 	flags, restore := cmd.Flags(), cmd.RunE
 	skip := flags.Bool("skip-existing", false,
@@ -39,8 +38,7 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
-			// The restore does not use --wal-dir, but checks that it lies inside --data-dir. That check would fail once
-			// --data-dir points at the staging directory, so clear the flag.
+			// Clear the unused --wal-dir, or the restore would reject it for being outside the staging directory.
 			_ = flags.Set("wal-dir", "")
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.
@@ -75,8 +73,7 @@ func addSkipExisting(cmd *cobra.Command) {
 	}
 }
 
-// emptyAndLock creates a staging directory, or empties the one that a killed restore has left. It fails if another
-// restore is using the directory.
+// emptyAndLock creates or empties a staging directory. It fails if another restore is using the directory.
 func emptyAndLock(staging string) (unlock func(), err error) {
 	if err := os.MkdirAll(staging, 0o700); err != nil {
 		return nil, err

@@ -44,8 +44,7 @@ func refuseUnknownSubcommands(cmd *cobra.Command, hint string) {
 		if len(args) == 0 || args[0] == "help" {
 			return cmd.Help()
 		}
-		// Report an unknown subcommand as an error. By default cobra would print the help and exit with 0. A script
-		// that ran "snapshot save", for example, would then assume that the command had worked.
+		// cobra would print the help and exit with 0, so a script would assume that "snapshot save" had worked.
 		return usageError{fmt.Errorf("%s has no command %q; %s", cmd.CommandPath(), args[0], hint)}
 	}
 }

@@ -7,12 +7,11 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// sweepInterval is how often the member frees the in-memory state of idle resources. A resource that kube-apiserver
-// serves is never idle, because kube-apiserver counts its objects about once a minute.
+// sweepInterval is how often the member frees the memory of idle resources. kube-apiserver keeps its resources active
+// by counting their objects about once a minute.
 const sweepInterval = 30 * time.Minute
 
-// sweep calls the given functions every sweepInterval until ctx is done. They free the in-memory state of idle
-// Kubernetes resources.
+// sweep calls the given functions every sweepInterval until ctx is done.
 func sweep(ctx context.Context, c clock.Clock, sweepers ...func()) {
 	timer := c.NewTimer(sweepInterval)
 	defer timer.Stop()

@@ -6,9 +6,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// setPrivateUmask sets the umask of the process so that only the owner can access new files. Pebble takes its file
-// modes from the umask.
+// setPrivateUmask makes new files, including Pebble's, accessible only to their owner.
 //
-// NB: the server opens its listeners before it calls setPrivateUmask. That way the operator's umask decides who may
-// connect to a Unix socket.
+// NB: the server opens its listeners first, so that the operator's umask controls access to Unix sockets.
 func setPrivateUmask() { syscall.Umask(member.OthersMode) }

@@ -25,8 +25,8 @@ const (
 	pollInterval = 500 * time.Millisecond
 	// catchUpTimeout is how long to retry the writes of one resource while the control plane is not ready for them.
 	catchUpTimeout = 30 * time.Second
-	// stalledDeletionTimeout is how long to wait for a namespace whose deletion makes no progress. The timeout leaves
-	// time for pods to terminate, which may take 30 seconds by default.
+	// stalledDeletionTimeout is how long to wait for a deletion that makes no progress. It exceeds the pods' default
+	// grace period of 30 seconds.
 	stalledDeletionTimeout = 90 * time.Second
 	// failingDeletionTimeout replaces stalledDeletionTimeout if the namespace's conditions report that the deletion is
 	// failing.
@@ -88,10 +88,8 @@ func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *St
 	_ = g.Wait() // Each error was already reported.
 }
 
-// AwaitDeletions waits for the namespaces and CustomResourceDefinitions that were being deleted when Resolve
-// ran. It returns when these deletions finish or stall.
-//
-// It reports whether it had to wait. If so, the plan is out of date.
+// AwaitDeletions waits until the namespace and CRD deletions that Resolve found have finished or stalled. It reports
+// whether there were any. If so, the plan is out of date.
 func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, remaining string)) (bool, error) {
 	left := map[Ref]string{}
 	for _, ref := range p.deleting {

@@ -16,8 +16,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
-// These warnings apply to a restored workload that creates its own PersistentVolumeClaims. Once a claim is known to be
-// lost, riskEmptyClaims replaces riskMaybeEmptyClaims.
+// Warnings for a restored workload that creates its own claims. The second applies once a claim is known to be lost.
 const (
 	riskMaybeEmptyClaims = "if any of its volume claims are missing, the StatefulSet creates new, empty ones"
 	riskEmptyClaims      = "it will create new volume claims, without the old data"
@@ -27,8 +26,7 @@ const (
 type claimUsers struct {
 	// workloads maps each claim to the workloads that mount it.
 	workloads map[Ref][]*Step
-	// statefulSets finds the StatefulSet that creates a claim. The map key is the claim's name without the pod's
-	// ordinal: "data-web-" for the claim "data-web-0".
+	// statefulSets maps a claim's name without its ordinal, such as "data-web-", to the StatefulSet that creates it.
 	statefulSets map[Ref][]*Step
 	// byOldUID maps the old UID of a deleted object to the step that recreates it.
 	byOldUID map[types.UID][]*Step
@@ -49,8 +47,7 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
-			// If the user selected objects by resource, name or label, the plan might not restore the StatefulSet's
-			// PersistentVolumeClaims. Warn that the StatefulSet could create empty ones.
+			// A selection by resource, name or label may leave out the StatefulSet's claims.
 			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) {
 				s.addRisk(riskMaybeEmptyClaims)
 			}
@@ -61,8 +58,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the plan's steps for the objects that create the given PersistentVolumeClaim: a StatefulSet, or the
-// claim's direct and indirect owners. If the claim is missing, these objects create a new, empty one.
+// makers returns the steps for the objects that would replace a missing claim with an empty one: its StatefulSet, or
+// else its direct and indirect owners.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
@@ -78,8 +75,8 @@ func (u claimUsers) makers(claim *Step) []*Step {
 	return makers
 }
 
-// resolveClaims pairs each recreated PersistentVolumeClaim with its volume, or refuses to recreate the claim.
-// Kubernetes could bind an unpaired claim to any free volume, even one that holds another claim's data.
+// resolveClaims pairs each recreated claim with its volume, or refuses to recreate it. An unpaired claim could bind to
+// any free volume, even one with another claim's data.
 func (p *Plan) resolveClaims(ctx context.Context) error {
 	past, users := sync.OnceValues(p.readVolumes), p.claimUsers()
 	for _, s := range slices.Clone(p.Steps) {
@@ -88,8 +85,7 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// Skip a claim that is created only on demand, unless the plan also restores the claim's namespace or a
-		// workload that uses the claim.
+		// Skip an on-demand claim, unless the plan restores its namespace or a workload that uses it.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -117,10 +113,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 	return p.guardUnselectedClaims(ctx, users)
 }
 
-// guardUnselectedClaims keeps the update of a workload from erasing a disk. An update can replace the workload's pods,
-// and a PersistentVolumeClaim that is being deleted survives only as long as those pods exist. The user might not have
-// selected the claim for the undo, so guardUnselectedClaims looks in the cluster for claims that are being deleted.
-// [Plan.guardDeletingClaim] then warns the user and refuses the update.
+// guardUnselectedClaims keeps the update of a workload from erasing a disk. It applies [Plan.guardDeletingClaim] to the
+// workload's claims that are being deleted, even if the user did not select them.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
 	atRisk := map[string][]*Step{} // atRisk holds the plan's updates of workloads with volume claims, by namespace.
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
@@ -182,12 +176,11 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 	}
 }
 
-// guardDeletingClaim handles a PersistentVolumeClaim that is being deleted. If the deletion will erase the claim's
-// disk, guardDeletingClaim warns the user, and refuses updates to the workloads that use the claim.
+// guardDeletingClaim warns if the pending deletion of a claim will erase its disk. It then refuses to update the
+// workloads that use the claim.
 func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
-	// Stop if the volume's name is empty or invalid. An empty name means that the claim has no volume. An invalid name
-	// is unsafe to print in the shell command below.
+	// An empty name means that there is no volume. An invalid one is unsafe to print in the shell command below.
 	if len(validation.IsDNS1123Subdomain(name)) > 0 {
 		return
 	}
@@ -197,9 +190,7 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	claim.Urgent = true
 	claim.Reason = "it is being deleted, and its disk will be erased once its pods terminate; to keep the data, run this now: " +
 		fmt.Sprintf(`kubectl patch pv %s -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'`, name)
-	// The PersistentVolumeClaim is being deleted, and survives only while running pods use it. Updating a workload,
-	// such as a Deployment, can replace those pods. The deletion would then finish and erase the disk, so refuse these
-	// updates.
+	// The claim survives only while its pods run, and an update could replace them.
 	for _, s := range users {
 		if isUpdate(s) {
 			s.skip(Refuse, fmt.Sprintf("an update would replace its running pods, and the disk of claim %s would then "+
@@ -208,9 +199,8 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	}
 }
 
-// keepVolumeBinding limits the update of a PersistentVolumeClaim to what Kubernetes allows: the claim cannot move to
-// another volume, and the volume cannot shrink. isGrowing is true if an expansion is under way and the step cannot undo
-// it.
+// keepVolumeBinding keeps a claim's update from switching or shrinking its volume, which Kubernetes forbids. isGrowing
+// reports whether an expansion is under way that the step cannot undo.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.keepsVolume = was == "" || was == is; !s.keepsVolume {

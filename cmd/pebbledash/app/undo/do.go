@@ -39,8 +39,7 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	return ctx.Err()
 }
 
-// do creates or updates the object of one plan step. If the control plane is not ready for the write, do retries until
-// retryCtx is done.
+// do writes the object of one step. While the control plane is not ready, it retries until retryCtx is done.
 func (p *Plan) do(ctx, retryCtx context.Context, s *Step) (err error) {
 	for _, need := range s.needs {
 		if need.failed {
@@ -65,9 +64,7 @@ func (p *Plan) do(ctx, retryCtx context.Context, s *Step) (err error) {
 	return nil
 }
 
-// isNotReadyError reports whether err may mean that earlier steps have not taken effect yet. For example, a new
-// CustomResourceDefinition is not served at once, and a new namespace briefly lacks its service account and quota
-// status.
+// isNotReadyError reports whether err may mean that an earlier step, such as a new CRD, has not taken effect yet.
 func (s *Step) isNotReadyError(err error) bool {
 	return s.awaitsDefinition() && (apierrors.IsNotFound(err) || apierrors.IsBadRequest(err) || apierrors.IsInvalid(err) || apierrors.IsMethodNotSupported(err)) ||
 		apierrors.IsForbidden(err) && matchesAny([]string{"*status unknown for quota*", "*looking up service account*", "*being terminated*"}, err.Error())
@@ -82,8 +79,7 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 	if !apierrors.IsAlreadyExists(err) || !isDefaultAccount(s.After) {
 		return err
 	}
-	// The default service account already exists, because Kubernetes creates an empty one in every new namespace.
-	// Update that account instead of creating it.
+	// Kubernetes creates the default service account in every new namespace, so update it instead.
 	return retry.RetryOnConflict(conflictBackoff, func() error {
 		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		if err != nil {
@@ -115,9 +111,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		}
 		obj := withChanges(is, s.Before, s.After)
 		if s.reserves {
-			// Remove the bound-by-controller annotation, so that the volume stays reserved for the claim that the
-			// volume's claimRef names. With the annotation, Kubernetes clears claimRef if that claim binds to a
-			// different volume. Any claim could then take this volume.
+			// Keep the volume reserved. With this annotation, Kubernetes would free it if its claim bound to another
+			// volume.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())
@@ -126,15 +121,11 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// restoreFieldManagers gives the restored fields back to their former field managers.
-//
-// The undo writes under its own manager name, and so becomes the owner of these fields. If it stayed the owner, the
-// next server-side apply by Helm, Flux or kubectl would conflict. Also, the undo is one of the [tools] that write on
-// behalf of people. So a later undo would treat all these fields as a person's, even those that controllers had set.
+// restoreFieldManagers gives the restored fields back to their former field managers. Otherwise the next server-side
+// apply would conflict, and a later undo would mistake the controllers' fields for a person's.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
-	// A recreated object includes the fields that controllers had set before its deletion. Collect the managedFields
-	// entries of those controllers, so that they own these fields again.
+	// A recreated object includes fields that controllers had set. Give those back to the controllers.
 	var kept []metav1.ManagedFieldsEntry
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)

@@ -22,8 +22,7 @@ var tools = []string{
 	"curl", "python-*", "before-first-apply", fieldManager,
 }
 
-// toolAnnotations are annotations that kubectl and Helm write. A field manager that owns one of these annotations is
-// assumed to write on behalf of a person, even if its name is not in [tools].
+// toolAnnotations are written by kubectl and Helm. A field manager that owns one counts as a person, whatever its name.
 var toolAnnotations = []string{corev1.LastAppliedConfigAnnotation, "meta.helm.sh/release-name"}
 
 // An owner is a field manager that owns a field or some of its subfields.
@@ -37,8 +36,7 @@ type owner struct {
 // owners are the field managers of one field, or of an object.
 type owners []owner
 
-// ownersOf returns an object's field managers, each classed as a person or a controller. A manager stands for a person
-// if it is one of the [tools] that people run, such as kubectl. extraTools holds more name patterns for such tools.
+// ownersOf returns an object's field managers, each classed as a person or a controller. extraTools extends [tools].
 func ownersOf(obj *unstructured.Unstructured, extraTools []string) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
 		o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
@@ -58,8 +56,7 @@ func fieldsOf(entry metav1.ManagedFieldsEntry) *fieldpath.Set {
 
 // matchesAny reports whether a name matches one of the patterns, ignoring case.
 func matchesAny(patterns []string, name string) bool {
-	// Some managers have slashes in their names, but * in path.Match does not match a slash. So replace slashes
-	// with NUL bytes.
+	// Replace slashes, because * in path.Match does not match them.
 	fold := func(s string) string { return strings.ReplaceAll(strings.ToLower(s), "/", "\x00") }
 	name = fold(name)
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
@@ -68,8 +65,7 @@ func matchesAny(patterns []string, name string) bool {
 	})
 }
 
-// hasToolAnnotation reports whether the field manager o owns an annotation that identifies o as kubectl or Helm (see
-// [toolAnnotations]).
+// hasToolAnnotation reports whether o owns one of the [toolAnnotations].
 //
 // REQUIRES: o describes the whole object, as the results of ownersOf do.
 func (o owner) hasToolAnnotation() bool {
@@ -78,8 +74,7 @@ func (o owner) hasToolAnnotation() bool {
 	})
 }
 
-// The at method returns the field managers that own the given subfield or list item, or a part of it. It descends one
-// level only.
+// at returns the field managers that own all or part of a direct subfield or list item.
 func (all owners) at(element fieldpath.PathElement) (found owners) {
 	for _, o := range all {
 		if o.subfields == nil {
@@ -111,8 +106,7 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names returns the names of some of the field managers, separated by commas. It selects people's tools if wantTools is
-// set, and otherwise controllers.
+// names returns the comma-separated names of the people's tools if wantTools is set, and otherwise of the controllers.
 func (all owners) names(wantTools bool) string {
 	var names []string
 	for _, o := range all {
@@ -123,12 +117,10 @@ func (all owners) names(wantTools bool) string {
 	return strings.Join(names, ", ")
 }
 
-// isDeclared reports whether obj was written by a person, using a tool such as kubectl, rather than by a controller. An
-// object also counts as declared if it has no field managers, or if one of them owns one of the [toolAnnotations].
+// isDeclared reports whether a person rather than a controller wrote obj. It is true if obj has no field managers.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
-	// Identify the object's author from the managers of its content, such as its spec. A person who only adds a label
-	// to a controller's object is not its author. Metadata and status decide only if the content has no manager, as in
-	// a ConfigMap with nothing but labels.
+	// A person who only labels a controller's object is not its author. So metadata and status count only if no other
+	// field has a manager.
 	var content owners
 	for name := range obj.Object {
 		if name != "metadata" && name != "status" {
@@ -138,12 +130,8 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields removes the undo's field manager from an object's managedFields entries, and gives that manager's
-// fields back to their earlier owners.
-//
-// The preferred list holds the controllers' entries from just before the object was deleted. The first of these
-// controllers that owned a field becomes the field's only owner. The other fields go to all their owners in fallback,
-// which holds the entries at the target time. A field in neither list, such as a defaulted one, stays unowned.
+// transferFields removes the undo's field manager from entries, and gives its fields back to their earlier owners. A
+// field goes to its first owner in preferred, or else to all its owners in fallback. Other fields stay unowned.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

@@ -29,12 +29,11 @@ func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 // assignedFields lists, by kind, the spec fields that the control plane fills in unless the user sets them.
 var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs", "healthCheckNodePort"}, kindPod: {"nodeName"}}
 
-// forCreation prepares the manifest m for recreating a deleted object. It adds the old version's finalizers, except
-// those of controllers. It also adds the [assignedFields] that were set explicitly, such as a hand-picked clusterIP.
+// forCreation prepares the manifest m for recreating a deleted object. It adds finalizers, and any [assignedFields]
+// that were set explicitly.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// A Service's field was set explicitly if it has any field manager, because a value that the control plane fills in
-	// has no manager. A pod's node could also have been chosen by a controller, so for a pod the manager must be a
-	// person's tool.
+	// A value that the control plane assigned has no field manager. For a Service, any manager will do. For a pod it
+	// must be a person, because controllers also choose nodes.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)
@@ -49,8 +48,7 @@ func forCreation(m, old *unstructured.Unstructured, by owners) {
 	}
 }
 
-// dropControllerAnnotations removes an annotation from the manifest m if only controllers manage it. Such annotations
-// describe the deleted object, not the one that m recreates.
+// dropControllerAnnotations removes the annotations that only controllers manage. They describe the deleted object.
 func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	annotations := m.GetAnnotations()
 	maps.DeleteFunc(annotations, func(name, _ string) bool { return by.field("metadata", "annotations", name).onlyControllers() })
@@ -67,8 +65,7 @@ func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *uns
 	if kindOf(obj) != kindPod {
 		return obj
 	}
-	// The manifests omit the mount of the service account token, so applying them can drop that mount. kube-apiserver
-	// would refuse the update, because a pod's mounts are immutable. Put the live mounts back.
+	// Put the live mounts back. A pod's mounts are immutable, but the manifests omit the service account token's mount.
 	for _, list := range []string{"containers", "initContainers"} {
 		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
 		for i := range min(len(old), len(now)) {

@@ -11,8 +11,7 @@ import (
 	"sigs.k8s.io/structured-merge-diff/v6/value"
 )
 
-// A field holds the value and the owners (field managers) of one field of a Kubernetes object. It comes either from the
-// version that the undo returns to, or from the current version.
+// A field holds the value and the owners of one field, in either the old or the current version of an object.
 type field struct {
 	value  any
 	exists bool
@@ -37,8 +36,7 @@ func (m *merger) merge(path string, was, is field) field {
 	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
 		return was
 	}
-	// Merge a map or list element by element only if the elements have their own entries in managedFields. An atomic
-	// map or list has no such entries, and is treated as one value.
+	// Merge by element only if managedFields tracks the elements. An atomic map or list counts as one value.
 	if element, divided := anyElement(both); divided && both.hasPerson() {
 		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
 			return m.mergeMaps(path, was, is)
@@ -67,11 +65,9 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	return element, ok
 }
 
-// choose picks the old or the current value of a field, without merging their parts. It picks the old value, unless
-// only controllers changed the field.
+// choose returns the whole old field, or the current one if only controllers changed it.
 func (m *merger) choose(path string, was, is field) field {
-	// The field's current owners are the managers that last changed it. A removed field has no owners, and Kubernetes
-	// does not record which manager removed it. So assume that its former owners did.
+	// The current owners last changed the field. A removed field has none, so assume that its former owners removed it.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners
@@ -99,11 +95,8 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
 }
 
-// mergeLists merges two versions of a list item by item. It returns false if either version is not a list or has
-// duplicate items.
-//
-// sampleItem is the ID of any one item in managedFields, and shows how to match the items. For example, [name="web"]
-// means that they are matched by name. An ID without key fields means that they are matched by value.
+// mergeLists merges two versions of a list item by item. It returns false if either is not a list or has duplicates.
+// sampleItem is any item's ID from managedFields, such as [name="web"], and shows how to match the items.
 func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sampleItem)
 	after, orderAfter, okAfter := itemsOf(is, sampleItem)
@@ -133,8 +126,7 @@ func itemsOf(list field, sampleItem fieldpath.PathElement) (items map[string]fie
 	values, _ := list.value.([]any)
 	items = make(map[string]field, len(values))
 	for _, v := range values {
-		// Identify the item by its key fields, such as a container's name. sampleItem says which fields those are. If
-		// the list has no key fields, identify the item by its whole value.
+		// Identify the item by the same key fields as sampleItem, or by its value if there are none.
 		element := fieldpath.ValueElement(value.NewValueInterface(v))
 		if sampleItem.Key != nil {
 			fields, _ := v.(map[string]any)
