@@ -14,29 +14,23 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The format level (group.Formats) determines which formats members may write. Core stores it in formatsTable. The
-// sequencer raises the level in three steps, so that an older binary never encounters a newer format:
+// The sequencer raises the format level in three steps, so that an older binary never encounters a newer format:
 //
-//  1. Every member, including learners, reports the newest level that it can read. If a member is unreachable, or does
-//     not implement the peer RPC methodFormats, the level is not raised.
-//  2. Every member writes the new level to its VERSION file. From then on older binaries refuse the data
-//     directory. Until this step any member can be downgraded.
+//  1. Every member, including learners, must report the newest level that it can read.
+//  2. Every member writes the new level to its VERSION file. From then on it cannot be downgraded.
 //  3. The sequencer updates formatsTable. A member that has applied the update writes the new formats.
 //
-// Membership changes are blocked during steps 2 and 3, so that no member misses step 2. A member that joins later is
-// refused if it cannot read the level (serveJoin). Backups omit formatsTable, so a restored cluster starts again at the
-// first level.
+// Membership changes are blocked during steps 2 and 3, so that no member misses step 2. Backups omit formatsTable, so a
+// restored cluster starts again at the first level.
 
-// formatsTable names the table that stores the format level. The table's only row has the key formatsLevel, and holds
-// the level in decimal. If the row is missing, the level is group.FirstFormats. The values of formatsTable and
-// formatsLevel are part of the file format, and should not be changed.
+// formatsTable stores the format level, in decimal, under the key formatsLevel. A missing row means group.FirstFormats.
+// Both names are part of the file format, and should not be changed.
 const (
 	formatsTable = "formats"
 	formatsLevel = "level"
 )
 
-// The formats type tracks and raises the cluster's format level. The level determines which data formats members may
-// write.
+// formats tracks and raises the cluster's format level.
 type formats struct {
 	*env
 	backend    *backend
@@ -53,8 +47,8 @@ type formats struct {
 	bindMu sync.Mutex
 }
 
-// Formats returns the cluster's format level, as last applied on this member. Levels only rise, so even a stale result
-// is safe: every member can read data of that level.
+// Formats returns the cluster's format level, as last applied on this member. A stale result is safe, because levels
+// only rise.
 func (m *Member) Formats() group.Formats { return m.formats.level() }
 
 func (fm *formats) level() group.Formats { return group.Formats(fm.applied.Load()) }
@@ -65,8 +59,7 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// The data directory usually records the level from formatsTable already. But a joining member initially takes its
-	// level from a peer, and that peer may have been lagging.
+	// The data directory's level can be too low if this member joined through a lagging peer.
 	if err := fm.bind(level); err != nil {
 		return err
 	}
@@ -90,8 +83,7 @@ func (fm *formats) stored() (group.Formats, error) {
 	return group.Formats(level), nil
 }
 
-// bind records the format level in the data directory. Releases that do not support this level then refuse to open the
-// directory.
+// bind records the format level in the data directory.
 func (fm *formats) bind(level group.Formats) error {
 	fm.bindMu.Lock()
 	defer fm.bindMu.Unlock()
@@ -175,8 +167,7 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	return group.Formats(theirs), nil
 }
 
-// serve handles the peer RPC methodFormats. It returns the newest format level that this member can read. Before
-// answering, serve raises the data directory's level to the one in the request, if that is higher.
+// serve handles the request that [formats.ask] sends.
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {

@@ -15,11 +15,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// Forwarding is batched in both directions. A member sends all writes of a batch to the sequencer in one message, and
-// the sequencer submits them as one WriteBatch. The answers of one commit come back in one message.
+// Forwarding is batched in both directions. The writes of one batch go to the sequencer in one message, and the answers
+// of one commit come back in one message.
 
-// maxInlineBytes is the size limit for decoding or encoding on a shared goroutine, such as a connection's reader or a
-// group's applier. A larger request or answer would delay other requests.
+// maxInlineBytes is the size limit for decoding or encoding on a shared goroutine, where it delays other requests.
 const maxInlineBytes = 64 << 10
 
 // ErrTooLargeToForward means that a write does not fit into a message to the sequencer. The write had no effect.
@@ -104,8 +103,7 @@ func (wp *writePath) onAnswers(calls []*peer.AsyncCall) {
 	}))
 }
 
-// handleAnswers decodes answers. It delivers a failure at once. It delivers a successful answer once this member has
-// applied the answer's revision.
+// handleAnswers delivers failures at once, and other answers once this member has applied their revisions.
 func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 	var failed []*group.Proposal
 	done := make([]*forwarded, 0, len(calls))
@@ -172,8 +170,8 @@ type pendingAnswers struct {
 
 func isAbandoned(f *forwarded) bool { return f.abandoned }
 
-// abandon records that f's caller has stopped waiting, so that f can be dropped early. Normally a write stays in pa
-// until this member has applied it. If the disk stalls, nothing is applied, and the writes would pile up.
+// abandon lets f be dropped early, because its caller has stopped waiting. Writes would otherwise pile up while the
+// disk stalls.
 func (pa *pendingAnswers) abandon(f *forwarded) {
 	pa.mu.Lock()
 	defer pa.mu.Unlock()
@@ -216,8 +214,8 @@ func (pa *pendingAnswers) takeUpTo(revision int64) []*group.Proposal {
 	return ready
 }
 
-// serveBatch receives the calls of one frame from another member. It submits the short writes as one batch. Every
-// other call is passed to handler.Call on its own goroutine.
+// serveBatch serves the calls of one frame. It submits the short writes as one batch, and runs each other call on its
+// own goroutine.
 func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 	b := wp.newBatch()
 	for _, c := range calls {
@@ -249,8 +247,7 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	return b.addLocal(p)
 }
 
-// serveWrite runs a forwarded write, and blocks until it is done. It is the slow path, for the writes that serveBatch
-// cannot complete in a [WriteBatch].
+// serveWrite is the blocking path for forwarded writes that serveBatch cannot complete.
 func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	op, checked, err := decodeWrite(method, payload)
 	if err != nil {
@@ -298,8 +295,7 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 	answers.Send()
 }
 
-// needsGoroutine reports whether a write that failed with err must be retried with doLocal, on a separate goroutine.
-// This applies to a write that spans several groups, and to a large delete whose keys must be counted first.
+// needsGoroutine reports whether a write that failed with err must be retried with doLocal, on its own goroutine.
 func needsGoroutine(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.UncountedError](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)

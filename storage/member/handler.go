@@ -41,8 +41,8 @@ func (h handler) Notice(from uint64, payload []byte) {
 	}
 	h.m.promises.note(&p)
 	h.m.backend.line.AddPromise(p)
-	// To become ready, this member must catch up to the revision in the sequencer's first promise. Only the current
-	// sequencer counts, because a former one may deliver a stale promise when it reconnects.
+	// This member must catch up to the sequencer's first promise to become ready. Ignore former sequencers, whose
+	// promises may be stale.
 	if h.m.readiness.firstPromise.Load() == 0 && from == h.m.Leader() {
 		h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
 	}
@@ -145,8 +145,7 @@ func (h handler) Lost(id uint64) {
 	h.m.placer.onLost(id)
 }
 
-// Refused implements peer.Handler. It stops this member if a peer has refused the connection with ErrRemoved. It logs
-// nothing, because the transport logs refused connections.
+// Refused implements peer.Handler. The transport logs the refusal.
 func (h handler) Refused(_ uint64, err error) {
 	if errors.Is(fromRemote(err), ErrRemoved) {
 		h.m.fail(ErrRemoved)

@@ -11,8 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// handOverLimit is how long a stopping member may take to transfer its leadership. Requests wait during the transfer.
-// The limit allows for a busy successor; an idle one takes over at once.
+// handOverLimit is how long a stopping member may take to transfer its leadership. It allows for a busy successor.
 const handOverLimit = 5 * time.Second
 
 // handover transfers the leadership of this member's groups to a successor.
@@ -23,9 +22,8 @@ type handover struct {
 	seq     *sequencerLink
 }
 
-// beforeStop transfers the leadership of the groups that this member leads, before the member stops. Without the
-// transfer, these groups would have no leader for an election timeout. Requests in flight would also have an unknown
-// outcome.
+// beforeStop hands over the groups that this member leads. They would otherwise be leaderless for an election timeout,
+// and requests in flight would have an unknown outcome.
 func (ho *handover) beforeStop() {
 	if ho.err() != nil || ho.network.peers == nil || len(ho.backend.core.Replicas().Voters) <= 1 || !slices.ContainsFunc(ho.backend.replicas, ho.backend.leads) {
 		return
@@ -43,8 +41,7 @@ func (ho *handover) beforeStop() {
 	}
 }
 
-// resignSequencer pauses this member's sequencer permanently. It then transfers the leadership of the core group, and
-// with it the sequencer's role, to another member.
+// resignSequencer pauses the sequencer for good, and transfers core's leadership to another member.
 func (ho *handover) resignSequencer(ctx context.Context) {
 	to := ho.successor(ctx)
 	// NB: pause the sequencer and never resume it, because the shutdown would interrupt any new write.
@@ -102,10 +99,8 @@ func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 	return ho.transferCoreLeadership(transferCtx, to)
 }
 
-// transferCoreLeadership makes another voter the leader of the core group, and waits until that voter leads.
-//
-// It returns ErrUnhealthy if that voter is disconnected or stopping, or if no quorum is reachable. It returns
-// group.ErrTimeout if a third member becomes the leader.
+// transferCoreLeadership makes another voter the leader of core, and waits until it leads. It returns ErrUnhealthy if
+// the voter cannot take over, and group.ErrTimeout if a third member does.
 func (ho *handover) transferCoreLeadership(ctx context.Context, to uint64) error {
 	for {
 		news := ho.seq.changed.wait()
@@ -152,8 +147,8 @@ func (ho *handover) transferGroupLeadership(ctx context.Context) {
 	}
 }
 
-// announceStop tells the given members that this member is stopping. It then waits, for at most an election timeout,
-// until they have received the answers to all their forwarded requests.
+// announceStop tells the given members that this member is stopping, and waits until their forwarded requests are
+// answered.
 func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
@@ -165,9 +160,8 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	told.Wait()
 }
 
-// serveLeaving handles the announcement that member id is stopping. It returns once both of these are true:
-//   - That member no longer leads core.
-//   - That member has answered all sequencer calls from this member.
+// serveLeaving handles the announcement that member id is stopping. It returns once that member no longer leads core
+// and has answered our calls to the sequencer.
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {
@@ -181,8 +175,8 @@ func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	}
 }
 
-// successor picks a voter that is ready to be the next sequencer. It prefers the voter with the longest raft log in the
-// core group. It returns 0 if no voter is ready, or if there is no quorum for an election.
+// successor picks a voter that is ready to be the sequencer, preferring the longest log in core. It returns 0 if there
+// is none, or no quorum.
 func (ho *handover) successor(ctx context.Context) uint64 {
 	if !ho.network.canElect() {
 		return 0

@@ -9,12 +9,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// The leader of the core group becomes the sequencer, but must first catch up in every group. All requests wait
-// meanwhile (docs/protocol.md, 3). So a member should not lead the core group while it lags in any group or is
-// receiving a snapshot. Leadership is not transferred to such a member, and the member delays its own campaigns.
+// A new sequencer must catch up in every group while all requests wait (docs/protocol.md, 3). So a member that lags or
+// is receiving a snapshot is not handed core's leadership, and delays its own campaigns.
 
-// serveAppliedIndexes returns the applied index of each group, ordered by group ID. If this member cannot be the
-// sequencer, serveAppliedIndexes returns nil. The encoding is part of the protocol between members.
+// serveAppliedIndexes returns the groups' applied indexes in ID order, or nil if this member cannot be the sequencer.
+// The encoding is part of the peer protocol.
 func (ho *handover) serveAppliedIndexes() []byte {
 	if !ho.backend.hasAllReplicas() || ho.backend.isRestoring() {
 		return nil
@@ -26,8 +25,7 @@ func (ho *handover) serveAppliedIndexes() []byte {
 	return out
 }
 
-// canBeSequencer reports whether another member could become the sequencer soon: it has applied nearly everything
-// that this member has applied, and is not stopping.
+// canBeSequencer reports whether another member is nearly caught up and is not stopping.
 func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 	if ho.network.isLeaving(id) {
 		return false
@@ -37,14 +35,12 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 			return false
 		}
 	}
-	// Reject a member that does not reply within an election timeout. Such a member may have a busy network link, and
-	// would be a slow sequencer.
+	// A member that is slow to reply would be a slow sequencer.
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
 	reply, err := ho.network.peers.Call(ctx, id, methodAppliedIndexes, nil)
 	if err != nil {
-		// A member that runs an older release rejects the peer RPC methodAppliedIndexes with a RemoteError. Assume that
-		// such a member can take over.
+		// Older releases reject this call. Assume that they can take over.
 		var remote *peer.RemoteError
 		return errors.As(err, &remote)
 	}

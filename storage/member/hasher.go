@@ -29,9 +29,7 @@ type HashResult struct {
 
 // HashKV returns a checksum of this member's key versions up to rev. A rev of 0 means the newest revision.
 //
-// As in etcd, compacting at rev does not change the result for rev: the checksum still covers the compacted versions,
-// and CompactRevision is that of the previous compaction. A restart loses this information. The checksum then covers
-// only the versions that remain.
+// As in etcd, compacting at rev does not change the result for rev, until the member restarts.
 func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	began := m.cfg.Clock.Now()
 	res, err := m.hasher.hashAt(ctx, rev, m.hasher.rememberedHash)
@@ -39,8 +37,7 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow hashes the versions up to rev that no compaction has freed. Unlike [Member.HashKV], it never uses a checksum
-// saved in memory, so a restart does not change its result.
+// hashNow hashes the uncompacted versions up to rev. Unlike [Member.HashKV], it gives the same result after a restart.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
@@ -48,22 +45,19 @@ func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 // hashCopy is like Space.HashKV, but reads a copy of the state, so that it evicts nothing from the block cache.
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
-		// Read the compacted revision only now, after the stores have been copied. A value read before the copy was
-		// made could miss a compaction that has already deleted versions from the copy.
+		// Read the compacted revision after copying, or it could miss a compaction that is already in the copy.
 		hash, compacted, err = mvcc.HashKV(ctx, stores, rev, hs.backend.maxCompacted())
 		return err
 	})
 	return hash, compacted, err
 }
 
-// rememberedHash computes the checksum for [Member.HashKV]. If the last compaction was at rev, the checksum includes
-// the versions that this compaction has freed, as in etcd.
+// rememberedHash computes the checksum for [Member.HashKV].
 func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
-			// The checksum must cover versions that the compaction has freed. The scrubber hashes them before it
-			// deletes them, so wait for the scrubber and use its saved hash.
+			// The checksum must cover the freed versions. The scrubber hashes them before it deletes them.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}
@@ -79,8 +73,7 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 		if compacted != rev || last == rev || err != nil {
 			return hash, compacted, err
 		}
-		// A compaction at rev took effect during this attempt, so the checksum omits the freed versions. Retry, to use
-		// the hash that the [scrubber] saves before it deletes those versions.
+		// A compaction at rev took effect meanwhile. Retry, to use the scrubber's hash.
 	}
 }
 
@@ -144,8 +137,8 @@ func (hs *hasher) hashLive(ctx context.Context, rev int64) (HashResult, error) {
 	})
 }
 
-// sharedHashes lets concurrent callers share one walk over the keys. This matters after a power cut, when all members
-// ask each other for the same checksum at the same time.
+// sharedHashes lets concurrent callers share one scan. After a power cut, all members ask for the same checksum at
+// once.
 type sharedHashes struct {
 	mu      sync.Mutex // guards sharedHashes.running and the sharedHash.callers counters
 	running map[hashSpan]*sharedHash

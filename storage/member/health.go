@@ -12,8 +12,7 @@ import (
 )
 
 const (
-	// maxLag is the maximum number of committed but unapplied entries in a healthy group. etcd has the same limit, and
-	// refuses requests when it is exceeded.
+	// maxLag is the maximum number of committed but unapplied entries in a healthy group, as in etcd.
 	maxLag = 5000
 	// minFreeBytes is the free disk space needed to write the log and flush the state.
 	minFreeBytes = 64 << 20
@@ -21,14 +20,12 @@ const (
 	stallTimeouts = 3
 )
 
-// health detects when a raft group stops committing or applying entries. It also detects when the closed revision (see
-// [revline.Line.Closed]) stops advancing.
+// health detects when a group or the closed revision stops advancing.
 type health struct {
 	*env
 	backend *backend
 
-	// applying measures, for each replica, how long it has been stalled in applying entries. committing does the same
-	// for stalls in committing them.
+	// applying and committing count each replica's stalled ticks.
 	applying, committing []stallCounter
 	// closing counts the ticks for which the closed revision has been stalled.
 	closing stallCounter
@@ -41,8 +38,7 @@ type Check struct {
 	Run func(context.Context) error
 }
 
-// Alive reads a key from this member's state, even if the state is stale. It waits for no other member, so it
-// succeeds without a quorum and in the middle of a snapshot.
+// Alive reads a key from this member's possibly stale state. It succeeds even without a quorum or during a snapshot.
 func (m *Member) Alive(key []byte) error {
 	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.CompleteRevision(m.backend.groups))
 	if errors.Is(err, mvcc.ErrCompacted) {
@@ -51,8 +47,7 @@ func (m *Member) Alive(key []byte) error {
 	return err
 }
 
-// Checks returns the member's health checks. There is one for each raft group, one for the disk, and one that fails if
-// the closed revision (up to which everything is applied) is stuck. The list never changes.
+// Checks returns the health checks for each group, the closed revision and the disk. The list never changes.
 func (m *Member) Checks() []Check { return m.health.checks() }
 
 func (hl *health) checks() []Check {
@@ -87,8 +82,7 @@ func (hl *health) groupProblem(leader, committed, applied uint64, stalled time.D
 	return nil
 }
 
-// proposalProblem returns an error if a group has a leader but commits no proposals. In that case the other members are
-// not receiving the proposals, or are rejecting them.
+// proposalProblem returns an error if a group has proposals in flight but commits none.
 func (hl *health) proposalProblem(inFlight int64, stalled time.Duration) error {
 	if inFlight > 0 && stalled >= hl.stallTimeout() {
 		return fmt.Errorf("nothing was committed for %v, although %d proposals are pending", stalled, inFlight)
@@ -119,8 +113,7 @@ func (hl *health) diskProblem() error {
 
 func (hl *health) stallTimeout() time.Duration { return stallTimeouts * hl.cfg.electionTimeout() }
 
-// stallCounter counts the consecutive ticks in which work is pending but makes no progress. For example, the applied
-// index stays the same although it is below the commit index.
+// stallCounter counts the consecutive ticks in which pending work makes no progress.
 type stallCounter struct {
 	// lastPos is the monitored position, such as an applied index, at the previous tick. Only stallCounter.observe
 	// accesses it.

@@ -10,8 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// heldReader is a Reader that is safe to use during shutdown, when client requests may still arrive. Each read holds
-// the databases open, and is cancelled when the member stops.
+// heldReader is a Reader that is safe to use during shutdown. Each read holds the databases open.
 type heldReader struct {
 	evaluate.Reader
 	env *env

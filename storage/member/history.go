@@ -96,8 +96,7 @@ func (kh *keyHistory) usable() *history.Store {
 	return kh.store
 }
 
-// usableFor returns the history store for reading span. It returns nil if there is no store, if the store has failed,
-// or if the history is turned off for every key in span.
+// usableFor is like usable, but also returns nil if the history is off for every key in span.
 func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
 	if a := kh.usable(); a != nil && a.KeepsAny(span) {
 		return a
@@ -105,8 +104,7 @@ func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
 	return nil
 }
 
-// revisionAt converts a [Moment], which is a revision or a time, to a revision. It returns fallback for the zero
-// Moment. head is the store's current revision.
+// revisionAt converts a [Moment] to a revision. It returns fallback for the zero Moment. head is the current revision.
 func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error) {
 	switch {
 	case at.Revision > head:
@@ -118,8 +116,7 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	}
 	rev, known := head, head <= 1 // A store that was never written has the same revision at any time.
 	for _, r := range kh.backend.replicas {
-		// We want the last revision at or before at.Time. All groups share one sequence of revisions, so any group's
-		// first revision after at.Time is an upper bound.
+		// The result lies below every group's first revision after at.Time.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -141,11 +138,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime marks a result as incomplete if the requested start time t is older than this member's timestamps. It
-// does so by raising h.Since, the revision from which the result is complete.
-//
-// For example, t is 9:00, and the oldest timestamp is 12:00. The revision of 9:00 is unknown, so the read starts just
-// before the revision of 12:00. It misses the versions that were replaced during the morning.
+// noteUnknownTime raises h.Since if the requested start time t is older than this member's timestamps. Such a read
+// starts at the oldest timestamp, and misses the versions replaced before then.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil
@@ -157,10 +151,8 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// This group's first timestamp, m, lies after t. That is harmless if the group was simply idle until then. But
-		// if there is one of these signs of missing timestamps, report that the result is incomplete before m:
-		//   - The read starts right before m, at a revision that has no timestamp.
-		//   - m is so old that earlier timestamps may have expired.
+		// The group's first timestamp is after t, which is harmless if the group was idle. But timestamps may be
+		// missing if the read starts right before it, at a revision without one, or if older ones may have expired.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -192,8 +184,7 @@ func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// extent describes how far back the history reaches. A reader compares the extents before and after its read:
-// if they differ, versions may have been dropped meanwhile.
+// extent describes how far back the history reaches. If it changes during a read, versions may have been dropped.
 type extent struct {
 	// sinceRev is the revision from which this member has every change, either in the MVCC store or in the history
 	// store.
@@ -217,11 +208,8 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	return e
 }
 
-// completeFrom returns the revision from which this member has every change of group g, and that revision's time (zero
-// if unknown). It considers both the MVCC store and historyStore, which may be nil.
-//
-// The history has a gap where compacted versions were never copied to it. afterGap reports whether rev is the end of
-// such a gap, rather than the start of the history.
+// completeFrom returns the revision from which this member has every change of group g, and its time if known. afterGap
+// reports whether rev follows a gap in the history. historyStore may be nil.
 func completeFrom(
 	historyStore *history.Store, g mvcc.GroupID, store *mvcc.Store,
 ) (rev int64, revTime time.Time, afterGap bool) {
@@ -236,8 +224,8 @@ func completeFrom(
 	return rev, revTime, len(all) > 0
 }
 
-// checkNotDropped returns ErrVersionsDropped if versions were dropped during a read, leaving the result less complete
-// than its header h has announced. Call it after the read. oldExtent is the history's [extent] from before the read.
+// checkNotDropped returns ErrVersionsDropped if a finished read is less complete than its header h announced. oldExtent
+// is the [extent] from before the read.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
@@ -256,11 +244,8 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept returns the resources in span that need a warning: their history is turned off, so a read from the given
-// revision might miss their compacted versions.
-//
-// A read from the compacted revision or later misses nothing. Without a history store no warning is needed either,
-// because [VersionsHead.Since] then applies to all resources alike.
+// notKept returns the resources in span whose history is off, if a read from the given revision might miss their
+// versions. Without a history store it returns nil, because [VersionsHead.Since] then applies to all resources.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil
@@ -299,20 +284,16 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// The history's age and size limits may have dropped versions up to rev, so the result is complete only from there.
-	// Check both the revision and the time. Timestamps are coarse, so a higher revision does not always have a later
-	// time.
+	// Trimming may have dropped versions up to rev. Check both the revision and the time, because timestamps are
+	// coarse.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}
 	return err
 }
 
-// EachReplacedSize reports the size of the replaced or deleted versions in the history, counting keys and values. It
-// calls fn once for each resource and each time interval of length history.Step. fn receives the start of the interval,
-// the resource's path below --etcd-prefix, and the size in bytes.
-//
-// If the member has no usable history, ok is false.
+// EachReplacedSize is like [history.Store.UsageOverTime], but passes fn only the bytes of keys and values. ok is false
+// if the member has no usable history.
 func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.withDatabases(ctx, func(ctx context.Context) error {
 		a := m.history.usable()

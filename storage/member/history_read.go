@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Moment is a point in the history, given as a revision or as a time. A time denotes the revision that was
-// current at that time. If the zero Moment is used as a bound of an interval, that side is unbounded.
+// Moment is a revision, or a time that stands for the revision that was current then. As a bound, the zero Moment means
+// no limit.
 type Moment struct {
 	Revision int64
 	Time     time.Time
@@ -39,8 +39,8 @@ type VersionsRequest struct {
 	Changed bool
 	// If Few is set, Member.Versions reads in small batches. This suits a caller that needs only the first versions.
 	Few bool
-	// Visible reports whether the caller may see a key; nil allows all keys. Versions of hidden keys are neither
-	// buffered nor emitted. Visible may be called several times for a key, and must not retain the key.
+	// Visible reports whether the caller may see a key; nil allows all keys. It may be called several times for a key,
+	// and must not retain the key.
 	Visible func(key []byte) (bool, error)
 }
 
@@ -56,8 +56,7 @@ type VersionsHead struct {
 	// Partly is true if the history is not kept for some of the requested keys. The versions of those keys reach back
 	// only to the last compaction.
 	Partly bool
-	// NotKept names the resources that may lack versions because the history is turned off for them (see
-	// history.Store.NotKept). It is set only if From is below the compacted revision.
+	// NotKept names the resources whose history is off. It is set only if From is below the compacted revision.
 	NotKept []string
 }
 
@@ -79,16 +78,13 @@ var (
 )
 
 const (
-	// versionsBytes is the approximate memory budget of one call of Versions. If the request's Few field is set,
-	// the budget is fewBytes instead.
+	// versionsBytes is the approximate memory budget of one call of Versions. fewBytes applies if Few is set.
 	versionsBytes = 4 << 20
 	fewBytes      = 64 << 10
 )
 
-// Versions reads the requested versions. It calls onHead once, and then onVersion for each version. The versions are
-// ordered by key, and then from oldest to newest. onVersion may retain its argument.
-//
-// The versions include deletions after r.From. They also include compacted versions that the history still has.
+// Versions calls onHead once, and then onVersion for each requested version, including deletions after r.From and
+// compacted versions in the history. The order is by key, then oldest first. onVersion may retain its argument.
 func (m *Member) Versions(
 	ctx context.Context, r *VersionsRequest, onHead func(*VersionsHead) error, onVersion func(*PastVersion) error,
 ) error {
@@ -102,9 +98,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// The response header tells the caller how far back the history reaches. For a single key, send the header only
-	// after reading the first page. If old versions are dropped during that read, the header reflects their loss, and
-	// the request need not fail.
+	// For a single key, send the header after reading the first page. The request then need not fail if versions are
+	// dropped during that read.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -185,8 +180,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	return nil
 }
 
-// EachVersion calls fn for every version in the member's MVCC stores, including compacted versions that are not deleted
-// yet. The versions of a key are passed consecutively, newest first. fn must not retain its argument.
+// EachVersion calls fn for every version in the state, including those not yet scrubbed. A key's versions are passed
+// together, newest first. fn must not retain its argument.
 func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
 	return m.withDatabases(ctx, func(ctx context.Context) error {
 		upTo, rest := m.Closed(), m.backend.replicas
@@ -202,8 +197,7 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 				}
 				return nil
 			})
-			// Retry on ErrNoTombstones. It means that a raft snapshot arrived after finishDeletes, and contains a bulk
-			// delete whose tombstones are not all written yet.
+			// Retry if a raft snapshot has brought an unfinished bulk delete since finishDeletes.
 			if !errors.Is(err, mvcc.ErrNoTombstones) {
 				return err
 			}
@@ -270,8 +264,7 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	if span.Empty() {
 		return nil
 	}
-	// Read the MVCC stores first, and the history store second. A compacted version is copied to the history before it
-	// is deleted from its MVCC store. So in this order, a version that moves between the two reads is still found.
+	// Read the state before the history, so that a version that the scrub moves meanwhile is still found.
 	for _, r := range kh.backend.replicas {
 		if err := kh.versionsOf(ctx, r, span, w); err != nil && !errors.Is(err, history.ErrNextSlot) {
 			return err
@@ -300,9 +293,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes from w the versions that only seem current at the start of the requested interval. A gap in the
-// history can make a version seem current. For example, the history has a key's put, but the key's deletion fell into
-// the gap.
+// hideStale removes from w the versions that only seem current at From, because their key's deletion fell into a gap in
+// the history.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -310,13 +302,9 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// The history has a gap between v and From, the start of the requested interval. The gap may hide a
-				// deletion. To learn whether v's key still existed at From, look at the key's first version after From:
-				//
-				//   - There is no such version: drop v. The history store holds only superseded versions, so the key
-				//     was deleted in the gap.
-				//   - It is a put with a different create revision: drop v. The key was deleted and created again.
-				//   - Otherwise keep v.
+				// A gap between v and From may hide a deletion. v is in the history, so something replaced it. If the
+				// key has no version after From, or its next version belongs to a recreated key, it was deleted in the
+				// gap.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},
@@ -342,8 +330,8 @@ func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		// Store.Versions first had to finish a bulk delete, and found that this replica has diverged. The delete is
-		// finished anyway, so log the error and retry. No version has been read yet, so none is added twice.
+		// This replica diverged in a bulk delete, which is now finished. Retrying is safe, because no version has been
+		// read yet.
 		_ = kh.backend.logMismatch(r, err)
 	}
 }
