@@ -22,14 +22,14 @@ type Tokens interface {
 
 // Members provides the clocks and signing keys of the cluster's members.
 type Members interface {
-	// TimeOf returns the current time on a member's clock, or false if the time is unknown. The local member's time
-	// is always known. No member's clock ever jumps.
+	// TimeOf returns the time on a member's clock, which never jumps, or false if it is unknown. The local time is
+	// always known.
 	TimeOf(member uint64) (time.Time, bool)
 	// TokenKeys returns a member's recent signing keys, newest first, or nil if they are unknown. The local member's
 	// keys are always known. Keys exist only in memory, and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys reports whether all members support per-member signing keys. Once it has returned true, a member
-	// that runs a release without this support cannot rejoin the cluster.
+	// HaveTokenKeys reports whether all members support per-member signing keys. Once it is true, older releases cannot
+	// rejoin.
 	HaveTokenKeys() bool
 }
 
@@ -48,32 +48,21 @@ type noTokens struct{}
 func (noTokens) Issue(*State, string) (string, error)   { return "", ErrAuthFailed }
 func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, false }
 
-// simpleTokens issues and verifies signed tokens. Each member signs with its own key, and announces that key to the
-// other members. So a login needs no write to the store, and every member can verify any token. The signing keys are
-// rotated, and exist only in memory.
+// simpleTokens issues and verifies signed tokens. Each member signs with its own key and announces it to the others, so
+// a login needs no write. Signatures also depend on a secret in the auth table, so disabling authentication invalidates
+// all tokens.
 //
-// Every signature also depends on a random secret in the auth table. Disabling authentication deletes the secret, and
-// so invalidates all tokens.
+// As in etcd, a token expires one TTL after its last use, and a restarted member refuses its earlier tokens. A member
+// knows only of the uses that it has seen, so it may refuse a token that is active elsewhere. The client then logs in
+// again.
 //
-// As in etcd, a token expires one TTL after its last use. Members do not tell each other about uses, so:
-//   - A member may refuse a token that is still in use at another member. The client then logs in again.
-//   - A member that sees a token for the first time counts the TTL from the time of issue.
-//
-// As in etcd, a restarted member refuses the tokens that it issued before the restart.
-//
-// There are two token formats:
-//   - versionOwn is signed with the member's own key.
-//   - versionShared is signed with the secret alone. It is weaker, because the secret is in every backup.
-//
-// Older releases support only versionShared, so all members issue that format while the cluster may contain an older
-// release. After the cluster switches to versionOwn, members accept versionShared tokens for at most one more TTL (see
-// lastSharedAt).
+// While the cluster may contain an older release, tokens are signed with the secret alone (versionShared). That is
+// weaker, because the secret is in every backup.
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
-	// lastSharedAt is the last time at which this process saw the cluster use the old token format, versionShared.
-	// Tokens in that format are accepted for one more TTL. The time is in Unix nanoseconds on this member's clock. It
-	// is 0 if this process never saw the old format in use.
+	// lastSharedAt is when this process last saw the cluster use versionShared, in Unix nanoseconds, or 0. Such tokens
+	// are accepted for one more TTL.
 	lastSharedAt atomic.Int64
 	// member is this member's ID. processID is chosen at random on each start. Every issued token contains both.
 	member, processID uint64
@@ -83,8 +72,7 @@ type simpleTokens struct {
 
 // seenToken is a cached token whose signature has been verified.
 type seenToken struct {
-	// secret is a copy of the auth table's secret, made when the token was verified. The token is rejected if the
-	// table's secret has changed since.
+	// secret is the auth table's secret at the time of verification.
 	secret string
 	user   string
 	// version is the token's format version: versionShared or versionOwn.
@@ -155,8 +143,7 @@ func (t *simpleTokens) now() time.Time {
 	return now
 }
 
-// keys returns the signing keys to try for the encoded token b. It returns none if the keys of the issuing member are
-// unknown.
+// keys returns the signing keys to try for the encoded token b, or nil if they are unknown.
 func (t *simpleTokens) keys(secret string, b []byte) [][]byte {
 	if b[0] == versionOwn {
 		return t.cluster.TokenKeys(binary.BigEndian.Uint64(b[1:]))
@@ -169,8 +156,7 @@ func sign(key []byte, secret string, b []byte) []byte {
 	mac := hmac.New(sha256.New, key)
 	mac.Write(b)
 	if b[0] == versionOwn {
-		// In this format, the signing key belongs to one member. Mix in the cluster's secret, so that deleting the
-		// secret invalidates the token.
+		// Mix in the secret, so that deleting it invalidates the token.
 		mac.Write([]byte(secret))
 	}
 	return mac.Sum(nil)
@@ -226,8 +212,7 @@ func (t *simpleTokens) parse(secret, token string) *seenToken {
 	if field(0) == t.member && field(1) != t.processID {
 		return nil
 	}
-	// Clocks differ, so measure the token's age on the issuer's clock. This process knows that clock only after it has
-	// had contact with the issuer.
+	// Clocks differ, so measure the token's age on the issuer's clock.
 	theirs, met := t.cluster.TimeOf(field(0))
 	if !met {
 		return nil

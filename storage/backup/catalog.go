@@ -11,8 +11,7 @@ import (
 	"time"
 )
 
-// Point is a revision, together with a time at which it was the current revision. The time is from the
-// member's clock.
+// Point is a revision and a time, on the member's clock, at which it was current.
 type Point struct {
 	Revision int64     `json:"revision"`
 	Time     time.Time `json:"time"`
@@ -26,12 +25,11 @@ type Catalog struct {
 	Backups []*Manifest
 	// Damaged maps the ID of each damaged manifest to its error.
 	Damaged map[string]error
-	// Lines groups the backups by unbroken sequence of revisions (see [Line]). It is sorted by each Line's newest
-	// backup, with the most recent last.
+	// Lines is sorted by each line's newest backup, oldest first.
 	Lines []*Line
 
 	repository *Repository
-	// orphans holds the segments (files of changes) that belong to a [Line] with no backups left.
+	// orphans holds the segments of lines that have no backups left.
 	orphans []Segment
 	// vanishedErr is set if a manifest was listed, but was missing when it was read.
 	vanishedErr error
@@ -97,7 +95,7 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 // ClusterID returns the ID of the cluster from which l's backups were taken.
 func (l *Line) ClusterID() string { return l.Backups[0].ClusterID }
 
-// Span is a range of revisions that can all be restored. It lies within one [Line], an unbroken sequence of revisions.
+// Span is a range of a [Line]'s revisions that can all be restored.
 type Span struct {
 	From, To Point
 	// steps holds, in order, every backup and [Segment] that ends within the span.
@@ -111,8 +109,7 @@ type step struct {
 	segment *Segment
 }
 
-// Spans returns the ranges of revisions that can be restored from the backups and segments of l, in order. The
-// revisions between two spans cannot be restored.
+// Spans returns the restorable ranges of l, in order.
 func (l *Line) Spans() (spans []Span) {
 	var steps []step
 	for _, m := range l.Backups {
@@ -128,8 +125,8 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge the spans that s touches. Steps are sorted by their last revision, so s can touch several spans. For
-		// example, backups at revisions 10 and 20 start two spans. A segment with revisions 11 to 25 then joins them.
+		// Merge the spans that s touches. For example, a segment with revisions 11 to 25 joins the backups at 10 and
+		// 20.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -150,9 +147,8 @@ func (l *Line) Spans() (spans []Span) {
 	return spans
 }
 
-// Hole is a range of missing revisions after a [Span]. The [Segment] files beyond the hole cannot be restored.
-//
-// A hole appears if a segment is lost, or if changes are compacted before "pebbledash backup follow" has stored them.
+// Hole is a range of missing revisions after a [Span], which makes later segments unrestorable. It appears if a segment
+// is lost, or if changes are compacted before they are backed up.
 type Hole struct {
 	// From is the last restorable point before the missing revisions.
 	From Point
@@ -164,17 +160,16 @@ type Hole struct {
 	Bridged bool
 }
 
-// HoleAfter returns the range of missing revisions that follows the given span, or nil if there is none.
+// HoleAfter returns the hole that follows span, or nil.
 //
-// REQUIRES: span is one of the results of l.Spans.
+// REQUIRES: span comes from l.Spans.
 func (l *Line) HoleAfter(span Span) *Hole {
 	h, segments := &Hole{From: span.To}, l.Segments
 	upTo := func(rev int64) int {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Ignore the segments that reach the next backup's revision. Prune may have kept them and removed all earlier
-		// segments. The resulting gap is deliberate, so do not report it as a [Hole].
+		// Ignore the segments that reach the next backup. Prune may have left a deliberate gap before them.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

@@ -56,14 +56,10 @@ type ChangesHead struct {
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
-	// Gap is true if a compaction has removed some of the changes, so deletions may be missing from the set. Such a set
-	// can restore only its last revision, To.
-	//
-	// To make up for the missing deletions, the set lists the versions that predate it and still exist. A restore
-	// deletes all the other old versions.
+	// Gap is set if a compaction has removed some of the changes, so that only To can be restored. Deletions may be
+	// missing, so the set lists the older versions that still exist, and a restore deletes the rest.
 	Gap bool `json:"gap,omitempty"`
-	// AllLeases is true if State.Leases is a full list instead of a list of changes. A member sends the full list if it
-	// does not know which leases changed.
+	// AllLeases is set if State.Leases lists all leases, because the member does not know which ones changed.
 	AllLeases bool `json:"all_leases,omitempty"`
 	// TablesSum is the checksum of State.Tables.
 	TablesSum uint32 `json:"tables_sum"`
@@ -74,8 +70,8 @@ const RevokedTTL = -1
 
 // State holds a store's unversioned data: leases, users, roles and alarms.
 type State struct {
-	// Leases has one element for each grant, checkpoint and revocation, in order. Each element is the lease's new
-	// state. If ChangesHead.AllLeases is set, Leases lists all leases instead.
+	// Leases holds the lease's new state after each grant, checkpoint and revocation, in order, unless
+	// ChangesHead.AllLeases is set.
 	Leases []mvcc.Lease
 	// Tables holds all users, roles and alarms.
 	Tables []mvcc.Table
@@ -139,8 +135,7 @@ func (w *ChangesWriter) state(s *State) {
 	}
 }
 
-// AddKept records that the version at rev predates the change set and still exists. It is used only if
-// [ChangesHead.Gap] is set. A restore then deletes every old version that was not recorded in this way.
+// AddKept records that the version at rev predates the change set and still exists; see [ChangesHead.Gap].
 //
 // REQUIRES: the calls are in revision order.
 func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {
@@ -149,8 +144,8 @@ func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {
 	return w.err
 }
 
-// Version adds one version of a key to the change set, together with the TTL of its lease.
-// REQUIRES: the calls are in revision order, and come after all calls of AddKept.
+// Version adds a version of a key, with the TTL of its lease.
+// REQUIRES: the calls are in revision order, and follow all calls of AddKept.
 func (w *ChangesWriter) Version(v *mvcc.Version, leaseTTL int64) error {
 	w.revision(v.Rev)
 	w.numbers(v.Head.Create, v.Head.Version, v.Head.Lease, leaseTTL)

@@ -15,8 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ChangesReader reads a change set (see changes.go), and streams its versions one at a time. The checksum comes last,
-// so the content is unverified until Versions has returned nil.
+// ChangesReader reads a change set (see changes.go). The content is unverified until Versions has returned nil.
 type ChangesReader struct {
 	Head    ChangesHead
 	State   State
@@ -74,9 +73,7 @@ func NewChangesReader(in io.Reader) (*ChangesReader, error) {
 	return nil, r.err
 }
 
-// NextKept returns the next revision from the change set's list of old versions that have survived compaction. If
-// [ChangesHead.Gap] is set, a restore keeps the listed versions, and deletes all others that predate the change set. ok
-// is false at the end of the list.
+// NextKept returns the next revision that [ChangesWriter.AddKept] recorded. ok is false at the end of the list.
 func (r *ChangesReader) NextKept() (rev mvcc.Revision, ok bool, err error) {
 	if r.kind != kindKept || r.err != nil {
 		return rev, false, r.err

@@ -31,8 +31,8 @@ type Creation struct {
 	lock Lock
 	// stored maps the name of each file under the repository's files/ directory to its size.
 	stored map[string]int64
-	// generations lets the new backup reuse the previous backup's files, under their existing names. It maps a file's
-	// checksum to the suffix of its name (see [File.Generation]).
+	// generations maps the checksums of the previous backup's files to their [File.Generation], so that they can be
+	// reused.
 	generations map[Sum]string
 	// next is the manifest of the backup that is being created.
 	next Manifest
@@ -63,21 +63,18 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	return c, nil
 }
 
-// generationOf returns the suffix for f's name in a bucket. The suffix is a backup ID, and keeps Prune from deleting
-// the files of a backup in progress (see [File.Generation]).
+// generationOf returns the [File.Generation] under which to store f.
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		// In a directory, locks never expire, so the lock alone keeps Prune away. Add no suffix: older releases
-		// cannot read a repository whose file names have one.
+		// In a directory, the lock alone keeps Prune away, and older releases cannot read names with a suffix.
 		return ""
 	case ok:
 		return generation
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// No manifest lists the new file yet, so the file looks unused. Use the ID of the last finished backup as the
-	// suffix, because [Repository.Prune] spares files with that suffix.
+	// No manifest lists the new file yet, but Prune spares this generation.
 	return c.Previous.ID
 }
 
@@ -89,9 +86,8 @@ func (c *Creation) Close() error { return c.lock.Close() }
 func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	ids, err := r.IDs(ctx)
 	for _, id := range slices.Backward(ids) {
-		// A new backup reuses the files of the backup that is returned here. In a bucket, a Prune may still be running
-		// after its lock has expired. That Prune spares the newest backup, but might delete an older one. So do not
-		// fall back to an older backup if a manifest is missing.
+		// In a bucket, do not skip a missing manifest. A new backup would reuse an older one's files, which a Prune
+		// that has outlived its lock might still delete.
 		if m, err := r.Manifest(ctx, id); !isDamage(err) && (!errors.Is(err, fs.ErrNotExist) || r.store.LocksExpire()) {
 			return m, err
 		}
@@ -111,8 +107,7 @@ func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) 
 	return sizes, nil
 }
 
-// has reports whether f is stored with the expected size. A file of the wrong size counts as missing, so it is written
-// again. The new copy also repairs the older backups that share the file.
+// has reports whether f is stored with the expected size. If not, writing it again also repairs older backups.
 func (c *Creation) has(f File) bool {
 	size, ok := c.stored[f.object()]
 	if c.key != nil {
@@ -131,8 +126,7 @@ func (c *Creation) Has(ctx context.Context, f File) (bool, error) {
 	if _, inPrevious := c.generations[f.SHA]; c.key != nil && !inPrevious {
 		switch err := c.get(ctx, f.object(), func(io.Reader) error { return nil }); {
 		case errors.As(err, new(*age.NoIdentityMatchError)):
-			// Another writer has encrypted the file with a key that we do not have. Replacing the file would break the
-			// other writer's backups.
+			// Another writer used a different key. Replacing the file would break its backups.
 			return false, fmt.Errorf("cannot decrypt a file in the repository; all writers must use the same encryption keys: %w", err)
 		case isDamage(err):
 			return false, nil
@@ -194,16 +188,15 @@ func (w *summedWriter) sum() Sum { return Sum(w.hash.Sum(nil)) }
 // maxIncrements limits the number of incremental backups on top of one full backup.
 const maxIncrements = 500
 
-// CanExtend reports whether the new backup may be an incremental backup on top of c.Previous. It returns false if a
-// file of c.Previous is missing, or if the result would be much slower to restore than a full backup.
+// CanExtend reports whether the new backup may be incremental: c.Previous is complete, and a restore would not be much
+// slower than from a full backup.
 func (c *Creation) CanExtend() bool {
 	p := c.Previous
 	return p != nil && p.Line != "" && len(p.Increments) < maxIncrements && sizeOf(p.Increments) < sizeOf(p.Files) &&
 		!slices.ContainsFunc(p.allFiles(), func(f File) bool { return !c.has(f) })
 }
 
-// WriteIncrement stores a change set that continues c.Previous. The new backup then consists of c.Previous
-// and that change set.
+// WriteIncrement stores a change set that continues c.Previous.
 // REQUIRES: CanExtend returns true.
 func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error {
 	// The name is random, because the checksum is not known until the file of changes is written.
@@ -247,9 +240,8 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	return c.checkAfterLockLoss(ctx, m)
 }
 
-// checkAfterLockLoss handles a lock that expired while the manifest m was being written. A Prune may have started
-// without seeing m, and would consider m's files unused. The result is an error if one of these files is gone, or is
-// still at risk.
+// checkAfterLockLoss is called if the lock expired while m was being written. It fails if a Prune that did not see m
+// has removed one of m's files, or still could.
 func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	switch err := c.checkStored(ctx, m); {
 	case errors.Is(err, errRemoved):
@@ -257,8 +249,7 @@ func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// m shares files with c.Previous. A running Prune is certain to spare these files only if that Prune has seen no
-	// backup newer than c.Previous. So fail if another process has added a newer backup.
+	// m shares files with c.Previous. A running Prune might delete them if another process has added a newer backup.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()
@@ -268,8 +259,7 @@ func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 
 var errRemoved = errors.New("a file of the new backup was removed from the repository")
 
-// checkStored returns errRemoved if the repository lacks a file of m. That can happen in a bucket: if this process
-// freezes until its lock expires, a Prune may remove the file.
+// checkStored returns errRemoved if a file of m is missing. A Prune may have removed it if the lock has expired.
 func (c *Creation) checkStored(ctx context.Context, m *Manifest) (err error) {
 	if c.stored, err = c.storedFiles(ctx); err != nil {
 		return err

@@ -28,8 +28,8 @@ const (
 const (
 	dirMode       = 0o700
 	writeCategory = "pebbledash-backup"
-	// segmentTemp is the name prefix of a [Segment]'s temporary file. Segment writers take no lock, so they may be
-	// running during Clean. Clean therefore spares these files until they are segmentTempLife old.
+	// segmentTemp is the name prefix of a segment's temporary file. Segment writers take no lock, so Clean spares these
+	// files for segmentTempLife.
 	segmentTemp     = "segment-"
 	segmentTempLife = time.Hour
 )
@@ -61,10 +61,8 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		}
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
-			// Stat cannot find the listed file, but the file may still exist. Two kinds of files are passed to fn
-			// anyway, because omitting them is dangerous:
-			//   - a manifest: Prune would delete its backup's files
-			//   - the REPOSITORY file: a writer would overwrite it
+			// The file may still exist. Never omit a manifest, or Prune would delete its backup's files. Never omit
+			// REPOSITORY, or a writer would overwrite it.
 			if dir == backupsName || name == labelName {
 				err = fn(name, 0)
 			}
@@ -138,8 +136,7 @@ func (u *fileUpload) Commit() error {
 		err = d.fs.Rename(u.temp, to)
 		u.renamed = err == nil
 	}
-	// Sync all parent directories, including those that existed already. Another writer may have created a
-	// directory and been killed before syncing it.
+	// Sync even the parents that existed already. A killed writer may have left them unsynced.
 	for name := u.name; err == nil && name != "."; {
 		name = path.Dir(name)
 		err = engine.SyncDir(d.fs, d.path(name))
@@ -158,8 +155,8 @@ func (u *fileUpload) Abort() {
 }
 
 func (d *directory) Remove(_ context.Context, names []string) error {
-	// The removal of a manifest must be durable before its files are deleted. Otherwise a power failure could bring
-	// back the manifest without them. Sync first, in case an earlier Prune was killed before its own sync.
+	// A killed Prune may have removed a manifest without syncing. Sync now, or a power failure could bring the manifest
+	// back without its files.
 	if err := engine.SyncDir(d.fs, d.path(backupsName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -194,8 +191,7 @@ func (d *directory) Clean(context.Context) error {
 			return err
 		}
 	}
-	// A killed writer may have renamed a file into place without syncing its directory. The next backup could reuse
-	// that file, and then lose it in a power failure. So sync the directories now.
+	// A killed writer may have left a directory unsynced. Sync it before the next backup reuses its files.
 	dirs, err := d.fs.List(d.path(filesName))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

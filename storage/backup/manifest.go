@@ -20,8 +20,8 @@ import (
 const (
 	// basicFormat is the only format that older releases accept.
 	basicFormat = 1
-	// extendedFormat adds Manifest.Increments and File.Generation. Older releases must refuse such a manifest, because
-	// they would not recognize the names of its files and would prune them.
+	// extendedFormat adds Manifest.Increments and File.Generation. Older releases must refuse it, or they would prune
+	// its files.
 	extendedFormat = 2
 )
 
@@ -33,8 +33,7 @@ type Manifest struct {
 	ID string `json:"id"`
 	// Time is when the backup was added, by the clock of the process that wrote it to the repository.
 	Time time.Time `json:"time"`
-	// The next four fields describe the member that sent the backup: its cluster's ID, its own ID, its name and its
-	// Pebbledash version.
+	// The next four fields describe the member that sent the backup.
 	ClusterID string `json:"cluster_id"`
 	MemberID  string `json:"member_id"`
 	Member    string `json:"member"`
@@ -53,8 +52,7 @@ type Manifest struct {
 	// Files are the files of a Pebble checkpoint, sorted by name.
 	Files []File `json:"files"`
 
-	// Line names the unbroken sequence of revisions that the backup belongs to. A new sequence begins when a cluster is
-	// restored or replaced; see [Line]. Older releases omit the fields Line, Mark and MemberTime.
+	// Line names the backup's [Line]. Older releases omit Line, Mark and MemberTime.
 	Line string `json:"line,omitempty"`
 	// Mark identifies the backup's revision unambiguously, even if the cluster has reused revision numbers; see [Mark].
 	Mark Mark `json:"mark,omitzero"`
@@ -128,11 +126,11 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is a suffix of the file's name in a bucket. It is the ID of the last backup that had finished when the
-	// file was written, or firstGeneration if there was none. It is "" if the repository is a directory.
+	// Generation is the suffix of the file's name in a bucket, or "" in a directory. It is the ID of the newest backup
+	// when the file was written, or firstGeneration.
 	//
-	// The suffix protects a backup in progress, which has no manifest yet. If B is the last finished backup, new files
-	// get the generation B. [Repository.Prune] spares them for as long as B is the newest backup.
+	// It protects a backup in progress, which has no manifest yet: [Repository.Prune] spares files whose generation is
+	// the newest backup's ID.
 	Generation string `json:"generation,omitempty"`
 }
 
@@ -147,8 +145,7 @@ const (
 // incrementPrefix is the name prefix of the files in [Manifest.Increments]. The rest of each name is random.
 const incrementPrefix = "increment-"
 
-// object returns the file's name in the repository. The first two digits of the checksum name a
-// subdirectory, so that no directory grows too large.
+// object returns the file's name in the repository. Files are spread over subdirectories to keep each one small.
 func (f File) object() string {
 	name := f.SHA.String()
 	dir := name[:2]

@@ -7,16 +7,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Mark identifies a revision within one unbroken sequence of a cluster's revisions. The number alone is ambiguous: a
-// cluster reuses revision numbers after it is restored, rolled back or replaced.
-//
-// The JSON of a Mark is part of the file format.
+// Mark identifies a revision. The number alone is ambiguous, because a restored, rolled back or replaced cluster reuses
+// it. The JSON of a Mark is part of the file format.
 type Mark struct {
 	Revision int64 `json:"revision"`
 	// Sum is the ChangeSum of the revision's first change, or 0 if the revision has no changes.
 	Sum uint32 `json:"sum"`
-	// Lineage identifies the cluster and the sequence of revisions that Revision belongs to. Members create and check
-	// the lineage. Clients treat it as opaque.
+	// Lineage identifies the cluster and its sequence of revisions. It is opaque to clients.
 	Lineage string `json:"lineage"`
 }
 

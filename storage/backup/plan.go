@@ -9,8 +9,7 @@ import (
 	"time"
 )
 
-// Latest can be used in place of a backup ID to select the newest state in the repository. It works only if all backups
-// are from the same cluster.
+// Latest, in place of a backup ID, selects the newest state. All backups must be from the same cluster.
 const Latest = "latest"
 
 // Plan lists the backup and the [Segment] files that restore a cluster to a given [Point].
@@ -63,8 +62,7 @@ func (c *Catalog) Find(id string) (*Plan, error) {
 	return c.Newest("")
 }
 
-// lines returns the [Line] (one unbroken sequence of revisions) with the given name. It returns all lines if name is
-// empty.
+// lines returns the named line, or all lines if name is empty.
 func (c *Catalog) lines(name string) ([]*Line, error) {
 	if len(c.Lines) == 0 {
 		return nil, fmt.Errorf("repository %s has no backups", c.repository)
@@ -78,8 +76,8 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 	return nil, fmt.Errorf("repository %s has no backup line named %q; run \"pebbledash backup list\" to see the names", c.repository, name)
 }
 
-// Newest returns the plan that restores the latest state in the named [Line]. If line is empty, it considers all lines.
-// Newest fails if missing revisions (a [Hole]) make that state unreachable.
+// Newest returns the plan for the latest state of the named line, or of all lines if line is empty. It fails if a
+// [Hole] makes that state unreachable.
 func (c *Catalog) Newest(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
 		return nil, fmt.Errorf("cannot restore the latest state, because the newest backup is unreadable: %w; "+
@@ -99,8 +97,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the end of the [Line] that has the newest data. This is normally the line with the most recent
-// backup. But a backup from a lagging member can start a new line, whose data is older than the previous line's.
+// newestEnd returns the end of the line with the newest data. That is the last line, unless it came from a lagging
+// member.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -110,14 +108,12 @@ func newestEnd(lines []*Line) (newest lineEnd) {
 	return newest
 }
 
-// lineEnd is the newest revision of a [Line], with its time. A Line holds the backups and changes of one unbroken
-// sequence of revisions.
+// lineEnd is the newest point of a [Line].
 type lineEnd struct {
 	Point
 	// plan is the [Plan] for the newest restorable revision of the [Line].
 	plan *Plan
-	// hole is set if the line's newest revision cannot be restored, because earlier changes are missing. The restore
-	// plan then stops before the hole.
+	// hole is set if missing changes make the end unrestorable. plan then stops before the hole.
 	hole *Hole
 }
 
@@ -131,23 +127,19 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e has older data than other, although e's backup is more recent. That happens if e's backup
-// came from a lagging member. The result is false for different clusters.
+// isBehind reports whether e came from a lagging member, and so has older data than other.
 //
-// REQUIRES: the newest backup of e's [Line] was added after the newest backup of the other Line.
+// REQUIRES: e's line has a more recent backup than other's.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// A lower revision alone does not prove a lag: the cluster may have been restored, and then e is the current state.
-	// So e's time must also be earlier than other.Time.
-	//
-	// The time of an Unconfirmed backup proves nothing: a member without a quorum can send stale data at any time. If
-	// no segment follows such a backup, the revisions alone decide.
+	// A restored cluster has a lower revision too, so e's time must also be earlier. But the time of an Unconfirmed
+	// backup proves nothing, because its data may be stale.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
 }
 
-// At returns the plan that restores the state at target.Revision. If target.Revision is 0, it uses target.Time instead,
-// which is accurate to about a second. lineName may be empty if only one [Line] covers the target.
+// At returns the plan that restores target.Revision or, if that is 0, target.Time. Times are accurate to about a
+// second. lineName may be empty if only one line covers the target.
 func (c *Catalog) At(ctx context.Context, lineName string, target Point) (*Plan, error) {
 	lines, err := c.lines(lineName)
 	if err != nil {
@@ -174,8 +166,7 @@ func (c *Catalog) At(ctx context.Context, lineName string, target Point) (*Plan,
 		"run \"pebbledash backup list\" and choose one with --line", strings.Join(names, " and "))
 }
 
-// lineAt returns a plan that restores the state at the given time or revision, using only the files of one [Line]. It
-// returns nil if these files do not cover that point.
+// lineAt is like At for one line. It returns nil if l does not cover the point.
 func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) {
 	// Find the last step (a backup or segment) at or before the requested time or revision.
 	var found *Span
@@ -190,8 +181,7 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 					found, before = &span, i
 				}
 			case s.Time.Equal(at.Time) || s.Time.Before(at.Time) && at.Time.Before(next.Time):
-				// The requested time lies between s and next. If the clock has jumped, that can be true of several
-				// pairs of steps. Choose the narrowest pair, which locates the time most precisely.
+				// After a clock jump, several pairs of steps can enclose the time. The narrowest is the most precise.
 				if (found == nil || w.Abs() <= width) && !span.jumpsOver(i, at.Time) {
 					found, before, width = &span, i, w.Abs()
 				}
@@ -211,8 +201,7 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the threshold for suspecting a clock jump. If the times of two consecutive backups or segments differ by
-// more, [Span.jumpsOver] looks for evidence of a jump.
+// minJump is the time between two steps above which [Span.jumpsOver] suspects a clock jump.
 const minJump = time.Minute
 
 // jumpsOver reports whether the member's clock was set forward between span.steps[i] and the next step, and so skipped
@@ -222,9 +211,8 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// A long interval between the two steps may be just a pause, not a jump. So look for a third step whose time is out
-	// of order. For example, let the interval be 10:00 to 15:00, and t be 10:07. An earlier step at 10:10 reveals a
-	// jump, and so does a later step at 10:05.
+	// A long interval may be just a pause, so look for a step whose time is out of order. If the interval is 10:00 to
+	// 15:00 and t is 10:07, that could be an earlier step at 10:10, or a later one at 10:05.
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
@@ -272,8 +260,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Segments overlap if the repository has several writers. Skip a segment that would leave a gap after
-		// p.Revision. The span as a whole has no gaps, so another segment has the same revisions.
+		// Several writers produce overlapping segments. Skip one that would leave a gap: another has the same
+		// revisions.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}
