@@ -6,8 +6,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// keyRuns lists the keys that a request or a log entry has changed, and finds those in a given range. The list as a
-// whole is unsorted. But keys often arrive in order, as in a range delete, so each ascending run gets a binary search.
+// keyRuns is a list of changed keys that can be searched by range. Keys often arrive in order, so each ascending run
+// gets a binary search.
 type keyRuns struct {
 	keys []string
 	// starts holds the index at which each sorted run begins.

@@ -19,12 +19,8 @@ var (
 	ErrMirrorGap = errors.New("evaluate: the migration request would skip changes of the source cluster")
 )
 
-// Mirror is a request that copies changes from a source cluster, at their original revisions. Each change goes to the
-// raft group that owns its key, without being evaluated again.
-//
-// The request is atomic. Its fields are applied in this order: Grants, Revisions, Revokes, Compact.
-//
-// A revision that already exists is skipped. So it is safe to send a revision again, even in a different batch.
+// Mirror is a request that atomically copies changes from a source cluster, at their original revisions. It applies
+// Grants, Revisions, Revokes and Compact, in that order. It skips existing revisions, so they are safe to resend.
 type Mirror struct {
 	// After is the revision of the source cluster's last change before Revisions[0].
 	After int64
@@ -32,9 +28,8 @@ type Mirror struct {
 	Grants []LeaseGrant
 	// Revisions lists the source's revisions, in increasing order.
 	Revisions []MirrorRevision
-	// Revokes lists the leases that were revoked or have expired at the source. This cluster may lag behind, and still
-	// have keys attached to such a lease. The revocation is then ignored: it would delete these keys now, but they must
-	// be deleted at the same revision as at the source.
+	// Revokes lists the leases that have ended at the source. A lease that still has keys here is skipped, because its
+	// keys must be deleted at the source's revision.
 	Revokes []int64
 	// Compact is the source's compacted revision; 0 for none.
 	Compact int64

@@ -16,15 +16,13 @@ type Space interface {
 
 // MultiGroup evaluates batches of requests that span several groups. It is not safe for concurrent use.
 //
-// It cannot see the unapplied changes of a group's own [Evaluator]. So the caller must put each group of a batch on
-// hold: stop its Evaluator, and wait until it has nothing in flight. Core is always one of these groups, because it
-// stores the leases and logs the entry that decides the batch. The hold must last until the batch is applied.
+// It cannot see an [Evaluator]'s changes in flight. So the caller must first put core and every group of the batch on
+// hold: stop its Evaluator, and wait until it has nothing in flight. The hold must last until the batch is applied.
 type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined overrides Leases.Groups for the leases whose groups this batch has changed. It maps a lease ID to the
-	// complete new list of groups. As in Leases.Groups, the list omits core.
+	// joined overrides Leases.Groups for the leases whose groups this batch has changed.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -39,8 +37,7 @@ type groupBuilder struct {
 type GroupEffects struct {
 	Group   mvcc.GroupID
 	Effects []byte
-	// Revisions lists the main revisions of the changes, in increasing order. It is empty if the effects concern only
-	// leases or a compaction.
+	// Revisions lists the main revisions of the changes, in increasing order. It may be empty.
 	Revisions []int64
 }
 
@@ -59,8 +56,7 @@ func (m *MultiGroup) Begin() {
 	m.reset()
 	m.base = m.newest
 	if m.cfg.Present != nil {
-		// NB: answers must not report a revision that clients cannot see yet. So start from the visible revision, even
-		// if a group has applied a later one (m.base). The batch still sees the same data: the revisions in between
+		// NB: answers must not report a revision that clients cannot see yet. Any later revisions, up to m.base,
 		// changed only groups that the batch does not touch.
 		m.newest = m.cfg.Present()
 	}
@@ -134,8 +130,7 @@ func (m *MultiGroup) change(ch *change) {
 	}
 }
 
-// grow implements [scope]. It does nothing: each group encodes its changes in its own buffer, and it is not yet known
-// which buffers need the space.
+// grow implements [scope]. It does nothing, because it cannot tell which group's buffer needs the space.
 func (m *MultiGroup) grow(int) {}
 
 // setRevision sets the revision for the next effects that are added to p.
@@ -156,8 +151,7 @@ func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
 // effects.
 func (m *MultiGroup) advanceRevision(main int64) { m.setRevision(m.of(mvcc.CoreGroup), main) }
 
-// join notes that group g may hold keys of the given lease. The note is stored in the core group. join does nothing if
-// the note already exists.
+// join records in core that group g may hold keys of the lease.
 func (m *MultiGroup) join(id int64, g mvcc.GroupID) {
 	before := m.Groups(id)
 	if slices.Contains(before, g) {

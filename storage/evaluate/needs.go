@@ -10,17 +10,11 @@ type Router interface {
 	Touches(span mvcc.Span) mvcc.GroupSet
 }
 
-// Needs returns the raft groups that a request touches:
+// Needs returns the groups that a request touches. For a transaction, it considers all compares and both branches. A
+// request without keys needs core.
 //
-//   - for a request with keys, the groups that own the keys. For a transaction, this includes the
-//     keys of all compares and of both branches.
-//   - for a lease revocation, the core group and the groups that may have keys attached to the lease.
-//   - for a [Mirror], which copies changes from another cluster, all groups.
-//   - for any other request, the core group.
-//
-// NB: the result can omit core although the request needs core. The first time that a group attaches a key to a given
-// lease, core must record that (see [Leases]). Only evaluation detects this case. Evaluation then returns
-// ErrMultiGroup, and the caller retries the request with a [MultiGroup].
+// NB: a put also needs core if its group has not joined the lease yet (see [Leases]). Only evaluation detects this, and
+// returns ErrMultiGroup.
 func Needs(op Op, r Router, l Leases) mvcc.GroupSet {
 	groups := needs(op, r)
 	if revoke, ok := op.(*LeaseRevoke); ok {
@@ -44,8 +38,7 @@ func needs(op Op, r Router) (groups mvcc.GroupSet) {
 	case *Range:
 		return touches(r, op.Key, op.End)
 	case *Mirror:
-		// A Mirror copies changes from another cluster, and may write any key. The range from "\x00" to "\x00" means
-		// all keys, as in etcd.
+		// A Mirror may write any key.
 		return r.Touches(mvcc.SpanOf([]byte{0}, []byte{0}))
 	case *Txn:
 		for i := range op.Compare {

@@ -44,8 +44,7 @@ type Range struct {
 	SortOrder  SortOrder
 	KeysOnly   bool
 	CountOnly  bool
-	// MinMod, MaxMod, MinCreate and MaxCreate filter the returned keys by their mod and create revisions. They do not
-	// affect the count. Zero means no bound.
+	// These bounds filter the returned keys, but do not affect the count. Zero means no bound.
 	MinMod, MaxMod, MinCreate, MaxCreate int64
 }
 
@@ -89,8 +88,7 @@ const (
 
 // Compare is one condition of a Txn. If End is set, the condition must hold for every key in the range.
 //
-// A range that contains no keys is treated like a missing key. For a missing key, the version, revisions and lease are
-// 0, and every comparison of the value is false.
+// For a missing key or an empty range, every number is 0, and every comparison of the value is false.
 type Compare struct {
 	Target   CompareTarget
 	Result   CompareResult
@@ -120,8 +118,7 @@ type LeaseRevoke struct{ ID int64 }
 // full TTL again.
 type LeaseCheckpoint struct{ Remaining []LeaseRemaining }
 
-// Records is an Op that atomically sets or deletes rows of an internal table, such as the table of users or of alarms
-// (see [mvcc.RecordWrite]). A table's name must not contain 0x00.
+// Records is an Op that atomically sets or deletes rows in a table of records. A table's name must not contain 0x00.
 type Records struct {
 	Table string
 	// Version is the table version that the writer has read. The request fails with ErrRecordsChanged if the table has
@@ -146,8 +143,7 @@ func (*Mirror) isOp()          {}
 
 // Result is the answer to an Op. Besides Revision, only the fields for the op's kind are set.
 type Result struct {
-	// Revision is the revision for the response header. It is the op's own revision if the op changed a key, and the
-	// store's current revision otherwise.
+	// Revision is the revision for the response header.
 	Revision int64
 
 	// KVs, More and Count are set for a Range. The KeyValues belong to the caller, but their bytes may be
@@ -156,8 +152,7 @@ type Result struct {
 	More  bool
 	Count int64
 
-	// PrevKVs holds the previous versions if the op set PrevKV: at most one for a Put, and one per deleted key
-	// for a DeleteRange.
+	// PrevKVs holds the previous versions if the op set PrevKV.
 	PrevKVs []*mvccpb.KeyValue
 	// Deleted counts the keys that a DeleteRange deleted.
 	Deleted int64
@@ -171,8 +166,7 @@ type Result struct {
 	TTL int64
 }
 
-// Size estimates the size of an op's effects (its encoded writes). It looks only at the op, not at the store. For
-// example, it does not count the stored keys that a DeleteRange matches.
+// Size estimates the size of an op's effects from the op alone. It does not count the keys that a DeleteRange matches.
 func Size(op Op) int {
 	const fixed = 32
 	switch op := op.(type) {

@@ -30,8 +30,7 @@ type overlay struct {
 	keysByLease map[int64]map[string]struct{}
 	// leases holds the grants and revocations in flight.
 	leases map[int64]leaseInFlight
-	// records maps the name of a table, such as the auth table, to its version after the changes in flight. Tables
-	// without such changes are absent.
+	// records holds the newest version of each table that has changes in flight.
 	records map[string]recordsInFlight
 	// bulk holds the BulkDeletes in flight. They hide matching older versions, both in the store and in overlay.keys.
 	bulk []bulkInFlight
@@ -88,8 +87,7 @@ func (o *overlay) detach(key string) {
 	}
 }
 
-// maxReusedKeys limits the size of the maps and slices that are reused. Larger ones are discarded, because
-// clearing a map takes time proportional to its peak size.
+// maxReusedKeys limits the size of reused maps and slices. Clearing a map takes time proportional to its peak size.
 const maxReusedKeys = 16 << 10
 
 func (o *overlay) reset() {
@@ -107,16 +105,14 @@ type workingState struct {
 	heads heads
 	// overlay holds the changes of earlier requests that are evaluated but not yet applied.
 	overlay *overlay
-	// entries points to the list of log entries that are evaluated but not yet applied. The last element is the entry
-	// that is being built.
+	// entries points to stage.entries.
 	entries *[]entry
 	own     map[string]*version
 	// changed lists the keys that the request itself has changed.
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// tombstone stands in for any key whose put and later bulk delete are both still unapplied. A BulkDelete leaves no
-	// tombstone for each key, so [workingState.unapplied] returns this shared tombstone.
+	// tombstone stands in for any unapplied version that a bulk delete hides.
 	tombstone *version
 }
 
@@ -194,8 +190,8 @@ func (v *version) keyValue(key []byte) *mvccpb.KeyValue {
 }
 
 func (w *workingState) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
-	// Read the overlay before the store. No key is missed: a key leaves the overlay only after the store has it, and
-	// none leaves during this call, because only this goroutine removes keys from the overlay.
+	// No key is missed between these two reads. Only this goroutine removes keys from the overlay, and only after the
+	// store has them.
 	over := w.keysIn(span)
 	base, err := w.state.ScanLatest(ctx, span)
 	if err != nil {
@@ -204,8 +200,7 @@ func (w *workingState) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, e
 	return &mergedCursor{w: w, base: base, over: over}, nil
 }
 
-// knownCount and noteCount do nothing here. A cached key count is valid only at an applied revision, and the working
-// state includes unapplied changes.
+// knownCount and noteCount do nothing, because cached counts do not cover unapplied changes.
 func (w *workingState) knownCount(mvcc.Span) (int64, bool) { return 0, false }
 func (w *workingState) noteCount(mvcc.Span, int64)         {}
 

@@ -39,8 +39,7 @@ func (v revisionView) knownCount(span mvcc.Span) (int64, bool) {
 }
 func (v revisionView) noteCount(span mvcc.Span, n int64) { v.state.NoteCount(span, v.rev, n) }
 
-// viewAt returns a view of the state at revision rev. head is the current revision, and is used if rev is not positive.
-// viewAt returns ErrFutureRevision if rev is greater than head.
+// viewAt returns a view of the state at rev, which defaults to the current revision, head.
 func viewAt(state Reader, rev, head int64) (revisionView, error) {
 	switch {
 	case rev > head:
@@ -65,8 +64,8 @@ func Read(ctx context.Context, state Reader, currentRev int64, r *Range) (Result
 	return res, err
 }
 
-// MaxExcess is the maximum number of bytes per key by which Extent.Bytes overestimates the size of a result.
-// The bound does not hold for a keys-only range, where Extent.Bytes may include the omitted values.
+// MaxExcess bounds the overestimate in Extent.Bytes, in bytes per key. The bound does not hold for a keys-only range,
+// where the omitted values may be counted.
 const MaxExcess = 5
 
 // Extent is the size of a range's result.
@@ -83,8 +82,7 @@ type Extent struct {
 
 // Walk holds the callbacks that receive the keys of a range.
 type Walk struct {
-	// Begin, if set, is called before the first call of Take. It receives the number of keys in the result, and an
-	// upper bound on their size. Setting Begin costs an extra scan of the range.
+	// Begin, if set, is called before the first Take. It costs an extra scan of the range.
 	Begin func(Extent) error
 	// Take receives one key. kv and its bytes are valid only during the call.
 	Take func(kv *mvccpb.KeyValue) error
@@ -169,10 +167,8 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is the number of keys that a range read visits before it yields the processor.
-//
-// Yielding keeps concurrent writes fast. Go preempts a read only after several milliseconds. A write needs just 10 µs
-// of work, but could wait those milliseconds each time it passes to another goroutine.
+// yieldEvery is the number of keys that a range read visits before it yields the processor. Otherwise a concurrent
+// write could wait milliseconds for preemption, each time it passes to another goroutine.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.
@@ -219,8 +215,7 @@ func runGet(src source, r *Range) (Result, error) {
 	return res, nil
 }
 
-// collect reads the keys of a range. It returns ErrAnswerTooLong if the keys and values exceed maxBytes (0 means no
-// limit). Sorted or filtered ranges are exempt from maxBytes.
+// collect reads the keys of a range. maxBytes is the limit set by [WithMaxAnswer], or 0.
 func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, maxBytes int) (Result, error) {
 	// If the sort target is not the key, etcd sorts even if no order is given.
 	sorted := r.SortTarget != SortByKey || r.SortOrder == SortDescend

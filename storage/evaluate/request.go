@@ -11,8 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// request holds the state of one request during its evaluation, including the changes made so far. request.commit adds
-// these changes to the next raft entry, and makes them visible to later requests.
+// request holds the state of one request during its evaluation. Later requests see its changes only after commit.
 type request struct {
 	s   *stage
 	ctx context.Context
@@ -20,13 +19,12 @@ type request struct {
 	head int64
 	// compacted is the compacted revision, as the request sees it.
 	compacted int64
-	// main is the request's revision, or 0 while it has changed no key. It is provisional until takeRevision, because a
-	// request that fails must not use up a revision. The provisional value is above any that the request can read.
+	// main is the request's revision. It is 0 until the request changes a key, and always 0 for a [Mirror].
 	//
-	// A [Mirror] request leaves this field at 0, because each change keeps its revision from the source cluster.
+	// A failed request must not use up a revision, so main is provisional until takeRevision. The provisional value is
+	// above any that the request can read.
 	main int64
-	// jumpTo is the revision to which a [Mirror] request advances the store. It is 0 for other requests, and for a
-	// Mirror that brings no new revision.
+	// jumpTo is the revision to which a [Mirror] advances the store, or 0.
 	jumpTo  int64
 	changes []change
 	// size is the approximate encoded size of the changes.
@@ -40,8 +38,7 @@ type request struct {
 	sub int64
 	// numBulk is the number of the request's BulkDeletes.
 	numBulk int
-	// ops lists the operations that a transaction runs, including nested ones. A range delete consults the list to
-	// decide whether a bulk delete is possible (see mustList). The list is nil if that question cannot arise.
+	// ops lists the ops that a transaction runs, including nested ones. It is set only if mustList may need it.
 	ops []Op
 	// counts caches the number of keys that each of the request's bulk deletes removes (see request.recount).
 	counts Counts
@@ -50,8 +47,7 @@ type request struct {
 	// beforeChanges holds functions that append effects before the changes of keys. Only a [Mirror] request uses this
 	// field, to grant leases.
 	beforeChanges []func(*mvcc.Effects)
-	// afterChanges holds functions that append more effects after the changes of keys. These effects concern leases,
-	// compaction and internal tables (see [Records]).
+	// afterChanges holds functions that append effects on leases, compaction and records, after the changes of keys.
 	afterChanges []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool
@@ -73,13 +69,11 @@ func (r *request) forget() {
 
 // takeRevision replaces the request's provisional revision with the final one, in the changes and in res.
 //
-// REQUIRES: the request can no longer fail. A failure would leave a gap in the revisions, because another group may
-// already have taken the next revision.
+// REQUIRES: the request can no longer fail. A failure would leave a gap in the revisions.
 func (r *request) takeRevision(res *Result) {
 	provisionalRev := r.main
-	// NB: a deposed sequencer may already have applied its successor's changes, so Config.Next can return a revision
-	// that is in use. The log entry will be dropped in that case. The call of max serves only to keep the revisions in
-	// order, so that noteRevisions does not panic.
+	// NB: on a deposed sequencer, Next can return a revision that its successor has used. The entry will be dropped, so
+	// max only keeps noteRevisions from panicking.
 	r.main = max(r.s.cfg.Next(), provisionalRev)
 	if r.main != provisionalRev {
 		for i := range r.changes {
@@ -112,9 +106,8 @@ func (r *request) setResultRevisions(res *Result, provisionalRev int64) {
 	case res.Revision == provisionalRev:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction's first change, so it reports the revision just before the transaction's
-		// own. Another group may still be applying that revision. That is safe: by the time clients can see the
-		// transaction, they can see all earlier revisions.
+		// This op ran before the transaction's first change, so it reports the preceding revision. That revision is
+		// visible by the time the transaction is.
 		res.Revision = r.main - 1
 	}
 	if r.multiOp && r.main != provisionalRev {
@@ -194,9 +187,8 @@ func (r *request) tombstone() *version {
 	return r.deleted
 }
 
-// scanContext returns the context for a long scan. The scan occupies the group's loop, so Config.Meanwhile must be
-// called to handle raft's ticks and messages. A scan checks its context regularly, and this context makes that call on
-// each check.
+// scanContext returns a context that calls Config.Meanwhile whenever it is checked, so that a long scan does not block
+// raft.
 func (r *request) scanContext() context.Context {
 	if r.s.cfg.Meanwhile == nil {
 		return r.ctx
@@ -281,7 +273,7 @@ func (r *request) currentRevision() int64 {
 	return r.head
 }
 
-// change records a put or delete of key, with v as the new version. Later operations of the same request see it.
+// change records v as the new version of key. Later ops of the same request see it.
 func (r *request) change(key []byte, v *version, leaseBefore int64) {
 	r.assumeRevision()
 	if !v.deleted {

@@ -134,8 +134,7 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		// If the context carries key counts, an earlier attempt has already found too many keys. So skip the scan, and
-		// assume errMany.
+		// Skip the scan if the context has counts: an earlier attempt has already found too many keys.
 		kvs, err := []*mvccpb.KeyValue(nil), errMany
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
@@ -207,11 +206,8 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// A read at an explicit revision sees only applied changes. So it must wait if a change at or below that revision
-	// is still in flight.
-	//
-	// It is enough to check the changes that r.s has evaluated. A group's [Evaluator] and the [MultiGroup] take turns,
-	// and each starts only when the other's changes are applied.
+	// A read at an explicit revision sees only applied changes, so it must wait for those in flight. Checking r.s is
+	// enough: a group's [Evaluator] and the [MultiGroup] never both have changes in flight.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}
@@ -258,15 +254,13 @@ type deferredFilter struct {
 	res *Result
 }
 
-// loosen returns a copy of g with relaxed filters MinMod and MinCreate. g is a read that follows a write in the same
-// transaction. The written keys have only a provisional revision so far, such as 10. A MinMod of 11 would drop these
-// keys, although their final revision may be 12. [deferredFilter.finish] later applies the original filters.
+// loosen returns a copy of g whose MinMod and MinCreate admit the request's own changes. Their revision is still
+// provisional, and may rise. [deferredFilter.finish] later applies the original filters.
 func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
 	if g.Limit > 0 {
-		// deferredFilter.finish may later remove this request's changed keys from the result. Raise the limit by the
-		// number of changes, so that enough keys remain.
+		// Read extra keys, because the original filters may drop the changed ones.
 		loose.Limit += int64(len(r.changes))
 	}
 	return &loose

@@ -54,25 +54,20 @@ type scope interface {
 	grow(bytes int)
 	// advanceRevision raises the store's revision to rev without changing a key.
 	advanceRevision(rev int64)
-	// The core method returns the buffer for the core group's encoded effects. These effects change leases, the
-	// compacted revision and internal tables (see [Records]).
+	// core returns the buffer for the core group's effects.
 	core() *mvcc.Effects
-	// revoked is called after a lease's revocation has been added to the effects. It clears core's record of the groups
-	// that have keys of the lease.
+	// revoked removes all groups from a lease, after its revocation has been added to the effects.
 	revoked(lease int64)
 	// mayHoldLeaseKeys reports whether the group might hold keys of the lease.
 	mayHoldLeaseKeys(lease int64, group mvcc.GroupID) bool
 }
 
-// stage evaluates requests one after another. Each request sees:
-//   - the applied state
-//   - the changes of earlier log entries that are not applied yet
-//   - the changes of the log entry being built
+// stage evaluates requests one after another. Each request sees the changes of the earlier ones, even if they are not
+// applied yet.
 type stage struct {
 	cfg   Config
 	state State
-	// recordsVersion returns the version of an internal table (see [Records]). It is nil in a [MultiGroup], because a
-	// request that spans several groups cannot change these tables.
+	// recordsVersion returns the version of a table of records. It is nil in a [MultiGroup], which cannot change them.
 	recordsVersion func(table string) (int64, error)
 	// steps counts the keys processed since the last call of Config.Meanwhile.
 	steps int
@@ -86,11 +81,11 @@ type stage struct {
 
 	overlay overlay
 	w       workingState
-	// newest is the revision of the last change that this stage has evaluated. It starts at the applied revision. In a
-	// batch of multi-group requests it starts at the greatest revision that clients may see (see [MultiGroup.Begin]).
+	// newest is the revision of the last evaluated change. It starts at the applied revision, or at the visible one in
+	// a [MultiGroup].
 	newest int64
-	// base is used only by a [MultiGroup], and is 0 in an [Evaluator]. It is the highest applied revision of all groups
-	// at the start of the current batch (see [MultiGroup.Begin]).
+	// base is the highest applied revision of all groups when a [MultiGroup] began its batch. It is 0 in an
+	// [Evaluator].
 	base int64
 	// lastCompaction is the revision of the last compaction that this stage evaluated, or 0.
 	lastCompaction int64
@@ -102,7 +97,7 @@ type stage struct {
 	changes []change
 }
 
-// entry describes the changes that one log entry has added to the [overlay], the set of unapplied changes.
+// entry describes the changes that one log entry has added to the [overlay].
 type entry struct {
 	number uint64
 	// first is the entry's lowest revision, or 0.
@@ -147,8 +142,8 @@ func (s *stage) begin() {
 // maxReusedChanges is the capacity limit for reusing the buffer stage.changes. A larger buffer is dropped.
 const maxReusedChanges = 128
 
-// defaultYieldInterval is how many keys a long evaluation processes before it yields to its caller through
-// [Config.Meanwhile]. With this value, it yields after a fraction of a millisecond.
+// defaultYieldInterval is the default number of keys between two calls of [Config.Meanwhile]. They take a fraction of a
+// millisecond.
 const defaultYieldInterval = 256
 
 // SetYieldInterval sets how many keys are processed between two calls of Config.Meanwhile.
@@ -168,8 +163,7 @@ func (s *stage) step() {
 func (s *stage) yield() {
 	s.yielding = true
 	s.cfg.Meanwhile()
-	// NB: do not clear s.yielding with defer. After a panic in Meanwhile, the flag must stay set, to tell
-	// request.evaluate that the request is not to blame.
+	// NB: do not defer this. After a panic, the flag tells request.evaluate that the request is not to blame.
 	s.yielding = false
 }
 
@@ -190,14 +184,11 @@ func (s *stage) leaseExists(id int64) bool {
 	return s.cfg.Leases.Exists(id)
 }
 
-// Do evaluates a request and adds its changes to the log entry being built. Later requests see these changes. A failed
-// request changes nothing.
+// Do evaluates a request and adds its changes to the log entry being built. A failed request changes nothing.
 //
-// The result can depend on changes that are not committed yet. The caller must not send it to the client until all
-// changes evaluated so far are committed.
+// The caller must not send the result to the client until all changes evaluated so far are committed.
 //
-// REQUIRES: for an [Evaluator], op touches only that Evaluator's group (see Needs). For a [MultiGroup], the caller has
-// stopped every group that op touches from evaluating other requests.
+// REQUIRES: op touches only the [Evaluator]'s group, or only groups that are on hold for the [MultiGroup].
 func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	r := request{
 		s: s, ctx: ctx, head: s.newest, compacted: max(s.lastCompaction, s.cfg.Compacted()), changes: s.changes,
