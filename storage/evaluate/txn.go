@@ -146,8 +146,7 @@ func (r *request) runTxn(t *Txn, b *branches, res *Result) error {
 	return nil
 }
 
-// holds reports whether the comparison c is true in src. When c needs only one key's metadata, holds uses readHead,
-// which is cheaper than src.get.
+// holds reports whether the comparison c is true in src. readHead is a cheaper way to read one key's metadata.
 func holds(ctx context.Context, src source, readHead func([]byte) (mvcc.Head, bool, error), c *Compare) (bool, error) {
 	if len(c.End) == 0 && c.Target != CompareValue {
 		h, ok, err := readHead(c.Key)
@@ -185,8 +184,7 @@ func holds(ctx context.Context, src source, readHead func([]byte) (mvcc.Head, bo
 	if err := cur.Err(); err != nil || found {
 		return found && err == nil, err
 	}
-	// The range has no keys. A comparison of values is then false. Any other comparison uses 0 as the version, revision
-	// or lease ID.
+	// Treat an empty range like a missing key.
 	return c.Target != CompareValue && relation(compareHead(mvcc.Head{}, c), c.Result), nil
 }
 

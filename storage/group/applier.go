@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// applier applies committed entries on a separate goroutine, so that a slow disk does not block raft. If the group has
-// only one voter, its raft loop may apply entries directly instead; see [applier.applyNow].
+// applier applies committed entries on a separate goroutine, so that a slow disk does not block raft. A sole voter may
+// bypass the goroutine with [applier.applyNow].
 type applier struct {
 	g      *Group
 	flight inflightQueue
@@ -42,8 +42,7 @@ type task struct {
 	snapshot *Incoming
 }
 
-// appliedEntry identifies a log entry that took effect. An entry has no effect if it is a duplicate, is out of order,
-// or belongs to an ended epoch (see [applier.add]).
+// appliedEntry identifies a log entry that took effect (see [applier.add]).
 type appliedEntry struct{ epoch, number, piece, index uint64 }
 
 func (a *applier) init(g *Group) {
@@ -108,8 +107,8 @@ const maxInlineBytes = 256 << 10
 // messages are not applied yet.
 func (a *applier) applyNow(m *raftpb.Message) bool {
 	for _, e := range m.GetEntries() {
-		// Leave large entries and configuration changes to the applier's goroutine. Applying a configuration change
-		// waits for the group's loop, so that loop would deadlock if it applied the change itself.
+		// Leave large entries and configuration changes to the applier's goroutine. A configuration change waits for
+		// the loop, so it would deadlock here.
 		if e.GetType() != raftpb.EntryNormal || isEnd(e.GetData()) || entryLength(e.GetData()) > maxInlineBytes {
 			return false
 		}
@@ -157,12 +156,11 @@ func (a *applier) do(t task) error {
 	return nil
 }
 
-// maxBatchBytes limits the size of the entries that are applied in one write to the state. Raft's own limit does not
-// suffice, because it counts the compressed size of entries.
+// maxBatchBytes limits the size of one write to the state. Raft's own limit counts only compressed bytes.
 const maxBatchBytes = 16 << 20
 
-// applySome applies as many entries as fit in one batch, and answers their callers. It returns the number of entries
-// applied. If it applies all entries, it also passes the given response to raft.
+// applySome applies as many entries as fit in one batch, answers their callers, and returns the number applied. After
+// the last entry, it passes response to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
 		return 0, fmt.Errorf("entry %d is out of order: the last applied entry is %d", first, before)
@@ -172,9 +170,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	var note appliedNote
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			// Leave this entry for the next batch. Two kinds of entries must be the first in their batch:
-			//   - a very large entry (see mvcc.Store.IsLong)
-			//   - a fence, which begins an epoch (see Line.Applied)
+			// A long entry or a fence must be the first in its batch (see mvcc.Store.IsLong and Line.Applied).
 			break
 		}
 		if err := a.add(batch, entries[n], &note); err != nil {
@@ -206,8 +202,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Answer the callers only now that the effects are readable. This includes requests that changed nothing: if a
-	// failed compare returns a new value, the client's next read must not return the old one.
+	// Answer only now that the effects are readable, even if a request changed nothing. After a failed compare returns
+	// a new value, the client must not read the old one.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {
@@ -239,16 +235,13 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	return n, nil
 }
 
-// isLong reports whether a log entry is so large that it must start a new batch (see [mvcc.Store.IsLong]). The last
-// piece of a split entry always counts as long.
+// isLong reports whether an entry is so large that it must start a new batch.
 func (a *applier) isLong(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }
 
-// add adds a raft entry to the batch.
-//
-// The sequencer stamps each of its entries with its epoch and a sequence number. The entry takes effect only if the
-// epoch is the group's current one, and the number is the next in sequence (docs/protocol.md, 2).
+// add adds a raft entry to the batch. A sequencer's entry takes effect only if it has the group's current epoch and the
+// next number in sequence (docs/protocol.md, 2).
 func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) error {
 	index, term := re.GetIndex(), re.GetTerm()
 	if re.GetType() != raftpb.EntryNormal {

@@ -67,12 +67,11 @@ var confChangeTypes = map[ConfChange]raftpb.ConfChangeType{
 	RemoveReplica: raftpb.ConfChangeRemoveNode, UpdateMember: raftpb.ConfChangeUpdateNode,
 }
 
-// ProposeConfChange proposes one change of the raft configuration, starting from oldConf. memberRow describes the
-// member, and is stored only in the core group.
+// ProposeConfChange proposes one change to the configuration oldConf. memberRow describes the member, and is stored
+// only in core.
 //
-// The change can fail silently, so the caller must check the result (Observer.Configured) and retry. Raft accepts one
-// change at a time, and can drop any proposal. A proposal is also ignored if, by the time it is applied, the
-// configuration or the sequencer's epoch has changed.
+// The change is silently lost if raft drops it, or if the configuration or the epoch changes first. The caller must
+// check the result (Observer.Configured) and retry.
 func (g *Group) ProposeConfChange(oldConf Replicas, kind ConfChange, member uint64, memberRow []byte) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -135,8 +134,7 @@ func (r Replicas) digest() uint64 {
 	return h.Sum64()
 }
 
-// configure applies a configuration change to the state. It then waits until the group's loop has applied the
-// same change to raft.
+// configure applies a configuration change to the state, and waits for the loop to apply it to raft.
 func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	if e.GetType() != raftpb.EntryConfChange {
 		return fmt.Errorf("entry %d: unknown kind of configuration change; "+
@@ -154,8 +152,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// A change normally carries a description that replaces the member's row in the member table. The promotion to
-	// voter in [Log.MakeSole] carries no description, so the row must be kept.
+	// The promotion in [Log.MakeSole] carries no member row, so keep the existing one.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: a removed member keeps its row in the member table, but the row becomes empty.
@@ -213,21 +210,18 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 
 // isLastVoter reports whether this replica has been removed, and member id is the only voter left.
 //
-// Suppose that a group shrinks from two voters to one. Until the survivor learns that the removal is committed, it
-// still needs both votes to be elected. The removed replica never campaigns, so it must vote for the survivor, or the
-// group would stay leaderless forever (testdata/last-voter.txt).
+// That member needs our vote until it learns that the removal is committed. A removed replica never campaigns, so
+// refusing would leave the group leaderless forever (testdata/last-voter.txt).
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The search below sees only entries on disk, so return false while log writes are pending. If the surviving voter
-	// loses an election because of this, it will campaign again.
+	// The search below would miss pending log writes. The last voter will campaign again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}
-	// Search the log for an unapplied configuration change, which would make the voter list stale. A joining member can
-	// have such a change.
+	// The voter list is stale if the log has an unapplied configuration change, as on a joining member.
 	last, _ := g.cfg.Log.LastIndex()
 	changed, err := g.cfg.Log.readEntries(g.rn.BasicStatus().Applied+1, last+1, func(e *raftpb.Entry) bool {
 		return e.GetType() != raftpb.EntryNormal

@@ -9,8 +9,8 @@ import (
 	"github.com/klauspost/compress/s2"
 )
 
-// An entry's data begins with a format byte, a kind byte, and some varints. This layout is part of the log's format,
-// and should not be changed. The kind determines the fields after the first two bytes:
+// An entry's data begins with the byte entryFormat and a kind byte. The kind determines the remaining fields, whose
+// numbers are varints. This layout is part of the log's format, and should not be changed:
 //
 //	fence       epoch
 //	effects     epoch | number | effects
@@ -19,14 +19,10 @@ import (
 //	piece       epoch | number | count of earlier pieces | compressed chunk
 //	end         epoch | number | count of earlier pieces | last compressed chunk
 //
-// Here "epoch" is the epoch of the sequencer that created the entry, and "number" counts the group's
-// entries in that epoch (docs/protocol.md, 1). The "effects" field is an encoded mvcc.Effects.
+// "number" counts the group's entries in the epoch (docs/protocol.md, 1). "effects" is an encoded mvcc.Effects.
 //
-// The format byte of such an entry is entryFormat. A compressed entry is the byte compressedFormat, followed by the
-// whole entry in the S2 compression format. This halves the size of Kubernetes' data in the log and on the network.
-//
-// A very large entry is instead split into chunks, and each chunk is compressed with S2 on its own (pieces.go). The
-// chunks are logged as "piece" entries and a final "end" entry, all with the original entry's epoch and number.
+// A compressed entry is the byte compressedFormat, followed by the whole entry in S2 format. This halves Kubernetes'
+// data. A very large entry is instead split into chunks, each compressed with S2 on its own (pieces.go).
 const (
 	entryFormat      = 1
 	compressedFormat = 2
@@ -35,8 +31,7 @@ const (
 const (
 	// worthCompressing is the minimum size of data that is compressed.
 	worthCompressing = 512
-	// maxExpansion is a generous upper bound on S2's compression ratio: S2 needs at least five bytes to encode about
-	// 1<<24 bytes. Compressed data that declares a ratio above maxExpansion is damaged.
+	// maxExpansion is a generous bound on S2's compression ratio. Data that declares a higher ratio is damaged.
 	maxExpansion = 1 << 24
 )
 
@@ -62,8 +57,8 @@ func (c *compressor) free(b []byte) {
 	}
 }
 
-// pack returns data in the form that is written to the log, compressed if that is worthwhile. It takes
-// ownership of data. The result has little spare capacity, and the compressor never reuses the result's memory.
+// pack returns data as it is logged, compressed if that is worthwhile. It takes ownership of data. The result belongs
+// to the caller, and has little spare capacity.
 func (c *compressor) pack(data []byte) []byte {
 	packed := c.compress(data)
 	if len(packed) == len(data) {
@@ -100,8 +95,7 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom examines. Each of these bytes comes from a different 8-byte word,
-	// so the input needs at least 8*sampled bytes. That minimum is worthSampling.
+	// sampled is the number of bytes that looksRandom examines, each from a different 8-byte word.
 	sampled       = 512
 	worthSampling = 8 * sampled
 )
@@ -112,12 +106,10 @@ func looksRandom(data []byte) bool {
 	var counts [256]uint16
 	step := len(data) / sampled
 	for i := range sampled {
-		// Vary the sample's offset within its 8-byte word. In an array of integers, a fixed offset would always hit the
-		// same byte of each integer.
+		// Vary the offset within the word, to avoid sampling the same byte of every integer in an array.
 		counts[data[i*step&^7+i%8]]++
 	}
-	// Test for an even distribution by summing the squares of the counts. Random bytes give about the expected sum.
-	// Text repeats a few byte values, so its sum is many times larger.
+	// Sum the squares of the counts. Random bytes give about the expected sum, and text many times more.
 	const expected = sampled + sampled*(sampled-1)/256
 	sum := 0
 	for _, n := range counts {
@@ -169,9 +161,7 @@ const (
 type entry struct {
 	kind          Kind
 	epoch, number uint64
-	// id depends on kind:
-	//   - KindCompletion: the ID of the decision that this entry completes.
-	//   - KindPiece and KindEnd: the zero-based index of this piece in the split entry.
+	// id is the ID of a completion's decision, or the zero-based index of a piece.
 	id uint64
 	// effects holds the encoded effects. For KindPiece and KindEnd, it holds an S2-compressed part of the split entry.
 	effects []byte
@@ -179,8 +169,7 @@ type entry struct {
 	others []byte
 }
 
-// isFence reports whether an entry is a fence, the entry that starts a sequencer's epoch. A fence is never compressed,
-// so its kind can be read directly from data.
+// isFence reports whether an entry is a fence. A fence is never compressed.
 func isFence(data []byte) bool {
 	return len(data) > 1 && data[0] == entryFormat && Kind(data[1]) == KindFence
 }

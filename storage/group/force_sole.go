@@ -17,15 +17,11 @@ import (
 // ErrNoReplica means that a member has no replica of a group.
 var ErrNoReplica = errors.New("group: this member has no replica of the group")
 
-// forcedGuard is the special [confGuard] that always passes. Any other guard makes a configuration change depend on the
-// epoch and the current members. [Log.MakeSole] uses forcedGuard for the changes that it writes without raft.
+// forcedGuard is a [confGuard] that always passes. [Log.MakeSole] uses it.
 var forcedGuard = confGuard{epoch: ^uint64(0)}
 
-// OtherReplicas returns the members, other than the given one, that might have a replica of the group. It considers
-// both the applied configuration and the log entries that are not applied yet. It returns ErrNoReplica if the given
-// member has no replica.
-//
-// OtherReplicas must be called before the group is opened.
+// OtherReplicas returns the other members that might have a replica, including those added by unapplied entries. It
+// returns ErrNoReplica if the given member has none. It must be called before the group is opened.
 func (l *Log) OtherReplicas(member uint64, store *mvcc.Store) ([]uint64, error) {
 	if err := l.finishRestore(store); err != nil {
 		return nil, err
@@ -45,22 +41,20 @@ func (l *Log) OtherReplicas(member uint64, store *mvcc.Store) ([]uint64, error) 
 type Unapplied struct {
 	Index, Epoch uint64
 	Kind         Kind
-	// Committed is true if the log's commit index covers the entry. After a crash that index may be out of date, so
-	// Committed can be false even for an acknowledged write.
+	// Committed is true if the stored commit index covers the entry. After a crash, it can be false even for an
+	// acknowledged write.
 	Committed bool
-	// Completes is used by a [KindCompletion] entry, which applies this group's part of a multi-group change. It holds
-	// the ID of that change.
+	// Completes is the ID of the decision that a [KindCompletion] entry completes.
 	Completes uint64
-	// Effects holds the entry's encoded effects on this group. The field Others holds the effects on the other groups,
-	// and is set only for a [KindDecision] entry. Both fields are valid only during the callback.
+	// Effects holds the effects on this group, and Others a decision's effects on the other groups. Both are valid only
+	// during the callback.
 	Effects, Others []byte
 }
 
-// EachUnapplied calls fn for each unapplied entry of the log. It skips configuration changes, raft's empty entries, and
-// the entries that applier.add would drop, such as those of an earlier epoch. If an entry was split into pieces, fn
-// gets the whole entry, with the index of its last piece.
+// EachUnapplied calls fn for each unapplied entry that would take effect, except configuration changes. A split entry
+// is passed whole, with the index of its last piece.
 //
-// EachUnapplied must be called after OtherReplicas, and before the group is opened.
+// It must be called after OtherReplicas, and before the group is opened.
 func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	applied := store.Applied()
 	epoch, number, pieces := applied.Epoch, applied.Number, slices.Clone(store.Staged())
@@ -103,20 +97,16 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	return errors.Join(err, bad)
 }
 
-// MakeSole durably makes the given member the only replica of the group, by removing the members in others (see
-// Log.OtherReplicas). It commits the log up to index last, and discards the rest.
+// MakeSole durably makes member the only replica, by removing the others. It commits the log up to index last, and
+// discards the rest. The new term exceeds aboveTerm, which lets the caller put the next epoch above all earlier ones.
 //
-// The group continues in a term above aboveTerm. An epoch has the number of core's term, so the caller can use
-// aboveTerm to make the next epoch exceed all earlier ones.
-//
-// The removed members must never run again. MakeSole must be called before the group is opened.
-// REQUIRES: the old cluster committed no entry with index > last.
+// REQUIRES: the group is not open yet. The old cluster committed no entry after last, and the removed members never run
+// again.
 func (l *Log) MakeSole(member uint64, others []uint64, last, aboveTerm uint64) error {
 	l.mu.Lock()
 	term := max(l.hard.GetTerm(), aboveTerm) + 1
 	l.mu.Unlock()
-	// The remaining member might be a learner. Make it a voter first, so that the group still has a voter after the
-	// other replicas are removed.
+	// Promote the member first, in case it is a learner. The group must always have a voter.
 	changes := []*raftpb.ConfChange{{Type: raftpb.ConfChangeAddNode.Enum(), NodeId: &member}}
 	for _, id := range others {
 		changes = append(changes, &raftpb.ConfChange{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: &id})

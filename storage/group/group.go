@@ -27,8 +27,7 @@ import (
 var (
 	// ErrStopped means that the member is stopping or has failed. The request's outcome is unknown.
 	ErrStopped = errors.New("group: stopped")
-	// ErrLeaderChanged means that this member's epoch (its term as the sequencer) ended while the request was in
-	// flight. The request's outcome is unknown.
+	// ErrLeaderChanged means that the epoch ended while the request was in flight. Its outcome is unknown.
 	ErrLeaderChanged = errors.New("group: leader changed")
 	// ErrNotSequencer means that this member is not the sequencer. The request had no effect.
 	ErrNotSequencer = errors.New("group: this member is not the sequencer")
@@ -52,11 +51,10 @@ const (
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
-	// maxInflightBytes limits the total size of the entries in unacknowledged messages to one member. All groups share
-	// one send queue per member, and a full queue drops messages (storage/peer).
+	// maxInflightBytes limits the unacknowledged entries sent to one member. All groups share that member's send queue,
+	// which drops messages when full.
 	//
-	// NB: the real size can exceed the limit. For some large entries, raft counts only a short stand-in (see
-	// placeholder.go).
+	// NB: the real size can be larger, because raft sees only placeholders for some entries.
 	maxInflightBytes = 16 << 20
 )
 
@@ -65,17 +63,16 @@ type Observer interface {
 	// Applied is called for each batch of applied entries, in order, with the index of the batch's last entry. The
 	// batch is readable by then, but its requests are not answered yet.
 	Applied(index uint64, out *mvcc.Outcome)
-	// Restoring is called before a received snapshot becomes readable. The snapshot might lack old versions of keys, so
-	// the observer must from now on refuse to read at revisions below floorRev.
+	// Restoring is called before a received snapshot becomes readable. From then on, the observer must refuse reads
+	// below floorRev.
 	Restoring(floorRev int64)
 	// Restored is called instead of Applied after the replica has installed a raft snapshot.
 	Restored(applied mvcc.Applied)
-	// LeadershipChanged is called on the group's loop when this replica starts or stops leading. On a new leader, it is
-	// called with the leader's term once all entries of earlier terms are applied. When the replica stops leading, it
-	// is called with term 0.
+	// LeadershipChanged is called on the loop once this replica leads and has applied all entries of earlier terms. It
+	// is called with term 0 when the replica stops leading.
 	LeadershipChanged(term uint64)
-	// Fenced is called on the group's loop after the group applies a fence, the entry that begins a sequencer's epoch.
-	// lastCompleted is the ID of the last multi-group change that the group has completed.
+	// Fenced is called on the loop after a fence is applied. lastCompleted is the ID of the last decision that the
+	// group has completed.
 	Fenced(epoch, lastCompleted uint64)
 	// Changed is called on the group's loop when the leader or the term in Status changes.
 	Changed()
@@ -87,18 +84,15 @@ type Observer interface {
 // Transport carries raft messages to other members. It must not block.
 type Transport interface {
 	Send(group mvcc.GroupID, messages []*raftpb.Message)
-	// SendSnapshot sends a MsgSnap together with the database rows of the group's state. It sets the message's index,
-	// term and configuration to match the rows.
-	//
-	// Every attempt must end with a call to Group.SnapshotSent. Until then, raft sends the receiver nothing else.
+	// SendSnapshot sends a MsgSnap with the group's rows, and sets its metadata to match them. Every attempt must end
+	// with Group.SnapshotSent, or raft sends the receiver nothing more.
 	SendSnapshot(group mvcc.GroupID, m *raftpb.Message)
 }
 
-// Core is the part of the core group that other groups use to confirm that this member is still the sequencer. *Group
-// implements it.
+// Core lets a group confirm that this member is still the sequencer. The core *Group implements it.
 type Core interface {
-	// ConfirmLeadership asks a quorum to confirm that this member is still the sequencer. The callback gets nil if the
-	// quorum does so, or else an error. Only replies to messages sent after this call count toward the quorum.
+	// ConfirmLeadership calls answer with nil once a quorum confirms that this member is still the sequencer, or else
+	// with an error. Only replies to messages sent after the call count.
 	ConfirmLeadership(answer func(error))
 	// IsSoleVoter reports whether this member is the sequencer and the only voter. If so, no other member can have
 	// replaced it.
@@ -112,14 +106,12 @@ type Config struct {
 	Log     *Log
 	Writer  *LogWriter
 	Store   *mvcc.Store
-	// Line hands out revisions. It also tracks the closed revision, up to which this member has applied the changes of
-	// all groups.
+	// Line hands out revisions, and tracks the closed revision.
 	Line *revline.Line
 	// Evaluation configures the evaluator. The group itself sets Evaluation.Next and Evaluation.Meanwhile.
 	Evaluation evaluate.Config
 	Observer   Observer
-	// PieceBytes is the uncompressed size of the pieces into which a very large entry is split. Each piece is a raft
-	// entry. The default is 1 MiB.
+	// PieceBytes is the uncompressed size of a piece. The default is 1 MiB.
 	PieceBytes int
 	// Core is this member's replica of the core group. It is nil in the Config of core itself.
 	Core Core
@@ -134,11 +126,9 @@ type Config struct {
 	ApplySeconds prometheus.Observer
 	// Traced is set if the contexts of requests may carry a tracing.Request.
 	Traced bool
-	// Formats returns the format level (see [Formats]) that the group may currently write. If the field is nil, the
-	// level is NewestFormats.
+	// Formats returns the current format level. If it is nil, the level is NewestFormats.
 	Formats func() Formats
-	// Behind, if set, reports whether this member lags in other raft groups. A lagging member would be a poor leader,
-	// so it delays its campaign to let another member win the election.
+	// Behind, if set, reports whether this member lags in other groups. If so, it lets other members campaign first.
 	Behind func() bool
 	// Fatal is called on an unrecoverable error.
 	Fatal func(error)
@@ -163,8 +153,7 @@ type Group struct {
 	appending int
 	// writing counts all unfinished log appends, with or without entries.
 	writing int
-	// unwritten is a hard state whose write has been deferred, because only its commit index has changed. It is
-	// written together with the next entries.
+	// unwritten is a hard state whose write is deferred until the next entries (see Group.log).
 	unwritten *raftpb.HardState
 	// taken is the number of requests in the most recently evaluated batch.
 	taken      int
@@ -189,11 +178,9 @@ type Group struct {
 	seq     seqState
 	reads   readQueue
 	queue   []*Proposal
-	// cutting holds the requests of a large entry while Group.cut splits that entry into pieces. During that time the
-	// requests are neither queued nor in flight, so Group.failAll looks for them here.
+	// cutting holds the requests of the entry that Group.cut is splitting, so that failAll can find them.
 	cutting []*Proposal
-	// lenAfterScan is the length of Group.queue after the last scan for cancelled requests. To keep scans rare,
-	// dropAbandoned waits until the queue is twice as long, or until the next tick.
+	// lenAfterScan is the length of queue after dropAbandoned last scanned it. Each tick resets it.
 	lenAfterScan int
 	// unconfirmed holds the requests that changed nothing and are waiting for Core.ConfirmLeadership. If the loop ends
 	// first, Group.failAll fails them.
@@ -211,8 +198,7 @@ type Group struct {
 
 	// status is the value that Group.Status returns. The loop updates it.
 	status atomic.Pointer[Status]
-	// sole is set if this member is the sequencer and the only voter. No other member can then take over, so this
-	// member need not confirm that it is still the sequencer.
+	// sole is set if this member is the sequencer and the only voter.
 	sole atomic.Bool
 	// replicas is a copy of the raft configuration (Group.conf) that any goroutine may read.
 	replicas atomic.Pointer[Replicas]
@@ -262,8 +248,8 @@ func Open(cfg Config) (*Group, error) {
 	if err := cfg.Log.start(applied.Index, conf); err != nil {
 		return nil, err
 	}
-	// Opening the log may have raised its term or commit index, but only in memory. Raft assumes that both are on disk,
-	// so write them together with the next entries.
+	// Opening the log may have raised its term or commit index in memory. Raft will not ask to store them, so write
+	// them with the next entries.
 	g.unwritten = cfg.Log.hard
 	cfg.Log.setSnapshotSource(g.snapshotSource)
 	cfg.Log.unreadable = g.handleReadError
@@ -314,8 +300,7 @@ func (g *Group) ID() mvcc.GroupID { return g.cfg.ID }
 // Ready returns a channel that is closed when this replica becomes able to evaluate requests for the first time.
 func (g *Group) Ready() <-chan struct{} { return g.ready }
 
-// IsSoleVoter reports whether this member is both the sequencer and the only voter. If so, no other member can take
-// over as the sequencer.
+// IsSoleVoter reports whether this member is both the sequencer and the only voter.
 func (g *Group) IsSoleVoter() bool { return g.sole.Load() }
 
 // Queued returns the number of requests that wait for evaluation.
@@ -343,21 +328,19 @@ func (g *Group) run() {
 	if g.isAlone() {
 		g.campaignAlone()
 	} else {
-		// Advance the election timer to one tick before the timeout, so that a leaderless group elects a leader soon.
-		// An existing leader is not disturbed: either its heartbeat arrives first, or the pre-vote is refused. etcd
-		// does the same (--initial-election-tick-advance).
+		// Hasten the first election, like etcd's --initial-election-tick-advance. The pre-vote protects an existing
+		// leader.
 		for range g.cfg.ElectionTicks - 1 {
 			g.rn.Tick()
 		}
 	}
 	var box inputs
-	// A failed log write ends this goroutine with runtime.Goexit, possibly before g.handle has queued the new requests.
-	// Queue them on exit, so that failAll answers them.
+	// A failed log write can end this goroutine before new requests are queued. Queue them, so that failAll answers
+	// them.
 	defer func() { g.queue = append(g.queue, box.proposals...) }()
 	for {
 		g.handleReady()
-		// While a leader waits for a log append, new requests need not wake the loop. They can be evaluated only after
-		// the append has finished (see canEvaluate).
+		// A leader evaluates nothing during a log append (see canEvaluate).
 		g.inbox.setAwaitsAppend(g.role == raft.StateLeader && g.appending > 0)
 		select {
 		case <-g.stop:
@@ -366,8 +349,7 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// During a log append, new requests do not wake the loop. So empty the inbox after a tick too, or cancelled
-		// requests would pile up there while the disk is slow.
+		// Empty the inbox after a tick too, or cancelled requests would pile up there during a slow append.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
@@ -380,11 +362,9 @@ func (g *Group) isAlone() bool {
 	return len(v) == 1 && v[0] == g.cfg.Replica
 }
 
-// campaignAlone makes this replica the leader without waiting for an election timeout. It is called if the
-// replica is the only voter.
+// campaignAlone makes a sole voter the leader, without waiting for an election timeout.
 func (g *Group) campaignAlone() {
-	// Raft refuses to campaign until all committed configuration changes are applied. So return if the applied index is
-	// behind the commit index, as it often is after a restart. noteApplied calls campaignAlone again later.
+	// Raft refuses to campaign until all committed configuration changes are applied. noteApplied will try again.
 	if s := g.rn.BasicStatus(); s.RaftState != raft.StateFollower || s.Applied < s.GetCommit() {
 		return
 	}
@@ -400,10 +380,9 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Let dropAbandoned scan for cancelled requests again. It otherwise waits for the queue to double in length, which
-	// a nearly full queue cannot do.
+	// Let dropAbandoned scan again. It otherwise waits for the queue to double, which a nearly full queue cannot do.
 	//
-	// NB: do not call dropAbandoned here, because a tick can run while evaluateEntry iterates over the queue.
+	// NB: do not call it here, because a tick can run while evaluateEntry iterates over the queue.
 	g.lenAfterScan = 0
 	if g.seq.epoch == 0 {
 		return
@@ -418,9 +397,7 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Handle the applied batches before the posted functions (box.calls), because such a function can depend on those
-	// batches. For example, applier.restore reports a snapshot as applied, and then posts the function that finishes
-	// the restore.
+	// Handle the applied batches first, because a posted call can depend on them (see applier.restore).
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -438,8 +415,7 @@ func (g *Group) written(m *raftpb.Message) {
 	g.stored(m)
 }
 
-// stored is called when the log write that m requested is durable. It delivers the raft responses that are attached to
-// m.
+// stored delivers the responses attached to m, once its log write is durable.
 func (g *Group) stored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending--
@@ -460,15 +436,11 @@ func (g *Group) step(m *raftpb.Message) {
 		// Refuse the transfer, because its target lags. Writes would stall until the target caught up.
 		return
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
-		// Refuse the leadership of core, because this member lags in some group. Core's leader is the sequencer, which
-		// needs an up-to-date replica of every group.
+		// Refuse to lead core: the sequencer needs an up-to-date replica of every group.
 		return
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
-		// The group has shrunk from two voters to one, but the candidate still needs this removed replica's vote (see
-		// isLastVoter). Raft would refuse the vote if the candidate's log is behind, so make that log look newer.
-		//
-		// This is safe. While the group had two voters, nothing could commit without both, so the candidate has every
-		// committed entry on disk. Raft still grants only one vote per term.
+		// The last voter needs our vote even if its log is behind, so make its log look newer. This is safe: with two
+		// voters, nothing could commit without the candidate.
 		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {
@@ -536,12 +508,10 @@ func (g *Group) handleOne(rd raft.Ready) {
 			case m.GetType() == raftpb.MsgSnap:
 				g.cfg.Transport.SendSnapshot(g.cfg.ID, m)
 			case m.GetType() == raftpb.MsgPreVote && g.yieldsElection():
-				// Drop this replica's pre-vote request: the replica lags, so another replica should win the election.
-				// This replica still votes for other candidates.
+				// Drop the pre-vote request, so that a more up-to-date replica can win.
 			case m.GetType() == raftpb.MsgVote:
-				// Hold back vote requests until the new term is durable, although raft would send them at once.
-				// Otherwise this replica could win the election, lose the term in a crash, and then lead the same term
-				// a second time (TestTermIsLedOnce).
+				// Hold vote requests until the new term is durable. Otherwise this replica could win, crash, and lead
+				// the same term again (TestTermIsLedOnce).
 				voteRequests = append(voteRequests, m)
 			default:
 				out = append(out, m)
@@ -571,13 +541,10 @@ func (g *Group) apply(m *raftpb.Message) {
 	g.applier.submit(task{m: m})
 }
 
-// log passes raft's append message m to the log writer. If m changes only the commit index, log saves a sync by writing
-// that index later, together with the next entries.
+// log passes m to the log writer. To save a sync, a change of only the commit index waits for the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// Writing the commit index late is safe for elections (docs/protocol.md, 8). A restarted replica applies
-	// configuration changes up to its stored commit index. Safety requires that this index covers every change in the
-	// log, except perhaps the last. This holds, because each change is written together with the newest commit index,
-	// and is proposed only after the previous change has committed.
+	// Deferring the commit index is safe for elections (docs/protocol.md, 8). They need the stored index to cover every
+	// configuration change but the last. Each change is written with an index that covers the previous one.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
@@ -594,8 +561,7 @@ func (g *Group) log(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
 	}
-	// If this replica is the only voter, write the log directly on the group's loop. Handing the append to the log
-	// writer would gain nothing, because the loop would be idle until the append is durable.
+	// A sole voter writes on the loop, which would be idle during the append anyway.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
 		// Count the write as in progress. If it succeeds, its callback (g.written) decrements the count.
@@ -608,8 +574,7 @@ func (g *Group) log(m *raftpb.Message) {
 	g.write(m)
 }
 
-// addCommit adds the deferred commit index (g.unwritten) to raft's append message m. It leaves m unchanged if m has no
-// entries, or already carries a raft HardState.
+// addCommit adds the deferred hard state to m, if m has entries and no hard state of its own.
 func (g *Group) addCommit(m *raftpb.Message) {
 	switch {
 	case m.Term != nil:
@@ -620,20 +585,17 @@ func (g *Group) addCommit(m *raftpb.Message) {
 	}
 }
 
-// write passes m, a request to append to the log, to the log writer. Once the data is durable, the log writer
-// puts m into the group's inbox.
+// write passes m to the log writer, which puts it into the inbox once it is durable.
 func (g *Group) write(m *raftpb.Message) {
 	g.addCommit(m)
 	g.writing++
 	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, done: g.inbox.step})
 }
 
-// fewRequests is the maximum number of requests in a batch that the group's loop applies inline. Handing such a small
-// batch to the applier would take longer than applying it.
+// fewRequests is the largest batch that the loop applies inline. Handing it to the applier would take longer.
 const fewRequests = 2
 
-// mayApplyInline reports whether the group's loop may apply entries instead of passing them to the applier. Only a sole
-// voter under light load may do so.
+// mayApplyInline reports whether the loop may apply entries itself. Only a sole voter under light load may.
 func (g *Group) mayApplyInline() bool {
 	return g.isAlone() && g.taken <= fewRequests && g.inbox.queued.Load() == 0
 }
@@ -738,11 +700,9 @@ func (g *Group) failAll() {
 // post runs fn on the group's loop. It drops fn if the group has stopped.
 func (g *Group) post(fn func()) { _ = g.inbox.call(fn) }
 
-// Bootstrap writes the initial state and log of a group. It is safe to retry after a failure. All voters must pass the
-// same arguments.
+// Bootstrap writes the initial state and log of a group. It is safe to retry. All voters must pass the same arguments.
 //
-// memberRows holds the encoded description of each member, by member ID. It may be empty. flushState must make the
-// state durable.
+// memberRows describes the members by ID, and may be empty. flushState must make the state durable.
 func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64][]byte, flushState func() error) error {
 	const index, term = 1, 1
 	if l.Bootstrapped() {
@@ -766,16 +726,14 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64
 			return err
 		}
 	}
-	// Flush the state before creating the log. The log begins after the initial state, so it could not rebuild this
-	// state after a crash.
+	// Flush the state before creating the log, which could not rebuild it after a crash.
 	if err := flushState(); err != nil {
 		return fmt.Errorf("group: cannot flush the initial state to disk: %w", err)
 	}
 	return l.Bootstrap(index, term)
 }
 
-// ConfirmLeadership asks a quorum whether this replica still leads. The callback gets nil once the quorum has answered
-// messages sent after the call, or an error if the replica does not lead. The callback may run on any goroutine.
+// ConfirmLeadership implements [Core]. The callback may run on any goroutine.
 func (g *Group) ConfirmLeadership(answer func(error)) {
 	if g.sole.Load() {
 		answer(nil)
