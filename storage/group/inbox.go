@@ -30,25 +30,20 @@ func (in *inputs) reset() {
 
 // appliedNote tells the group's raft loop that a batch of entries has been applied.
 type appliedNote struct {
-	// response acknowledges one of raft's requests to apply entries. If those entries are applied in several batches,
-	// only the last batch's appliedNote has a response. In the others it is nil.
+	// response acknowledges raft's request to apply entries. It is nil except in the request's last batch.
 	response *raftpb.Message
 	// epoch is the epoch in which this member proposed the entries that appliedNote.own counts.
 	epoch uint64
-	// own counts the batch's entries that this member was waiting for in its [inflightQueue]. Entries of an epoch that
-	// has ended do not count, because the member no longer waits for them.
+	// own counts the batch's entries that were in this member's [inflightQueue].
 	own int
-	// evaluated is the part of appliedNote.own that the evaluator must be told about. It leaves out the entries of
-	// Submit and SpreadCommitIndex, and all but the last piece of a split entry.
+	// evaluated counts those of them that the evaluator built. A split entry counts only at its last piece.
 	evaluated int
 	// calls holds the onApplied callbacks of the batch's entries (see [Group.Submit]). The loop runs them, unless their
 	// epoch has ended.
 	calls []appliedCall
-	// fence is the epoch of the batch's last fence, or 0 if the batch has none. A fence is the entry that starts a
-	// sequencer's epoch. After a fence, the group drops entries of earlier epochs.
+	// fence is the epoch of the batch's last fence, or 0.
 	fence uint64
-	// completed is set only if the batch contains a fence. It is the ID of the last multi-group change that the group
-	// had completed at that point.
+	// completed is the ID of the last decision completed before that fence.
 	completed uint64
 	// term is the raft term of the last entry in the applied batch.
 	term uint64
@@ -62,18 +57,15 @@ type appliedCall struct {
 // inbox passes inputs from other goroutines to the loop.
 type inbox struct {
 	wake chan struct{}
-	// queued is the number of requests that await evaluation. It includes those that the group's loop has already taken
-	// from the inbox.
+	// queued counts the requests that await evaluation, including those that the loop has taken.
 	queued atomic.Int64
-	// reading counts the reads that wait for raft to confirm the leadership, whether in the inbox or already taken by
-	// the loop.
+	// reading counts the reads that await confirmation of leadership, including those that the loop has taken.
 	reading atomic.Int64
 
 	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held
 	box    inputs
 	closed bool
-	// awaitsAppend is set while the loop waits for a log append. The loop evaluates nothing during that wait, so new
-	// requests need not wake it.
+	// awaitsAppend is set while the loop waits for a log append. New requests need not wake it then.
 	awaitsAppend bool
 }
 
@@ -103,8 +95,7 @@ func (in *inbox) enqueue(urgent bool, add func(*inputs) error) error {
 	return err
 }
 
-// setAwaitsAppend records whether the group's loop is about to wait for a write to the raft log. During that wait, new
-// requests need not wake the loop. The loop calls this method before it blocks.
+// setAwaitsAppend records whether the loop is about to wait for a log append.
 func (in *inbox) setAwaitsAppend(awaitsAppend bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -128,10 +119,8 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// While the loop waits for a log append, wake it only if other work depends on the batch that was just applied:
-	//   - After a fence, the sequencer can go on starting its epoch.
-	//   - A caller is waiting for its callback.
-	//   - A piece of a split entry (a.own > a.evaluated) has made room to propose the next piece.
+	// The note is urgent if other work waits for it: the start of an epoch, a callback, or the next piece of a split
+	// entry (a.own > a.evaluated).
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }

@@ -2,14 +2,12 @@ package group
 
 import "sync"
 
-// inflightQueue is the queue of entries that this member has created in the current epoch and has not applied yet. It
-// also holds the requests that wait for these entries.
+// inflightQueue holds this member's entries in flight in the current epoch, and the requests that wait for them.
 type inflightQueue struct {
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	entries []inflightEntry
 	bytes   int
-	// fed is the index in inflightQueue.entries of the first entry that has not been proposed to raft yet.
-	// [inflightQueue.rewind] resets fed to 0.
+	// fed is the number of entries, from the front, that have been proposed to raft.
 	fed int
 	// fedBytes is the total size of the entries that have been proposed to raft, entries[:fed].
 	fedBytes int
@@ -23,8 +21,7 @@ type inflightEntry struct {
 	data  []byte
 	// waiting holds the requests to answer once the entry is applied.
 	waiting []*Proposal
-	// evaluated is set if the evaluator (Group.eval) built the entry from requests. The evaluator must be told when
-	// such an entry is applied.
+	// evaluated is set if the evaluator built the entry, and so must be told when it is applied.
 	evaluated bool
 	// applied is an optional callback. The loop calls it with the entry's index once the entry is applied.
 	applied func(index uint64)
@@ -52,8 +49,7 @@ func (q *inflightQueue) next() ([]byte, bool) {
 		return nil, false
 	}
 	e := &q.entries[q.fed]
-	// Propose the pieces of a split entry a few at a time, so that they do not delay other groups. Always allow one
-	// piece. Otherwise a piece larger than maxFedBytes would wait forever.
+	// Propose only a few pieces at a time. Always allow one, or an oversized piece would wait forever.
 	if e.cut && q.fed > 0 && q.fedBytes+len(e.data) > maxFedBytes {
 		return nil, false
 	}
@@ -76,8 +72,7 @@ func (q *inflightQueue) rewind() {
 	q.fed, q.fedBytes = 0, 0
 }
 
-// wait attaches the proposals to the newest entry in flight, so that they are answered once that entry is applied. It
-// returns false if no entry is in flight.
+// wait makes the proposals wait for the newest entry in flight. It returns false if there is none.
 func (q *inflightQueue) wait(ps []*Proposal) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -89,8 +84,7 @@ func (q *inflightQueue) wait(ps []*Proposal) bool {
 	return true
 }
 
-// take removes and returns the oldest entry in flight. If the arguments do not identify that entry, take removes
-// nothing and returns false.
+// take removes and returns the oldest entry in flight, if it matches the arguments.
 func (q *inflightQueue) take(epoch, number, piece uint64) (inflightEntry, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -112,11 +106,8 @@ func (q *inflightQueue) takeLocked() inflightEntry {
 	return e
 }
 
-// takeUpTo removes and returns the oldest entry in flight, if a restored snapshot already contains that entry. epoch
-// and number identify the snapshot's last complete entry.
-//
-// A snapshot can end in the middle of a split entry, whose pieces are queued separately. stagedPieces is the number of
-// these pieces in the snapshot.
+// takeUpTo removes and returns the oldest entry in flight, if a restored snapshot contains it. epoch and number
+// identify the snapshot's last complete entry. stagedPieces is how many pieces of the next entry it has.
 func (q *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

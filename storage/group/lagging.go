@@ -5,12 +5,12 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// MaxLeadLag is how many entries a replica may lag and still be the target of a leadership transfer. During a
-// transfer, raft drops all proposals until the target has caught up or an election timeout has passed.
+// MaxLeadLag is how many entries the target of a leadership transfer may lag. Raft drops all proposals while the target
+// catches up.
 const MaxLeadLag = 1000
 
-// yieldTimeouts is how many election timeouts a lagging member waits before it campaigns (see Config.Behind). The wait
-// lets a more up-to-date member win. The wait is limited, because the lagging member may be the only one that can win.
+// yieldTimeouts is how many election timeouts a lagging member waits before it campaigns. It cannot wait forever,
+// because it may be the only one that can win.
 const yieldTimeouts = 5
 
 // isNearlyCaughtUp reports whether a replica has nearly caught up with this leader's log, and so could take over soon.
@@ -35,11 +35,8 @@ func (g *Group) yieldsElection() bool {
 	return g.cfg.Behind != nil && g.leaderless < yieldTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
 }
 
-// maybeCampaignInstead starts an election if this replica has just refused its vote in the given term, because the
-// candidate's log was out of date.
-//
-// The pre-vote normally stops such a candidate, but the sequencer's replica skips the pre-vote when the leader is gone
-// (see RequestLeadership). Campaigning at once keeps the group from being leaderless for another election timeout.
+// maybeCampaignInstead starts an election if this replica has just refused a candidate whose log is behind. This saves
+// an election timeout when the sequencer's replica has skipped the pre-vote (see RequestLeadership).
 func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

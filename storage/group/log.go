@@ -39,8 +39,7 @@ type Logs interface {
 type Log struct {
 	logs  Logs
 	group mvcc.GroupID
-	// written is the index of the last entry passed to Logs.Write. That entry might not be durable yet. Only the log
-	// writer uses this field.
+	// written is the index of the last entry passed to Logs.Write, durable or not. Only the log writer uses it.
 	written uint64
 	// appended counts the bytes of the entries passed to Logs.Write.
 	appended atomic.Int64
@@ -64,13 +63,11 @@ type Log struct {
 	alone bool
 	// bytes is the running total of the sizes of the appended entries. Truncation does not reduce it.
 	bytes int64
-	// sizes holds samples of Log.bytes at some log indexes, oldest first and about sizeStep bytes apart. BytesBehind
-	// subtracts such a sample from the current total, to estimate the size of the entries after an index.
+	// sizes holds samples of Log.bytes for BytesBehind, oldest first.
 	//
 	// Invariant: sizes[0].index <= Log.truncated.
 	sizes []sizeMark
-	// applied is the index of the last applied entry. Entries up to this index may be evicted from the in-memory cache
-	// (Log.tail).
+	// applied is the index of the last applied entry. Entries up to it may be evicted from tail.
 	applied uint64
 	// raftApplied is the applied index as raft knows it. Truncate keeps the entries after it, because raft may still
 	// request them.
@@ -84,8 +81,7 @@ type Log struct {
 	// source, if set, returns the metadata of the snapshot that this replica could send right now.
 	source func() (index, term uint64, conf *raftpb.ConfState)
 
-	// unreadable is an optional callback for a failed read of the log at index. It returns the error to pass to raft.
-	// The field must be set before raft reads the log.
+	// unreadable, if set, converts a failed read into the error for raft. Set it before raft reads the log.
 	unreadable func(index uint64, err error) error
 }
 
@@ -129,8 +125,7 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Log.Bootstrap stores the term at which the log begins, but no hard state. Raft assumes that the hard state has at
-	// least that term, and never asks to write the term. So raise the hard state's term here.
+	// Bootstrap stores no hard state, but raft assumes that its term is at least the log's first term.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -172,8 +167,7 @@ func (l *Log) checkAppliedLocked(applied uint64) error {
 	return nil
 }
 
-// start initializes the log with the applied index and the configuration of the state machine. It must be called before
-// raft reads the log.
+// start sets the applied index and the configuration. It must be called before raft reads the log.
 func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -189,14 +183,12 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the given commit index, or a higher index if the configuration changes in the log prove that
-// more entries are committed. Raft needs the higher index for safe elections after a restart (see Group.log). Older
-// releases could store a commit index that is too low for safe elections.
+// knownCommitted returns index, or a higher one that the log's configuration changes prove to be committed. Older
+// releases could store a commit index that is too low for safe elections (see Group.log).
 //
-// REQUIRES: the entry at the given index is committed.
+// REQUIRES: the entry at index is committed.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
-	// Every configuration change in the log is committed, except perhaps the last: a leader proposes a change only
-	// after applying the previous change.
+	// A leader proposes a configuration change only after applying the previous one, so all but the last are committed.
 	last := uint64(0)
 	_, err := l.readEntries(index+1, l.last+1, func(e *raftpb.Entry) (done bool) {
 		if e.GetType() != raftpb.EntryNormal {
@@ -244,8 +236,7 @@ func encodeHardState(hs *raftpb.HardState) []byte {
 	return row
 }
 
-// stable is called once the hard state, snapshot and entries of the raft message m are durable. It adds them to the
-// in-memory log.
+// stable adds the contents of m to the in-memory log, once they are durable.
 func (l *Log) stable(m *raftpb.Message) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -305,8 +296,7 @@ func (l *Log) note(term uint64, bytes int) {
 	}
 }
 
-// BytesBehind returns how far a replica at index is behind the end of the log: the approximate size of the entries
-// after index.
+// BytesBehind returns the approximate size of the entries after index.
 func (l *Log) BytesBehind(index uint64) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -323,16 +313,14 @@ func (l *Log) BytesBehind(index uint64) int64 {
 // PinnedBytes returns the disk space that cannot be freed while the entry at index is kept.
 func (l *Log) PinnedBytes(index uint64) int64 { return l.logs.PinnedBytes(l.group, index) }
 
-// setApplied records the last index applied to the state. Entries up to that index may be evicted from l.tail, the
-// in-memory cache of the newest entries.
+// setApplied records the last index applied to the state.
 func (l *Log) setApplied(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.applied = index
 }
 
-// setAlone records whether the raft group has only one replica. With no followers to serve, the log need not cache
-// applied entries.
+// setAlone records whether the group has only one replica.
 func (l *Log) setAlone(alone bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -346,10 +334,10 @@ func (l *Log) setRaftApplied(index uint64) {
 	l.hasRaftApplied, l.raftApplied = true, max(l.raftApplied, index)
 }
 
-// Truncate drops the entries up to and including the given index. It may keep the newest of them, if raft still needs
-// them. If the index is past the end of the log, Truncate does nothing.
+// Truncate drops the entries up to and including index, except those that raft still needs. It does nothing if index is
+// past the end of the log.
 //
-// REQUIRES: the entries have been applied to the state, and that state is durable.
+// REQUIRES: the entries are applied, and the state is durable.
 func (l *Log) Truncate(index uint64) error {
 	l.truncateMu.Lock()
 	defer l.truncateMu.Unlock()
@@ -359,8 +347,7 @@ func (l *Log) Truncate(index uint64) error {
 		// Raft may still request applied entries, until it learns that they are applied.
 		index = min(index, l.raftApplied)
 	}
-	// The case index > l.last occurs while a snapshot is installed: the state database has ingested the snapshot, but
-	// the log has not yet been reset to the snapshot's index.
+	// index exceeds l.last if the state has ingested a snapshot, but the log is not reset yet.
 	done := index <= from || index > l.last || l.restarting
 	term, err := l.termLocked(index)
 	l.mu.Unlock()
@@ -430,18 +417,15 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, err
 	}
 	if !done {
-		// The rest of the range was cached, but may have been evicted during the disk read. Ignore that: if raft gets
-		// fewer entries than it asked for, it asks again.
+		// The rest may have been evicted during the disk read. If so, raft asks for it again.
 		_, _ = l.tailEntries(from, hi, full)
 	}
 	return out, nil
 }
 
-// tailEntries reads the entries in [lo, hi) from the in-memory cache. It passes each entry to shouldStop until a call
-// returns true or the range ends. It returns from == lo.
+// tailEntries passes the cached entries in [lo, hi) to shouldStop until a call returns true. It returns lo.
 //
-// If entry lo is not cached, tailEntries reads nothing and returns from > lo. The caller must then read
-// [lo, from) from disk first.
+// If entry lo is not cached, it passes nothing, and the caller must first read [lo, from) from disk.
 func (l *Log) tailEntries(lo, hi uint64, shouldStop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -463,8 +447,7 @@ func (l *Log) tailEntries(lo, hi uint64, shouldStop func(*raftpb.Entry) bool) (f
 	return from, nil
 }
 
-// readEntries reads the entries in [lo, hi) from disk. It calls shouldStop for each entry, until a call returns true.
-// It reports whether shouldStop ended the read.
+// readEntries reads the entries in [lo, hi) from disk, and passes them to shouldStop until a call returns true.
 func (l *Log) readEntries(lo, hi uint64, shouldStop func(*raftpb.Entry) bool) (stopped bool, err error) {
 	if lo >= hi {
 		return false, nil

@@ -13,16 +13,12 @@ import (
 
 // A snapshot is restored in two steps:
 //
-//  1. The snapshot's rows replace the state. The state also records the snapshot's index and term (see
-//     mvcc.Store.Restored).
-//  2. The log is restarted: one synced write drops all entries, and makes the log begin after the snapshot.
+//  1. The snapshot's rows replace the state, which records the snapshot's index and term.
+//  2. The log is restarted: one synced write drops all entries, and makes the log begin after the snapshot. Any entries
+//     after the snapshot conflict with it, so they were never committed.
 //
-// Step 2 drops even the entries after the snapshot. Raft restores a snapshot only if the log lacks the snapshot's last
-// entry, so any later entries are from another leader and were never committed.
-//
-// After a crash between the steps, the log lacks the state's last applied entry. A damaged log looks the same. But no
-// entry is applied between the steps, so such a crash leaves the state exactly at the snapshot. finishRestore does
-// step 2 only in that case.
+// A crash between the steps leaves the state exactly at the snapshot. That is how finishRestore tells such a crash from
+// a damaged log.
 
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
 // does nothing if the log is already bootstrapped.
@@ -33,8 +29,7 @@ func (l *Log) BeginEmpty() error {
 	return l.Bootstrap(0, 0)
 }
 
-// finishRestore completes the restore of a raft snapshot if the member crashed between ingesting the snapshot and
-// resetting the log. finishRestore must be called before Log.start.
+// finishRestore restarts the log if a crash interrupted the restore of a snapshot. It must be called before Log.start.
 func (l *Log) finishRestore(store *mvcc.Store) error {
 	index, term, err := store.Restored()
 	if err != nil {
@@ -45,8 +40,7 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A replica creates its log on disk before it receives a snapshot (see BeginEmpty). So a missing log was lost,
-	// together with the replica's vote. Do not hide that loss by starting a new log.
+	// Do not recreate a missing log. It existed before the snapshot (see BeginEmpty), so the replica has lost its vote.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start will report that the data directory is damaged.
 	}
@@ -60,8 +54,7 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 		return fmt.Errorf("group: the data directory is damaged: entry %d has term %d in the database, but term %d in the log",
 			index, term, got)
 	}
-	// The snapshot's term may be newer than the stored term. Adopting the newer term is safe, because the replica has
-	// not voted in that term.
+	// Adopt the snapshot's term if it is newer. The replica cannot have voted in that term.
 	hard := &raftpb.HardState{Term: l.hard.Term, Vote: l.hard.Vote, Commit: &index}
 	if hard.GetTerm() < term {
 		hard.Term, hard.Vote = &term, nil
@@ -78,8 +71,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	return nil
 }
 
-// beginRestart disables truncation until the log has been reset to continue from a snapshot's index. Otherwise a
-// truncation that was requested earlier could move the start of the log back below that index.
+// beginRestart disables truncation until the log has restarted. Otherwise a late truncation could move the start of the
+// log back before the snapshot.
 func (l *Log) beginRestart() {
 	l.truncateMu.Lock()
 	defer l.truncateMu.Unlock()
@@ -88,8 +81,7 @@ func (l *Log) beginRestart() {
 	l.restarting = true
 }
 
-// restartLocked resets the in-memory log so that it is empty and begins after the given index and term. Call it after
-// the same reset has been written to disk (raftlog.Change.Restart).
+// restartLocked empties the in-memory log, and makes it begin after index. The restart must already be on disk.
 func (l *Log) restartLocked(index, term uint64) {
 	l.truncated, l.last = index, index
 	l.terms = []termRun{{index, term}}
@@ -110,8 +102,7 @@ func (l *Log) setSnapshotSource(source func() (index, term uint64, conf *raftpb.
 	l.source = source
 }
 
-// Snapshot implements raft.Storage. It returns only the snapshot's metadata. The snapshot's data, which is the group's
-// database rows, is sent outside raft and may be newer than the metadata.
+// Snapshot implements raft.Storage. It returns only metadata. The rows are sent outside raft, and may be newer.
 func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 	l.mu.Lock()
 	source := l.source
@@ -122,7 +113,7 @@ func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 	index, term, conf := source()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Do not offer a snapshot whose index is before the start of the log. The receiver could not catch up from it.
+	// The receiver could not catch up from a snapshot that is older than the log.
 	if index == 0 || index < l.truncated || conf == nil {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}

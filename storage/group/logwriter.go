@@ -75,8 +75,7 @@ func (w *LogWriter) signal() {
 	}
 }
 
-// submit queues a request to write a raft message to a log. Requests for the same log are written in order, and their
-// callbacks run in that order.
+// submit queues r. Requests for the same log are written, and their callbacks run, in order.
 func (w *LogWriter) submit(r appendRequest) {
 	w.mu.Lock()
 	w.queue = append(w.queue, r)
@@ -84,10 +83,10 @@ func (w *LogWriter) submit(r appendRequest) {
 	w.signal()
 }
 
-// writeNow is like submit, but writes r's raft message and calls r.done on the caller's goroutine. It does nothing and
-// returns false if the writer is busy, for example with another group's log.
+// writeNow is like submit, but runs on the caller's goroutine. If the writer is busy, it does nothing and returns
+// false.
 //
-// REQUIRES: no message for r.log itself is queued.
+// REQUIRES: no message for r.log is queued.
 func (w *LogWriter) writeNow(r appendRequest) bool {
 	if !w.writeMu.TryLock() {
 		return false

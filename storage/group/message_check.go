@@ -24,8 +24,7 @@ func (g *Group) Step(m *raftpb.Message) {
 var (
 	errEmptyProposal = errors.New("the proposal is empty")
 	errLocalMessage  = errors.New("unexpected ReadIndex message from another member")
-	// errPlaceholder is the error for a received entry that holds only a reference to data in the sender's memory (see
-	// placeholder.go). An older release could send such an entry.
+	// errPlaceholder means that a received entry is a placeholder. An older release could send one.
 	errPlaceholder = errors.New("a received raft entry contains a placeholder instead of its data")
 )
 
@@ -37,8 +36,7 @@ func check(m *raftpb.Message) error {
 	case raftpb.MsgProp:
 		return checkProposal(m.GetEntries())
 	case raftpb.MsgReadIndex, raftpb.MsgReadIndexResp:
-		// Members never exchange these messages. Raft sends them only when a follower calls ReadIndex, and this package
-		// calls ReadIndex only on the leader.
+		// Members never exchange these messages, because only the leader calls ReadIndex.
 		return errLocalMessage
 	}
 	return nil

@@ -6,8 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// counts holds the counters behind a group's metrics. Where possible, a counter is updated once for a whole batch of
-// requests. The counters are read when the metrics are scraped.
+// counts holds the counters behind a group's metrics.
 type counts struct {
 	// evaluated counts the requests evaluated here.
 	evaluated atomic.Int64
@@ -21,8 +20,7 @@ type counts struct {
 	// abandoned counts the requests whose callers stopped waiting.
 	abandoned             atomic.Int64
 	leaderChanges, fences atomic.Int64
-	// worked counts the calls of yieldToRaft. The count keeps rising during a slow evaluation, which shows that the
-	// group's loop is not stuck.
+	// worked counts the calls of yieldToRaft (see WorkDone).
 	worked                  atomic.Int64
 	snapshotsSent, restored atomic.Int64
 	// restoring counts the snapshots that are being restored.

@@ -10,9 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A very large entry might not fit in a message between members, or may delay other groups for too long. Such an entry
-// is cut into pieces. Each piece is a raft entry that carries the epoch and the sequence number of the original entry.
-// The changes take effect with the last piece (docs/protocol.md, 2).
+// A very large entry is cut into pieces, because it might not fit in a message, and would delay other groups. Each
+// piece carries the entry's epoch and number. The changes take effect with the last piece (docs/protocol.md, 2).
 
 const (
 	// defaultPieceBytes is the default uncompressed size of the pieces into which a very large log entry is cut.
@@ -20,22 +19,18 @@ const (
 	// wholePieces is the size above which an entry is split, as a multiple of Config.PieceBytes. Few requests are that
 	// large.
 	wholePieces = 4
-	// maxFedBytes limits the total size of the pieces that are proposed but not yet applied. These pieces occupy the
-	// disk and the network, and so delay other groups.
+	// maxFedBytes limits the pieces that are proposed but not yet applied, so that they do not delay other groups.
 	maxFedBytes = 4 << 20
-	// maxChangeBytes limits the total size of the changes that one request makes. Several copies of these changes stay
-	// in memory until the request is applied.
+	// maxChangeBytes limits one request's changes. Several copies of them stay in memory until they are applied.
 	maxChangeBytes = 1 << 30
-	// maxWholeBytes limits one request's changes while the cluster cannot split entries yet (see PieceFormats). The
-	// whole entry must then fit in one message between members.
+	// maxWholeBytes limits one request's changes below PieceFormats, where an entry must fit in one message.
 	maxWholeBytes = 48 << 20
 )
 
 var (
 	// ErrTooLarge means that a request's changes exceed maxChangeBytes. The request had no effect.
 	ErrTooLarge = errors.New("group: the request changes more than 1 GiB of data, which is the limit")
-	// ErrTooLargeYet means that a request's changes exceed maxWholeBytes, the limit that applies while some members run
-	// an older release. The request had no effect.
+	// ErrTooLargeYet means that a request's changes exceed maxWholeBytes. The request had no effect.
 	ErrTooLargeYet = errors.New("group: the request is too large: until all members are upgraded, " +
 		"a request can change at most 48 MiB of data")
 )
@@ -52,8 +47,7 @@ func Limits(formats Formats) evaluate.Limits {
 	}
 }
 
-// maxListed limits how many keys a request deletes one by one. Deleting that many takes some tens of milliseconds. A
-// request with more keys deletes them in bulk (see [evaluate.Limits.Listed]).
+// maxListed limits how many keys a request deletes one by one. Deleting that many takes tens of milliseconds.
 const maxListed = 2048
 
 // isLong reports whether an entry of the given size is cut into pieces.
@@ -86,8 +80,7 @@ func (c *compressor) encodePiece(kind Kind, epoch, number, before uint64, bytes 
 	return e.encode()
 }
 
-// joinPieces reassembles an entry from its pieces. There is deliberately no size limit, because the entry is already
-// committed. A member that rejected it would fail again at every restart.
+// joinPieces reassembles an entry from its pieces. Like [decompress], it deliberately has no size limit.
 func joinPieces(pieces [][]byte) (entry, error) {
 	length := 0
 	for _, p := range pieces {
@@ -113,8 +106,7 @@ func joinPieces(pieces [][]byte) (entry, error) {
 	return decodeEntry(data)
 }
 
-// addPiece handles e, which is one piece of a large entry that was split. If more pieces follow, it stores e in batch
-// and returns false. If e is the last piece, it returns the reassembled entry and true.
+// addPiece stores the piece e in batch. If e is the last piece, it returns the reassembled entry and true instead.
 func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
 	if e.kind == KindPiece {
 		return e, false, batch.Stage(e.effects)
@@ -131,7 +123,7 @@ func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
 	return whole, true, batch.Unstage()
 }
 
-// isEnd reports whether data is the last piece of a large entry that was split into several raft entries.
+// isEnd reports whether data is the last piece of a split entry.
 func isEnd(data []byte) bool {
 	return len(data) > 1 && data[0] == entryFormat && Kind(data[1]) == KindEnd
 }

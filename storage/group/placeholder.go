@@ -13,20 +13,15 @@ import (
 const (
 	// worthPlaceholder is the smallest entry size at which a placeholder is cheaper than letting raft copy the entry.
 	worthPlaceholder = 1 << 10
-	// placeholderFormat is the first byte of a placeholder, the short stand-in that raft gets for a large entry. No
-	// real entry begins with this byte. The placeholder's other bytes are an index into Group.realData.
+	// placeholderFormat is the first byte of a placeholder, and of no real entry. An index into Group.realData follows.
 	placeholderFormat = 0
 	placeholderBytes  = 5
 )
 
 // proposeToRaft proposes an entry.
 func (g *Group) proposeToRaft(data []byte) error {
-	// Give raft the real data, not a placeholder, in these cases:
-	//   - The entry is small.
-	//   - The real data of the pending placeholders would exceed maxMessageBytes. Placeholders are short, so raft could
-	//     put them all in one message.
-	//   - This replica is a follower or a candidate. A follower would forward the placeholder to the leader, without
-	//     the data.
+	// Only a leader uses placeholders, because a follower would forward them without the data. Raft could put all
+	// pending placeholders in one message, so their real data must fit in maxMessageBytes.
 	if len(data) < g.placeholderFrom || len(g.realData) > 0 && g.realDataSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
@@ -40,25 +35,20 @@ func (g *Group) proposeToRaft(data []byte) error {
 	return err
 }
 
-// isPlaceholder reports whether e is a placeholder: an entry that holds only a reference to its real data, which is in
-// Group.realData. See [Group.proposeToRaft].
+// isPlaceholder reports whether e is a placeholder.
 func isPlaceholder(e *raftpb.Entry) bool {
 	d := e.GetData()
 	return len(d) == placeholderBytes && d[0] == placeholderFormat
 }
 
-// resolvePlaceholders puts the real data back into the entries that were proposed as placeholders, before they are
-// logged or sent. It must be called for every Ready.
-//
-// It never sees another member's placeholder, because message_check.go rejects those.
+// resolvePlaceholders puts the real data back into the placeholders, before they are logged or sent. It must be called
+// for every Ready. All placeholders are our own, because Step rejects those of other members.
 func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 	if len(g.realData) == 0 {
 		return
 	}
 	g.resolvePlaceholdersIn(rd.Entries)
-	// Outgoing messages usually share their entries with rd.Entries. But if a new leader has just overwritten an entry,
-	// only the message still has it. The receiver may accept that entry, so resolve the placeholders in the messages
-	// too.
+	// An entry that a new leader has just overwritten is gone from rd.Entries, but may still be in a message.
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
 			g.resolvePlaceholdersIn(m.GetEntries())

@@ -8,10 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Proposal is one request on its way through a group.
-//
-// Group.Do creates a Proposal and waits for it. Asynchronous callers prepare proposals with Set and submit them with
-// Group.DoAsync. The Listener then receives the outcomes, batched by commit.
+// Proposal is one request on its way through a group. Asynchronous callers prepare it with Set, submit it with
+// Group.DoAsync, and receive the outcome through a Listener.
 type Proposal struct {
 	// Caller is arbitrary data for the caller's use.
 	Caller any
@@ -52,7 +50,7 @@ func (p *Proposal) Set(ctx context.Context, op evaluate.Op, listener Listener) {
 	}
 }
 
-// Wait returns the outcome. If the context passed to Set ends first, Wait gives up and returns the context's error.
+// Wait returns the outcome, or the context's error if the context ends first.
 // REQUIRES: p was submitted, and has no listener.
 func (p *Proposal) Wait() (evaluate.Result, error) {
 	select {
@@ -84,8 +82,7 @@ func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 // Abandoned implements Executor.
 func (g *Group) Abandoned() { g.counts.abandoned.Add(1) }
 
-// Answer sets the outcome of a proposal that no local Group handles, such as one that is forwarded to the sequencer.
-// The caller must then call Finish.
+// Answer sets the outcome of a proposal that no local Group handles. The caller must then call Finish.
 func (p *Proposal) Answer(res evaluate.Result, err error) { p.res, p.err = res, err }
 
 func (p *Proposal) fail(err error) {
@@ -93,10 +90,8 @@ func (p *Proposal) fail(err error) {
 	Finish(p)
 }
 
-// Do evaluates, logs and applies a request, and returns its answer.
-//
-// If evaluation fails, the request has no effect. If ctx ends, the request may or may not take effect. For the errors
-// of this package, see the comment on each error.
+// Do evaluates, logs and applies a request, and returns its answer. If evaluation fails, the request has no effect. If
+// ctx ends, its outcome is unknown.
 func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	p := &Proposal{Executor: g}
 	p.Set(ctx, op, nil)
@@ -139,8 +134,8 @@ func (g *Group) DoAsync(ps []*Proposal) {
 // Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
-// finishNow is the fast half of [Finish]: it wakes the goroutines that block in Wait. Calling a listener can take
-// longer, so a proposal with a listener is only appended to toNotify. The caller must pass the result to notify.
+// finishNow is the fast half of [Finish]. It wakes the callers of Wait, and appends the proposals that have a listener
+// to toNotify. The caller must pass the result to notify.
 func finishNow(toNotify, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {
