@@ -22,8 +22,7 @@ import (
 // messagePrefix is the size of gRPC's message prefix: a compression flag and a length.
 const messagePrefix = 5
 
-// Call is a gRPC call and its HTTP/2 stream. Every request allocates a Call, so small fields are grouped to
-// avoid padding.
+// Call is a gRPC call and its HTTP/2 stream. Its small fields are grouped to avoid padding.
 type Call struct {
 	callContext
 	conn    *conn
@@ -56,8 +55,7 @@ type Call struct {
 	expired  bool // the deadline has passed
 	// hasUploadTurn is set while the call is allowed to receive a large request. See the uploads type.
 	hasUploadTurn bool
-	// uploadBytes is the announced length of a large request. Large requests take turns under a shared byte limit (see
-	// [uploads]), and the call uses this much of the limit during its turn.
+	// uploadBytes is the announced length of a large request.
 	uploadBytes int32
 	// headerSent is set once the answer has begun.
 	headerSent bool
@@ -72,19 +70,15 @@ type Call struct {
 	queueArray [2]piece
 	// prefix holds the gRPC prefix of a unary answer. It saves an allocation.
 	prefix [messagePrefix]byte
-	// answerDropped is set if the call's answer was dropped for lack of room in the connection's [budget] for unread
-	// answers. The handler runs again when there is room.
+	// answerDropped is set if the answer did not fit into its budget, so the handler must run again.
 	answerDropped bool
-	// budget is the memory [budget] in which the call has reserved room for its answer, or is waiting for room.
-	// Otherwise it is nil.
+	// budget is the budget in which the call has room or waits for room, or nil.
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
 	budgetElem *list.Element
-	// charge is the number of bytes that the call has reserved in Call.budget for its answer. If the call is waiting
-	// for room, charge is the number of bytes that it needs.
+	// charge is the number of bytes that the call holds or needs in its budget.
 	charge int32
-	// lineElem is the call's element in conn.line, the queue of calls that have data ready to send. It is nil if the
-	// call is not in that queue.
+	// lineElem is the call's element in conn.line, or nil.
 	lineElem *list.Element
 	// sendWindow is the stream's send window.
 	sendWindow int64
@@ -92,18 +86,13 @@ type Call struct {
 	lastDataEnd int64
 	// movedAt is the time, in Server.ticks, at which the call last made progress in receiving or sending.
 	movedAt uint32
-	// heldBytes is the memory reserved for the request. It is reserved in two cases:
-	//   - The request is still incomplete.
-	//   - The call waits for the client to read earlier answers (see [budget]).
+	// heldBytes is the memory reserved for the request while it is incomplete or postponed.
 	heldBytes int32
-	// neededWindow is how many more bytes of flow-control window the server must grant, so that the client can send the
-	// whole request.
+	// neededWindow is how much more window the client needs to send the whole request.
 	neededWindow int
-	// uploadElem is the call's element in uploads.waiting, the queue of large requests that wait for permission to
-	// send. It is nil if the call is not in that queue.
+	// uploadElem is the call's element in uploads.waiting, or nil.
 	uploadElem *list.Element
-	// drained is signaled when the call's send queue shrinks or the call ends. It is nil for a unary call that does
-	// not use SendLong.
+	// drained is signaled when queue shrinks or the call ends. A unary call has it only after SendLong.
 	drained *sync.Cond
 	// corked is set between [Corker.Cork] and [Corker.Uncork]. It may be read without the lock.
 	corked atomic.Bool
@@ -177,10 +166,8 @@ func (s *Call) decode(v any) error {
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
 }
 
-// answer ends a unary call with a message or an error.
-//
-// If the call is read-only (see Config.Repeatable), a large message is dropped when the connection's [budget] for
-// unread answers is full. The call then stays open, and its handler runs again when the budget has room.
+// answer ends a unary call with a message or an error. If a repeatable answer does not fit into its [budget], the call
+// stays open and runs again later.
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {
 		s.end(context.Canceled)

@@ -77,8 +77,7 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 	if c.writing || c.backlogBytes > 0 {
 		cl.waitStart = now // Keep waiting for pending output; conn.tick detects a stall.
 	}
-	// The wait is counted in ticks of the coarse clock Server.ticks, and the first tick may come right after the wait
-	// starts. Allow twice lingerTime to make up for that.
+	// Double lingerTime, because the first tick may come right after the wait starts.
 	if now-cl.waitStart >= c.server.inTicks(2*lingerTime) {
 		go c.close(errDrained)
 	}

@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// lingerBytes and lingerTime limit how much input the server reads and discards after GOAWAY, and for how long. If the
-// server closed the socket with unread input, the GOAWAY could be lost.
+// lingerBytes and lingerTime limit the draining of input after GOAWAY. Closing the socket with unread input could lose
+// the GOAWAY.
 const (
 	lingerBytes = 1 << 20
 	lingerTime  = time.Second
@@ -28,8 +28,8 @@ type conn struct {
 	nc     net.Conn
 	// base is the parent context of all calls. It carries gRPC's peer.Peer, which describes the client.
 	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
-	// copyOutput is set if all output must be copied into one buffer before it is written. Otherwise a layer such
-	// as TLS would make a separate write for each buffer.
+	// copyOutput is set if output must be copied into one buffer, because a layer such as TLS writes each buffer
+	// separately.
 	copyOutput bool
 	// heardAt is when the client's input last arrived, as a reading of the coarse clock Server.ticks.
 	heardAt atomic.Uint32
@@ -52,16 +52,14 @@ type conn struct {
 	// idleFrames counts the consecutive frames that advance no call, such as SETTINGS or empty DATA frames. See
 	// maxIdleFrames.
 	idleFrames int
-	// freeResets is how many more RST_STREAM frames the client may send before they count toward maxIdleFrames. Each
-	// stream that the client opens allows one more.
+	// freeResets is how many more RST_STREAM frames are exempt from maxIdleFrames.
 	freeResets int
 	// idleSince is when the first frame counted in idleFrames arrived, as a value of Server.ticks.
 	idleSince uint32
 	pings     pings
 	// newCalls holds the calls that the last socket read opened.
 	newCalls []*Call
-	// ready holds the calls that have received enough to start: the whole request for a unary call, or the headers for
-	// a stream or an HTTP request.
+	// ready holds the calls that have received enough to start.
 	ready []*Call
 	// heardClosing is set when the client has acknowledged closingPing.
 	heardClosing bool
@@ -71,26 +69,22 @@ type conn struct {
 	calls map[uint32]*Call
 	// err is the reason why the connection ended, or nil while it is open.
 	err error
-	// room wakes the connection's reader from waitForRoom. The reader waits there while too much output is unwritten,
-	// or while too many canceled calls are still running.
+	// room wakes the reader from waitForRoom.
 	room sync.Cond
 	// orphans counts the canceled calls that are still running.
 	orphans int
 	// httpRequests counts the plain HTTP requests, which Config.HTTP serves.
 	httpRequests int
-	// unfinished is the memory, in bytes, held by messages that are still arriving, and by the requests of postponed
-	// calls (see postponeLocked). The limit is maxIncompleteBytes.
+	// unfinished counts the bytes held by incomplete messages and postponed requests, up to maxIncompleteBytes.
 	unfinished int
 	large      uploads
 	budgets    [answerKinds]budget
 	forgotten  recentStreams
 	deadlines  deadlines
 	closing    closing
-	// pingedAt is the value of the coarse clock Server.ticks when a keepalive ping was sent. It is 0 if no ping awaits
-	// an answer.
+	// pingedAt is the tick at which the unanswered keepalive ping was sent, or 0 if there is none.
 	pingedAt uint32
-	// lastAnswers is the [Answers] that has most recently added this connection to Answers.conns. Further answers then
-	// need not add the connection again. Answers.Add sets the field, and Answers.Send clears it.
+	// lastAnswers is the [Answers] that last listed this connection, and so need not list it again.
 	lastAnswers *Answers
 
 	sender
@@ -228,8 +222,7 @@ func (c *conn) removeLocked(s *Call) {
 	}
 }
 
-// releaseLocked gives back the call's share of the connection's limits on requests. The call gives up its memory, and
-// its turn to upload or its place in the queue for a turn (see [uploads]).
+// releaseLocked releases the memory reserved for the call's request, and removes the call from [uploads].
 func (c *conn) releaseLocked(s *Call) {
 	c.unfinished -= int(s.heldBytes)
 	s.heldBytes = 0
@@ -272,8 +265,8 @@ func (s *Call) cancelHandler(err error) {
 	s.notifyEnded(err)
 }
 
-// recentStreams holds the IDs of the latest streams that the server has ended early. Frames that still arrive for these
-// streams are not a protocol error.
+// recentStreams holds the latest streams that the server has ended early. Late frames for them are not a protocol
+// error.
 type recentStreams struct {
 	ids  [64]uint32
 	next int

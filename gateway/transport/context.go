@@ -53,8 +53,7 @@ func (x *callContext) Err() error {
 	return x.err
 }
 
-// Value implements context.Context. For grpc-go's stream key, it returns the call's transportStream. grpc-go does not
-// export that key, so the server finds the key with findStreamKey.
+// Value implements context.Context.
 func (x *callContext) Value(key any) any {
 	if key == x.call.conn.server.streamKey {
 		return grpc.ServerTransportStream(transportStream{x.call})
@@ -62,8 +61,7 @@ func (x *callContext) Value(key any) any {
 	return x.base.Value(key)
 }
 
-// AfterFunc implements an optional method that the standard context package looks for. With this method,
-// deriving a context from x needs no goroutine.
+// AfterFunc lets package context derive a context from x without a goroutine.
 func (x *callContext) AfterFunc(f func()) (stop func() bool) {
 	x.ctxMu.Lock()
 	defer x.ctxMu.Unlock()
@@ -107,8 +105,8 @@ func (x *callContext) end(err error) {
 	}
 }
 
-// keyProbe is a context that records the key passed to Value. findStreamKey uses it to learn the unexported context key
-// under which grpc-go stores the transport stream.
+// keyProbe is a context that records the key passed to Value. It reveals grpc-go's unexported key for the transport
+// stream.
 type keyProbe struct {
 	context.Context //nolint:containedctx // keyProbe is itself a context.
 	key             any

@@ -123,9 +123,8 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 		return errFrameSize
 	}
 	if stream > c.lastID {
-		// The client has reset a stream that it never opened. gRPC's C core does so if a call is canceled before it is
-		// sent. Each such call has a new, higher stream ID, so ignore a reset whose ID is the highest so far. A reset
-		// with a repeated or lower ID counts toward maxIdleFrames.
+		// gRPC's C core resets a stream that it never opened if a call is canceled before it is sent. Tolerate that as
+		// long as the stream IDs increase.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil

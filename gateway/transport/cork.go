@@ -5,32 +5,26 @@ import "time"
 // maxCorkDelay limits how long a message may wait to share a write with the messages of other streams.
 const maxCorkDelay = 5 * time.Millisecond
 
-// Corker is implemented by a Server's streams. It saves socket writes when one event causes messages on many streams of
-// a connection. The caller first calls Cork on each of these streams, to announce that the stream is about to send. The
-// connection then holds their messages back, and sends them in one write after the last stream's Uncork.
+// Corker is implemented by a Server's streams. It saves writes when one event causes messages on many streams of a
+// connection. Cork them all first, and their messages go out in one write after the last Uncork.
 type Corker interface {
-	// UseCorks makes SendMsg hold back small messages while any stream of the connection is between Cork and Uncork.
-	// At other times, SendMsg writes at once.
+	// UseCorks makes SendMsg hold back small messages while any stream of the connection is corked.
 	//
 	// REQUIRES: the stream has sent nothing yet.
 	UseCorks()
-	// Cork announces that the stream is about to send. The connection then holds back small messages until Uncork. Any
-	// goroutine may call Cork, even after the stream has ended.
+	// Cork announces that the stream is about to send. Any goroutine may call it, even after the stream has ended.
 	Cork()
-	// Uncork undoes Cork, and does nothing if the stream is not corked. Uncorking the last corked stream of a
-	// connection writes the held messages.
+	// Uncork undoes Cork. It does nothing if the stream is not corked.
 	Uncork()
 }
 
 var _ Corker = (*serverStream)(nil)
 
-// corks tracks the corked streams of a connection. A stream calls [Corker.Cork] before it sends, so that the messages
-// of several streams leave in one write. conn.mu guards the fields.
+// corks tracks the corked streams of a connection (see [Corker]). conn.mu guards it.
 type corks struct {
 	// count is the number of streams that have called Cork and are still corked.
 	count int
-	// holding is set while the connection delays its output. The delay ends when the last corked stream calls Uncork,
-	// or when corks.timer fires.
+	// holding is set while the connection delays its output.
 	holding bool
 	// timer flushes the output after maxCorkDelay at the latest.
 	timer *time.Timer
@@ -47,8 +41,7 @@ func (ss *serverStream) Cork() {
 	}
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
-	// A cork holds back the small messages of the whole connection until this stream has sent (see [Corker]). So do not
-	// cork a stream that is waiting for its client to read: it will not send soon.
+	// Do not cork a stream that is waiting for its client. It will not send soon, and would hold up the others.
 	if s.running && !s.over && s.queued == 0 && !s.corked.Swap(true) {
 		s.conn.corks.count++
 	}

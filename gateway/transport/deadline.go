@@ -7,8 +7,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// deadlines enforces the deadlines of a connection's calls. A single timer is set to the earliest deadline. Most calls
-// end long before their deadline, so the timer is rarely reset.
+// deadlines enforces the deadlines of a connection's calls with one timer, which is set to the earliest of them.
 type deadlines struct {
 	// next is the time at which the timer fires. It is zero if the timer is not set.
 	next time.Time
@@ -21,8 +20,8 @@ type deadlines struct {
 // now returns the system time. Contexts and sockets measure their deadlines by it.
 func now() time.Time { return time.Now() } //nolint:forbidigo // Deadlines need the real clock.
 
-// scanPause limits how often a connection scans its calls for expired deadlines. After a scan of n calls, the next scan
-// waits at least n*scanPause. Checking one call takes far less than scanPause, so conn.mu stays free most of the time.
+// scanPause is the minimum pause after a scan for expired deadlines, per call scanned. It keeps conn.mu free most of
+// the time.
 const scanPause = 500 * time.Nanosecond
 
 func (d *deadlines) addLocked(c *conn, at time.Time) {
@@ -48,8 +47,7 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire ends the calls whose client's deadline has passed. It also reports the expiry of the server's own time limits
-// (see [Call.OnEnd]).
+// expire handles the deadlines and [Call.OnEnd] time limits that have passed.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call

@@ -5,8 +5,7 @@ import (
 	"fmt"
 )
 
-// This file defines the frames of HTTP/2 (RFC 9113, sections 4 and 6). The numbers are part of the protocol,
-// and should not be changed.
+// This file defines the frames of HTTP/2 (RFC 9113, sections 4 and 6).
 
 // preface is the first thing that a client sends.
 const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"

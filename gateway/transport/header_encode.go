@@ -17,16 +17,14 @@ import (
 
 // encoder encodes the header blocks of answers. Blocks must be sent in the order in which they were encoded.
 //
-// Only two fields are inserted into the client's HPACK table: the content type and the OK status. Nearly every answer
-// has both. All other fields are sent as literals, so the encoder needs no copy of the table.
+// It inserts only the content type and the OK status into the client's HPACK table, so it needs no copy of the table.
 type encoder struct {
 	// tableLen counts the entries that the encoder has inserted into the client's HPACK dynamic table.
 	tableLen int
-	// typeAt and okAt are the positions of the content-type and OK status header fields in the client's HPACK dynamic
-	// table. Positions count from 1, in the order of insertion. 0 means that the field has not been inserted yet.
+	// typeAt and okAt are the table positions of the content type and the OK status, or 0 until they are inserted.
+	// Positions count from 1, in order of insertion.
 	typeAt, okAt int
-	// literalsOnly is set if the client's HPACK dynamic table is smaller than the default. The encoder then does not
-	// use that table.
+	// literalsOnly is set if the client's table is smaller than the default, and therefore not used.
 	literalsOnly bool
 	// announceSize is set if the next header block must tell the client that the HPACK dynamic table has size zero.
 	announceSize bool
@@ -70,8 +68,8 @@ func endBlock(b []byte, at int) []byte {
 	return b
 }
 
-// appendCommon appends a frequent header field: the content type or the OK status. The first time, it also
-// inserts the field into the client's HPACK table, and stores the field's place in *position.
+// appendCommon appends a frequent field. The first time, it inserts the field into the client's table and sets
+// *position.
 func (e *encoder) appendCommon(b []byte, position *int, name, value string) []byte {
 	if e.literalsOnly {
 		return appendField(b, name, value)
@@ -132,12 +130,12 @@ func (e *encoder) httpHeader(b []byte, stream uint32, status int, fields metadat
 	return endBlock(b, at)
 }
 
-// ownFieldsBytes is the maximum size of the fields that the transport itself adds to a header list. It does not include
-// the values of content-type and grpc-message.
+// ownFieldsBytes bounds the size of the transport's own header fields, without the values of content-type and
+// grpc-message.
 const ownFieldsBytes = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
 
-// headerRoomLocked returns how many more bytes fit into a header list that contains md. The client sets a limit on the
-// size of a header list (RFC 9113, section 6.5.2). Some clients close the connection if a list exceeds that limit.
+// headerRoomLocked returns how many more bytes the client accepts in a header list that contains md. Some clients close
+// the connection if a list is too large.
 func (s *Call) headerRoomLocked(md metadata.MD) int {
 	room := s.conn.headerList - ownFieldsBytes - len(s.request.contentType)
 	for name, values := range md {
@@ -201,8 +199,7 @@ const detailsField = "grpc-status-details-bin"
 // maxText limits the message of a gRPC status, in bytes before percent-encoding.
 const maxText = 4 << 10
 
-// appendStatus appends a status, using at most maxBytes for its text and details. The text is truncated to fit. The
-// details are omitted if they do not fit.
+// appendStatus appends a status. It truncates the text and omits the details as needed to fit them into maxBytes.
 func appendStatus(b []byte, st *status.Status, maxBytes int) []byte {
 	b = appendField(b, "grpc-status", strconv.Itoa(int(st.Code())))
 	text := encodeMessage(st.Message(), maxBytes)

@@ -8,9 +8,8 @@ import (
 
 // This file decodes header blocks (HPACK, RFC 7541).
 //
-// A client sends the same fields with nearly every call, as indexes into a table. So each field is classified and
-// validated only once, when it enters the table. A decoded block is a list of pointers to table entries. Comparing
-// these pointers is a cheap way to recognize a repeated request (request.go).
+// A client sends the same fields with nearly every call, so each field is validated only once, when it enters the
+// table. A decoded block is a list of pointers to table entries, which makes a repeated request cheap to recognize.
 
 const (
 	// staticEntries is the length of the static table.
@@ -30,8 +29,7 @@ const (
 
 var (
 	errMalformedBlock = errors.New("transport: malformed header block")
-	// errLargeList reports a header list that exceeds the limit. After this error the dynamic table is still in
-	// sync with the client's.
+	// errLargeList reports an oversized header list. The dynamic table stays in sync with the client's.
 	errLargeList = errors.New("transport: the header list is too large")
 )
 
@@ -63,8 +61,7 @@ type decoder struct {
 
 	// fields holds the most recently decoded block, without grpc-timeout.
 	fields []*field
-	// timeout is the grpc-timeout field of the most recently decoded block. It is stored apart from the other
-	// fields, because its value differs from call to call.
+	// timeout is that block's grpc-timeout. It is kept apart because it differs from call to call.
 	timeout *field
 }
 

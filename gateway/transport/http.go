@@ -107,8 +107,7 @@ func (w *responseWriter) WriteHeader(status int) {
 	}
 }
 
-// sendHeader sends the header, unless it was already sent. A missing content type is detected from the first bytes of
-// the body.
+// sendHeader sends the header once. It detects a missing content type from body.
 func (w *responseWriter) sendHeader(body []byte) {
 	if w.sent {
 		return

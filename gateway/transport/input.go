@@ -23,8 +23,8 @@ type input struct {
 	// buffer[from:to] is the unparsed input. buffer is nil while there is none.
 	buffer   *inputBuffer
 	from, to int
-	// idleBuffer is a small buffer for reading from nc while there is no unparsed input. It saves an idle connection
-	// from holding a pooled buffer. idleBuffer doubles in size whenever a read fills it, up to maxIdleBuffer.
+	// idleBuffer takes reads from nc while there is no unparsed input, so that an idle connection holds no pooled
+	// buffer.
 	idleBuffer []byte
 }
 
@@ -63,8 +63,7 @@ func (in *input) unparsed() []byte {
 	return in.buffer[in.from:in.to]
 }
 
-// next blocks until more input arrives. It invalidates all slices of earlier input. Before calling next, start every
-// call whose request is complete, so that these calls do not wait for more input.
+// next blocks until more input arrives, so start all ready calls first. It invalidates all slices of earlier input.
 func (in *input) next() error {
 	in.release()
 	if in.from > 0 {

@@ -11,9 +11,8 @@ import (
 // maxStrikes is how many pings may arrive too early before the connection is closed.
 const maxStrikes = 2
 
-// maxAckDelay is how long a ping ack may be delayed so that it can share a write with other data. Clients ping after
-// nearly every response, to size their flow-control windows. Writing each ack separately would cost about as much as
-// serving a call.
+// maxAckDelay is how long a ping ack may wait to share a write with other data. Clients ping after nearly every
+// response, and a separate write costs about as much as a call.
 const maxAckDelay = 2 * time.Millisecond
 
 // ackBytes is the size of the answer to a ping.
@@ -25,9 +24,7 @@ type pings struct {
 	strikes int
 }
 
-// allow records a ping and reports whether it is allowed. A ping is early if it comes less than minInterval after the
-// previous one, and at most maxStrikes early pings are allowed. The count restarts if any call has sent something since
-// the previous ping.
+// allow records a ping, and reports whether the client is still within maxStrikes.
 func (p *pings) allow(now time.Time, sentSincePing bool, minInterval time.Duration) bool {
 	early := now.Sub(p.last) < minInterval
 	p.last = now
@@ -67,15 +64,13 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of a probe: the ping that a grpc-go client sends to size its flow-control windows. The
-// client sends a probe whenever it receives data, unless its last probe is still unanswered.
-//
-// If the server acked at once, every small response would trigger a new probe, and double the wake-ups on both sides.
-// So the server delays the ack until it has sent probeBytes since the previous ack, or until the next [conn.tick].
+// windowProbe is the payload of the ping with which grpc-go sizes its windows. The client sends one whenever it
+// receives data, unless the last one is unanswered. Prompt acks would double the wake-ups on both sides, so the server
+// acks only once per probeBytes sent, or at the next tick.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
-	// The client widens its windows if it receives 42 KiB between a probe and its ack. probeBytes is less than that, so
-	// delaying the ack does not keep the windows from growing.
+	// probeBytes is below the 42 KiB at which the client widens its windows, so the delay does not keep them from
+	// growing.
 	probeBytes = 32 << 10
 )
 
@@ -90,8 +85,7 @@ func (c *conn) answerProbeLocked() {
 	c.probePending, c.probeAckEnd = false, c.submitted+int64(out.len())
 }
 
-// flushBatch flushes the output that was produced in response to one socket read. If the output holds only ping
-// acks, the flush is delayed.
+// flushBatch flushes the output caused by one socket read. It delays output that holds only ping acks.
 func (c *conn) flushBatch() {
 	c.mu.Lock()
 	wait := !c.writing && c.acks > 0 && c.outputLen() == c.acks*ackBytes
@@ -113,8 +107,7 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	// Close the connection if the client holds up the server and has read nothing for WriteTimeout. The server is held
-	// up if a write is blocked, or if unread data in the socket delays further data or a graceful close.
+	// Close the connection if the client holds up output or a graceful close, and has read nothing for WriteTimeout.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()
@@ -150,9 +143,8 @@ func (c *conn) deliveredOffsetLocked(now uint32) int64 {
 	if !c.writing && c.queued == 0 && c.closing.step != stepEmpty {
 		return c.flushed
 	}
-	// Completed writes normally show that the client is reading. But a slow client may need minutes to drain the
-	// socket's send queue, and no write completes meanwhile. To keep that client from timing out, count any change in
-	// the queue's size as progress too.
+	// Count any change in the socket's send queue as progress. A slow client may need minutes to drain it, and no write
+	// completes meanwhile.
 	if n := c.backlog.bytes(); n != c.backlogBytes {
 		c.backlogBytes, c.progressAt = n, now
 	}
