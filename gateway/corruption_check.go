@@ -8,16 +8,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 )
 
-// maxComparisons is the maximum number of attempts to compare the members' data after one compaction. Each attempt
-// reads all keys, so the attempts must end even if a member stays down.
+// maxComparisons limits the attempts to compare the members' data after one compaction. Each attempt reads all keys,
+// and a member may stay down.
 const maxComparisons = 3
 
-// corruptionMonitor periodically compares the members' data, and raises the CORRUPT alarm for any member that differs.
-// The comparison runs only on the leader of the core group. See Config.CorruptCheckTime.
+// corruptionMonitor compares the members' data, and raises the CORRUPT alarm for any that differs. It acts only on the
+// leader of core.
 type corruptionMonitor struct{ *serviceBase }
 
-// run periodically compares the members' data until ctx ends. checkedRev is the revision of the last compaction that
-// needs no check. Pass the store's compacted revision at startup.
+// run compares the members periodically until ctx ends. Compactions up to checkedRev need no check.
 func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 	always, stopAlways := m.tickEvery(m.cfg.CorruptCheckTime)
 	defer stopAlways()

@@ -8,16 +8,15 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// This file decodes the most common requests without copying: their keys and values point into the message. It
-// handles puts, single-key reads, and kube-apiserver's transactions (one comparison, one operation per branch).
-// All other messages are left to protobuf.
+// This file decodes the most common requests without copying: puts, single-key reads, and kube-apiserver's
+// transactions. Others are left to protobuf.
 
-// errNeedsGoroutine means that decoding a request would hold up the connection's reader. The request is larger than
-// maxAsyncBytes, and needs the generic protobuf decoder, which copies all of it.
+// errNeedsGoroutine means that decoding a request would copy more than maxAsyncBytes, and so hold up the connection's
+// reader.
 var errNeedsGoroutine = errors.New("gateway: the request is too large to decode inline, and needs its own goroutine")
 
-// The decode functions below do not copy: the keys and values of the decoded request point into the input. They reject
-// any input that the protobuf decoder rejects. They may also return errNeedsGoroutine.
+// The decode functions return requests that may point into the input. They reject any input that protobuf rejects, and
+// may also return errNeedsGoroutine.
 
 func decodePut(b []byte, r *pb.PutRequest) error {
 	f := fieldDecoder{b: b}
@@ -98,8 +97,7 @@ type shortOp struct {
 	ofDelete pb.RequestOp_RequestDeleteRange
 }
 
-// fieldDecoder reads the fields of an encoded protobuf message, one at a time. The field tags in this file are part of
-// etcd's protocol, and should not be changed.
+// fieldDecoder reads a protobuf message one field at a time. Its tags are fixed by etcd's protocol.
 type fieldDecoder struct {
 	b []byte
 	// unsupported is set if the message has a field that this file cannot decode.

@@ -10,19 +10,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// This file encodes lists without reflection, because they make up most of the bytes that a server sends. A list is
-// encoded in chunks, so it needs no large buffer. Each chunk is freed as soon as it is sent.
+// This file encodes lists without reflection, because they make up most of the bytes that a server sends. It uses small
+// chunks, each of which is freed as soon as it is sent.
 
 const (
 	// listChunk is the size of the buffers into which a list response is encoded.
 	listChunk = 64 << 10
-	// Values of at least minAliasBytes are passed to gRPC without a copy. This lets all readers of a cached list share
-	// its large values.
+	// Values of at least minAliasBytes are passed to gRPC without a copy, so that readers of a cached list share them.
 	minAliasBytes = 1 << 10
 )
 
-// These are the protobuf tags of the fields that this file writes. They are part of etcd's protocol, and should
-// not be changed.
+// These protobuf tags are fixed by etcd's protocol.
 const (
 	rangeHeader, rangeKVs, rangeMore, rangeCount = 1<<3 | 2, 2<<3 | 2, 3 << 3, 4 << 3
 	streamRange                                  = 1<<3 | 2
@@ -82,8 +80,7 @@ func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.B
 	return w.out, total
 }
 
-// maxVarintFieldBytes is the maximum size of a tag followed by a varint. The varint is either a field's value or its
-// length.
+// maxVarintFieldBytes is the maximum size of a tag followed by a varint.
 const maxVarintFieldBytes = 1 + 10
 
 // listWriter encodes the protobuf fields of a list response into a sequence of pooled buffers, called chunks.
@@ -111,8 +108,7 @@ type alias struct {
 func (w *listWriter) ensureRoom() {
 	if cap(w.b)-len(w.b) < maxVarintFieldBytes {
 		w.flush()
-		// The check above demands room for the largest field, even at the end of the list. So add maxVarintFieldBytes
-		// to the chunk's size. Otherwise the last few bytes would need a chunk of their own.
+		// Add maxVarintFieldBytes, or the check above would give the list's last few bytes a chunk of their own.
 		w.chunk = w.pool.Get(min(w.bytesLeft+maxVarintFieldBytes, listChunk))
 		w.b = (*w.chunk)[:0]
 	}

@@ -12,8 +12,7 @@ import (
 // Most responses have only a key or two. This file encodes them straight into the output buffer of
 // gateway/transport.
 
-// These are the protobuf tags of the fields that this file writes. They are part of etcd's protocol, and should
-// not be changed.
+// These protobuf tags are fixed by etcd's protocol.
 const (
 	putPrevious                                = 2<<3 | 2
 	deletedCount, deletedKVs                   = 2 << 3, 3<<3 | 2
@@ -21,8 +20,7 @@ const (
 	opRangeAnswer, opPutAnswer, opDeleteAnswer = 1<<3 | 2, 2<<3 | 2, 3<<3 | 2
 )
 
-// appendShort appends the protobuf encoding of the response m to b. If m is too long or has an unsupported type,
-// appendShort returns (b, false).
+// appendShort appends the encoding of the response m to b. It returns false if m is too long or of an unsupported type.
 func (c *codec) appendShort(b []byte, m any) ([]byte, bool) {
 	to, ok := b, false
 	switch m := m.(type) {

@@ -15,8 +15,8 @@ import (
 // moments lists the query parameters that select a point in the history (see [historyclient.ParseMoment]).
 var moments = []string{"at", "from", "to"}
 
-// redirectToUTC redirects a request that carries the browser's time zone in a "zone" parameter. The new URL has its
-// times in UTC, so that the link means the same to everybody.
+// redirectToUTC redirects a URL with a "zone" parameter to one with its times in UTC, so that the link means the same
+// to everybody.
 func (c *console) redirectToUTC(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		q := r.URL.Query()
@@ -44,10 +44,8 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 	})
 }
 
-// momentOf parses a time or a revision. It returns the zero Moment for "now".
-//
-// NB: to parse the start of a period, use [console.parseStart] instead. As a start, the zero Moment means the beginning
-// of the history, not "now".
+// momentOf parses a time or a revision. It returns the zero Moment for "now". NB: for the start of a period, use
+// parseStart.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -68,11 +66,10 @@ func (c *console) parseStart(text string) (member.Moment, error) {
 type pageMoment struct {
 	// At is the moment as it appears in links. It is empty if the page shows the present.
 	At string
-	// Revision is the store's revision at the moment that the page shows. Millis is the time that the user entered, in
-	// Unix milliseconds, or 0 if the user entered no time.
+	// Revision is the revision that the page shows. Millis is the time that the user entered, if any, in Unix
+	// milliseconds.
 	Revision, Millis int64
-	// Lacks is set if the page's moment is older than the history. In that case, pageMoment.Since holds the start of
-	// the history.
+	// Lacks is set if the moment is older than the history. The Since field tells where the history begins.
 	Lacks bool
 	Since *historypb.Head
 	// Action and Query are the URL path and the query parameter of the page's "Back to now" link.
@@ -99,12 +96,10 @@ func (c *console) parsePageMoment(r *http.Request, action string, query field) (
 // isNow reports whether the page shows the present.
 func (t *pageMoment) isNow() bool { return t.At == "" }
 
-// pin sets t to the revision at which the History service has answered (h.From), so that the page's later reads use the
-// same revision.
+// pin fixes t at the revision of h, so that the page's later reads use the same one.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// t.Lacks is set if the requested time is older than the history. Never reset it: only the page's first read can
-	// detect this condition, because later reads ask for a revision instead of a time.
+	// Never reset t.Lacks. Only the first read, which still asks for a time, can tell that it predates the history.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

@@ -31,8 +31,7 @@ type objectPage struct {
 	// IsSecret is set if the value is a secret. Covered is set if, in addition, the page hides the value.
 	Covered, IsSecret bool
 	Cut               bool
-	// Millis is when the key was last written, and Born is when it was created. Both are Unix times in milliseconds, or
-	// 0 if unknown.
+	// Millis and Born are when the key was last written and created, in Unix milliseconds, or 0 if unknown.
 	Millis, Born int64
 	// BringBack is the command that restores this version.
 	BringBack string

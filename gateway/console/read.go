@@ -12,9 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The console's pages read keys in only three ways: through the functions in this file, through Config.History,
-// and through Config.Find. Each way checks the caller's permissions. (loadPrevious reads only a key that has passed
-// such a check.)
+// The pages read keys only through this file, Config.History and Config.Find, which all check the caller's permissions.
+// loadPrevious reads only keys that have passed such a check.
 
 // checkRange returns errForbidden unless the request's caller may read the keys from key to end.
 func checkRange(ctx context.Context, key, end []byte) error {

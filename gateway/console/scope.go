@@ -77,10 +77,8 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 		return scope{Prefix: of}, nil
 	}
 	resource, rest, hasSlash := strings.Cut(of, "/")
-	// First guess what the input means:
-	//   - Without a slash, it may be a namespace.
-	//   - With a slash, it may be a key that lacks kube-apiserver's prefix, such as services/specs/shop/web.
-	//     The History page shows keys in that form.
+	// First try the input as a namespace or, if it has a slash, as a key without kube-apiserver's prefix. The History
+	// page shows keys in that form.
 	guess, at := scope{Prefix: c.root(), Namespace: of}, search.ObjectRefOf(c.Prefix, []byte(c.root()+of))
 	if hasSlash {
 		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}
@@ -101,8 +99,7 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 	if status.Code(err) != codes.NotFound {
 		return scope{}, err
 	}
-	// Finally, try the input as a literal key prefix. Clients other than kube-apiserver may use keys that do not begin
-	// with a slash.
+	// Finally, try the input as a literal prefix. Other clients' keys need not begin with a slash.
 	if ok, _ := c.hasVersions(r, scope{Prefix: of}, member.Moment{}); ok {
 		return scope{Prefix: of}, nil
 	}
@@ -144,8 +141,7 @@ func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 		return s, nil
 	}
 	s.Prefix, s.Name = s.Prefix+rest, name
-	// Check that the namespace exists. Ignore errors from this check: it reads the keys of all resources, and the user
-	// might lack permission for some of those keys.
+	// Check that the namespace exists. Ignore errors, because the user might not be allowed to read all its resources.
 	if ok, err := c.hasVersions(r, scope{Prefix: c.root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
 		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
 	}

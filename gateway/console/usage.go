@@ -25,8 +25,7 @@ type resourceRow struct {
 	// Percent is this row's share of the total in the column by which the table is sorted.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
-	// Plot is an SVG path that shows how many bytes of the resource were replaced or deleted over time. It is empty if
-	// there is no data.
+	// Plot is an SVG path of the bytes replaced or deleted over time, or "" if there is no data.
 	Plot string
 	// Most is the largest value in the plot.
 	Most int64
@@ -43,8 +42,7 @@ type storePage struct {
 	HasPlots bool
 	Rows     []resourceRow
 	Total    v1alpha1.StoredResourceStatus
-	// Namespaces lists the largest namespaces, and Managers lists the busiest field managers. The statistics of each
-	// entry are summed over all resources in Rows.
+	// Namespaces and Managers list the largest namespaces and the busiest field managers across all Rows.
 	Namespaces, Managers []v1alpha1.Share
 }
 
@@ -102,8 +100,7 @@ func (p *storePage) add(s *v1alpha1.StoredResourceStatus) {
 	p.CountedAt = s.CountedAt.UnixMilli()
 }
 
-// countPatience is how long a page waits for the count of the store's keys. After that time the page is served without
-// the count.
+// countPatience is how long a page waits for the store's keys to be counted.
 const countPatience = 150 * time.Millisecond
 
 // storedResources returns the stored resources that the caller may read, or nil while they are still being counted.
@@ -125,8 +122,7 @@ func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList
 		defer func() { <-c.countSem }()
 		var of result
 		defer func() {
-			// k8s.io/apiserver panics to abort a response that has timed out. Recover here, because net/http recovers
-			// panics only on the handler's own goroutine.
+			// k8s.io/apiserver panics when a response times out, and net/http cannot recover on this goroutine.
 			if p := recover(); p != nil {
 				of.err = fmt.Errorf("cannot count the stored resources: %v", p)
 			}
@@ -192,8 +188,7 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	if p.Of != "" && len(p.Rows) == 0 {
 		return "", nil, errNoResource
 	}
-	// c.Shares reports on the named resources without checking permissions. That is safe: the operators' API has
-	// already limited p.Rows to resources that the caller may read.
+	// c.Shares checks no permissions, but p.Rows holds only resources that the caller may read.
 	var names []string
 	for i := range p.Rows {
 		names = append(names, p.Rows[i].Name)
@@ -202,8 +197,8 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	return title, p, nil
 }
 
-// plot draws the given values as a line chart. It returns the chart's SVG path and the largest value. The points are
-// one unit apart horizontally, and the chart is 32 units high.
+// plot returns the SVG path of a line chart, and the largest value. The chart is 32 units high, and its points are one
+// unit apart.
 func plot(values []int64) (path string, most int64) {
 	most = slices.Max(values)
 	var b strings.Builder

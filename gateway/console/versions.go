@@ -157,8 +157,7 @@ func shell(text string, args ...string) string {
 		case strings.Contains(arg, "\x00") || strings.HasSuffix(arg, "\n"):
 			return ""
 		default:
-			// Escape the argument, so that the command contains only printable characters. When a command is pasted,
-			// the terminal acts on control characters even inside quotes.
+			// Escape control characters. When they are pasted, a terminal acts on them even inside quotes.
 			arg = `"$(printf '` + octal(arg) + `')"`
 		}
 		text += " " + arg
@@ -179,8 +178,7 @@ func octal(s string) string {
 	return string(format)
 }
 
-// commandFor returns a command line for one key. It returns "" if the command would interpret the key as something
-// else, such as a flag or a prefix.
+// commandFor returns a command line for one key, or "" if the command would not take it for a key.
 func (c *console) commandFor(key, name string, args ...string) string {
 	if !strings.HasPrefix(key, "/") || strings.HasSuffix(key, "/") {
 		return ""

@@ -32,8 +32,8 @@ type Config struct {
 	User, Password string
 	// DialTimeout is how long one endpoint may take to answer.
 	DialTimeout time.Duration
-	// AllowNoQuorum lets [First] fall back to a member that has no quorum, if no other member can serve. It has no
-	// effect if User is set, because a login needs a quorum.
+	// AllowNoQuorum lets [First] fall back to a member without a quorum. It has no effect if User is set, because a
+	// login needs a quorum.
 	AllowNoQuorum bool
 }
 
@@ -79,22 +79,21 @@ func cannotServe(err error) bool { return isUnreachable(err) || isLearner(err) |
 
 func isCorrupt(err error) bool { return errors.Is(err, rpctypes.ErrGRPCCorrupt) }
 
-// CheckNotCorrupt returns an error if the member refuses reads because of a CORRUPT alarm. Call it from the onConnect
-// callback of [First], and return its error, to make First skip such a member.
+// CheckNotCorrupt returns an error if the member refuses reads because of a CORRUPT alarm. Returning that error from
+// onConnect makes [First] skip the member.
 func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) error {
 	ctx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
-	// Send an empty Range request as a probe. It is invalid, so it reads nothing and needs no permission. It still
-	// detects a CORRUPT alarm, because the member checks for the alarm before it validates the request.
+	// Probe with an invalid Range, which needs no permission. The member checks the alarm before it validates the
+	// request.
 	if _, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Serializable: true}); isCorrupt(err) {
 		return err
 	}
 	return nil
 }
 
-// first returns a connection to the first endpoint that works. It tries each endpoint once, in order: it connects,
-// calls greetFn (logIn or ping), and then calls onConnect. Both calls must succeed. It also returns the endpoints that
-// refused a call because they are learners.
+// first connects to the first endpoint for which greetFn and onConnect succeed. It also returns the endpoints that
+// turned out to be learners.
 func first(
 	ctx context.Context, cfg Config,
 	greetFn func(context.Context, Config, *grpc.ClientConn) (context.Context, error),
@@ -177,8 +176,7 @@ func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Cont
 	return metadata.AppendToOutgoingContext(ctx, "token", r.Token), nil
 }
 
-// ping checks that the member is reachable. It sends a Status request, which needs no quorum, and waits up to
-// DialTimeout for the answer.
+// ping checks that the member answers within DialTimeout. It needs no quorum.
 func ping(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Context, error) {
 	asking, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
