@@ -107,8 +107,8 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 	return toGRPC(err)
 }
 
-// History serves the versions of keys to an HTTP caller, from this member's state. If emit returns an error,
-// History stops and returns that error unchanged.
+// History serves the versions of keys to an HTTP caller, from this member's state. It returns an error from emit
+// unchanged.
 func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	req := *r
 	req.Serializable, req.Visible = true, by.Visible
@@ -132,8 +132,8 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 	}, emit)
 }
 
-// AcquireHistorySlot waits for one of the maxHistoryReads slots for reading the history. The caller must call the
-// returned function after its read. AcquireHistorySlot fails if this member has a CORRUPT alarm.
+// AcquireHistorySlot waits for a slot to read the history. It fails if this member has a CORRUPT alarm. The caller must
+// call done after the read.
 func (s *Server) AcquireHistorySlot(ctx context.Context) (done func(), err error) {
 	return s.history.acquireSlot(ctx)
 }

@@ -50,8 +50,7 @@ func (s *Server) initHTTP() {
 	s.http.ConnState = s.mux.ConnState
 	s.http.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: int(min(cfg.MaxConcurrentStreams, math.MaxInt32))}
 
-	// The metrics listeners do not serve the JSON API. They have extra checks in /readyz, and also serve the
-	// standard pages of a Kubernetes component.
+	// The metrics listeners have extra checks in /readyz and the pages of a Kubernetes component, but no JSON API.
 	s.opsPages = pages.NewMux(etcd)
 	checker.Install(s.opsPages, s.storeChecks()...)
 	checker.InstallHealthz(s.opsPages)

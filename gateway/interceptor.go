@@ -14,14 +14,11 @@ import (
 	"google.golang.org/grpc/tap"
 )
 
-// Every call first passes through Server.tap, before a goroutine is started for it. After that, a call takes one of
-// three paths:
-//   - It is served in a batch, as an asyncCall.
-//   - It passes through Server.unary (unary_call.go).
-//   - It passes through Server.stream (server_stream.go).
+// Every call first passes through Server.tap. It then becomes an asyncCall, or passes through Server.unary or
+// Server.stream.
 
-// tap refuses calls with invalid metadata, and calls that require a leader while there is none. It also counts calls by
-// client version. It runs on the goroutine that reads the connection, and must not block.
+// tap refuses calls with invalid metadata, and calls that require a leader while there is none. It runs on the
+// connection's reader, and must not block.
 func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, error) {
 	m := s.metrics.methods[info.FullMethodName]
 	if m == nil {

@@ -63,8 +63,7 @@ func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequ
 		case r.ID != 0:
 			return nil, err
 		case err == rpctypes.ErrGRPCLeaseExist && lost: //nolint:errorlint // doAs returns the sentinel.
-			// An earlier attempt failed with ErrGRPCLeaderChanged, but did create the lease. The lease cannot belong to
-			// another client, because the ID was chosen at random.
+			// An earlier attempt did create the lease. The ID is random, so the lease is not another client's.
 			info, err := s.store.LeaseTimeToLive(ctx, id, false)
 			if err != nil {
 				return nil, toGRPC(err)

@@ -12,8 +12,8 @@ import (
 // firstPart is the size of a list's first buffer. Most lists are short.
 const firstPart = 4 << 10
 
-// listPart holds a part of a list, encoded as the key-value fields of a RangeResponse. Each key and value is copied
-// only once. To create a listPart, set only pool and maxBytes.
+// listPart holds a part of a list, encoded as the key-value fields of a RangeResponse. To create one, set only pool and
+// maxBytes.
 type listPart struct {
 	pool *bufferpool.Pool
 	// maxBytes limits the size of a part. A part with a single key may be larger.
@@ -92,8 +92,7 @@ func (e *listEnd) appendSuffix(b []byte) []byte {
 // rangeChunk is an encoded RangeStreamResponse.
 type rangeChunk struct {
 	buffers mem.BufferSlice
-	// keys is the number of keys in the chunk, and bytes is the total size of these keys and their values. count is
-	// the response's Count field.
+	// keys and bytes are the number and total size of the chunk's key-value pairs. count is its Count field.
 	keys, bytes, count int64
 }
 

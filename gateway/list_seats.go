@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
-// maxHold limits how long a list keeps its seats (its share of the concurrency limit) while its answer is sent. Without
-// maxHold, a client that stops reading would block other clients.
+// maxHold limits how long a list keeps its seats while its answer is sent, so that a stalled client cannot block
+// others.
 const maxHold = 10 * time.Second
 
 // heldVisit holds a request's admission seats. Several goroutines may try to release the seats, and only the first
@@ -26,9 +26,8 @@ type heldVisit struct {
 
 // leave releases the admission seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: a mutex would deadlock here, because this method can be re-entered. h.visit.Leave resumes waiting requests,
-	// and one of them may flush this list's connection. That frees the list's answer, so [markPool.Put] calls this
-	// method again.
+	// NB: a mutex would deadlock here. A request that Leave resumes can flush this list's connection, and so re-enter
+	// this method through [markPool.Put].
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}
@@ -43,13 +42,11 @@ type heldAnswer struct {
 
 var _ wireMessage = (*heldAnswer)(nil)
 
-// holdUntilSent encodes the response r. The request keeps its admission seats until gRPC has sent the response, but
-// at most for maxHold.
+// holdUntilSent encodes r, and keeps v's seats until r is sent or maxHold has passed.
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
-	// Append an empty buffer to detect when the answer has been sent. After sending, gRPC calls [markPool.Put] with
-	// this buffer, and Put releases the request's seats.
+	// End the answer with an empty marker buffer. See [markPool].
 	mark := pool.Get(bufferpool.MinBytes) // The buffer must exceed 1 KiB, or gRPC would not call Put with it.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
@@ -62,9 +59,8 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// markPool releases a list's seats once gRPC has sent the list's answer. The answer ends with an empty marker buffer,
-// whose pool is a markPool (see [holdUntilSent]). gRPC returns each buffer to the buffer's pool after sending it, so a
-// call of Put shows that the answer is sent.
+// markPool is the pool of an answer's last buffer. gRPC calls Put once it has sent that buffer, and Put releases the
+// list's seats.
 type markPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool
@@ -78,8 +74,7 @@ func (p *markPool) Put(b *[]byte) {
 	p.answer.leave()
 }
 
-// heldStream wraps the stream of a RangeStream call, and counts the keys and bytes sent. During each send it gives up
-// the list's share of the CPU (see [cpuShare]), so that another list can run.
+// heldStream counts the keys and bytes that a RangeStream sends. It gives up the list's CPU slot during each send.
 type heldStream struct {
 	grpc.ServerStream
 	heldVisit

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 )
 
-// lockServer serves etcd's Lock service. It is built on the mutex of etcd's client library. Callers of the service and
-// direct users of that mutex therefore exclude each other.
+// lockServer serves etcd's Lock service. It uses clientv3's mutex, so its locks also exclude direct users of that
+// mutex.
 type lockServer struct {
 	lockpb.UnsafeLockServer
 	clients loopbackClients

@@ -20,8 +20,8 @@ type loopbackClients struct {
 	lifetime context.Context //nolint:containedctx // It ends when the server stops.
 }
 
-// callAs returns a client that calls this server on behalf of the user in ctx. The client stays open until cleanup is
-// called. The returned context is cancelled when ctx ends or the server stops.
+// callAs returns a client that calls this server on behalf of the user in ctx, until cleanup is called. bound is
+// cancelled when ctx ends or the server stops.
 func (c loopbackClients) callAs(ctx context.Context) (client *clientv3.Client, bound context.Context, cleanup func(), err error) {
 	conn, err := c.loopback.Trusted()
 	if err != nil {
@@ -49,18 +49,16 @@ type retryingKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
 func (kv retryingKV) Txn(ctx context.Context) clientv3.Txn {
-	// NB: if a lock or election call is cancelled, this transaction is cancelled too, but it may already have added the
-	// caller's key to the queue of waiters. As in etcd, the key stays there. Deleting it later would be unsafe, because
-	// the caller may by then have retried with the same key.
+	// NB: as in etcd, a cancelled transaction may leave the caller's key in the queue of waiters. Deleting it later is
+	// unsafe, because the caller may have retried with the same key.
 	return &retryingTxn{Txn: kv.KV.Txn(ctx)}
 }
 
 // maxJoinTries bounds the attempts to join the queue of a lock or an election.
 const maxJoinTries = 3
 
-// retryingTxn is a Txn that may be retried after a leader change. It retries only a transaction that adds the
-// caller to the queue of a lock or an election. Repeating such a transaction is safe, because the caller keeps
-// its original place in the queue.
+// retryingTxn is a Txn that retries after a leader change if it joins the queue of a lock or an election. That is safe,
+// because the caller keeps its place in the queue.
 type retryingTxn struct {
 	clientv3.Txn
 	joinsQueue bool
@@ -68,8 +66,7 @@ type retryingTxn struct {
 
 // If implements clientv3.Txn.
 func (t *retryingTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
-	// Recognize the transaction with which a client joins the queue of waiters. It has a single comparison, which
-	// checks that a key does not exist.
+	// A transaction that joins the queue checks only that a key does not exist.
 	if len(cs) == 1 {
 		c := cs[0].GetCompare()
 		created, ok := c.TargetUnion.(*pb.Compare_CreateRevision)
@@ -114,8 +111,7 @@ func asCaller[R any](
 	return r, callError(ctx, err)
 }
 
-// callError converts an error from the etcd client into an error for the gRPC caller. bound is the call's context, from
-// [loopbackClients.callAs]. context.Cause(bound) shows whether the call failed because the server is stopping.
+// callError converts an error of the etcd client for the gRPC caller. bound is the context from callAs.
 func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped

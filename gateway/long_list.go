@@ -17,13 +17,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// The answer to a Range is one message, and may be as large as the store. With gateway/transport, an answer larger than
-// maxInMemoryBytes is sent while it is still being read from the store. Such an answer needs only a few buffers, and
-// its first keys reach the client early.
+// The answer to a Range is one message, and may be as large as the store. With gateway/transport, a long answer is sent
+// while it is still being read, so it needs only a few buffers.
 //
-// A gRPC message begins with its length, so the store first measures the range. It does so without reading the values,
-// and may overestimate the length by a few bytes for each key. The server pads the message to that length with extra
-// Count fields. The padding is harmless, because protobuf keeps only the last value of a field.
+// A gRPC message begins with its length, so the store first measures the range. It may overestimate by a few bytes for
+// each key, and the server pads the message to match.
 
 // maxInMemoryBytes limits the total size of the keys and values in an answer that is built in memory.
 const maxInMemoryBytes = 256 << 10
@@ -31,13 +29,13 @@ const maxInMemoryBytes = 256 << 10
 // grpcDefaultLimit is the default message size limit of gRPC clients. etcd's clients accept 2 GiB.
 const grpcDefaultLimit = 4 << 20
 
-// errPaddingExceedsLimit means that padding (see [appendPadding]) would make an answer larger than grpcDefaultLimit,
-// although the answer itself might fit. Such an answer is built in memory instead, where it needs no padding.
+// errPaddingExceedsLimit means that padding alone might push an answer over grpcDefaultLimit. Such an answer is built
+// in memory, without padding.
 var errPaddingExceedsLimit = errors.New("gateway: the padded range response would exceed " +
 	"gRPC's default message size limit")
 
-// mayBeLong reports whether the answer to r can be sent as a longList. Sorted and filtered ranges cannot, because
-// they need all keys first. Ranges without values are never treated as long.
+// mayBeLong reports whether the answer to r can be sent as a longList. Sorted and filtered ranges cannot, because they
+// need all keys first.
 func mayBeLong(r *pb.RangeRequest) bool {
 	return len(r.RangeEnd) > 0 && !r.CountOnly && !r.KeysOnly && checkRangeStream(r) == nil && r.SortTarget == pb.RangeRequest_KEY
 }
@@ -50,8 +48,7 @@ type longList struct {
 	guard  stallGuard
 	part   listPart
 	out    *transport.LongMessage
-	// bytesLeft counts the bytes of key-value pairs and padding that remain to be sent. The message's length has
-	// already been sent, so exactly this many bytes must follow.
+	// bytesLeft is exactly how many bytes of key-value pairs and padding must still be sent.
 	bytesLeft int64
 	// keysLeft counts the keys that have not been read yet.
 	keysLeft int64
@@ -60,8 +57,7 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// paddingTooLarge is set if the answer exceeds grpcDefaultLimit with padding, but might fit without it. Nothing is
-	// sent in that case (see errPaddingExceedsLimit).
+	// paddingTooLarge is set if begin has returned errPaddingExceedsLimit.
 	paddingTooLarge bool
 }
 
@@ -182,12 +178,10 @@ func (l *longList) finish() error {
 	return l.send()
 }
 
-// appendSuffix appends the last fields of a range response. These fields follow the filler bytes that [appendPadding]
-// adds to give the response its announced length.
+// appendSuffix appends the fields that follow the padding.
 func (l *longList) appendSuffix(b []byte) []byte {
 	if l.end.count == 0 {
-		// Protobuf normally omits a zero, but this one must be written. The filler bytes are dummy Count fields, so the
-		// client would otherwise take the last dummy for the real Count.
+		// Write even a zero Count, or the client would take the padding for the real one.
 		return append(b, rangeCount, 0)
 	}
 	return l.end.appendSuffix(b)

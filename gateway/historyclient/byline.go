@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
-// AuthorsFunc returns the users who may have written v. If the previous version of v's key is known, prev is that
-// version. Otherwise prev is nil or a version of another key.
+// AuthorsFunc returns the users who may have written v. prev is the key's previous version if that is known. Otherwise
+// it is nil or belongs to another key.
 type AuthorsFunc func(prev, v *historypb.Version) []*historypb.Author
 
 // Managers returns the names of the field managers that made the change.

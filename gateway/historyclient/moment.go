@@ -21,8 +21,8 @@ var momentUnits = map[string]time.Duration{
 	"h": time.Hour, "hour": time.Hour, "d": 24 * time.Hour, "day": 24 * time.Hour, "week": 7 * 24 * time.Hour,
 }
 
-// ParseMoment parses a moment in one of four forms: a duration before now, a time of day in the last 24 hours, a date
-// and time, or a revision. It returns nil for "".
+// ParseMoment parses one of the forms in [MomentHelp], and returns nil for "". A time of day means its most recent
+// occurrence.
 func ParseMoment(text string, now time.Time) (*historypb.Moment, error) {
 	text = strings.TrimSpace(text)
 	switch text {
@@ -120,8 +120,7 @@ func parseClockTime(text string, now time.Time) (time.Time, bool) {
 	return now, false
 }
 
-// lastTimeOfDay returns the most recent time at which the local clock showed the hour, minute and second of timeOfDay.
-// The result is no later than now.
+// lastTimeOfDay returns the last time, up to now, at which the local clock showed timeOfDay.
 func lastTimeOfDay(timeOfDay, now time.Time) time.Time {
 	for year, month, day := now.Date(); ; day-- {
 		at := time.Date(year, month, day, timeOfDay.Hour(), timeOfDay.Minute(), timeOfDay.Second(), 0, now.Location())

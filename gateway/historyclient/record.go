@@ -23,8 +23,8 @@ const (
 	Unchanged = "unchanged" // written with the same content
 )
 
-// Record describes a version in the output of the commands "history versions" and "history changes". Programs read its
-// JSON, so fields may be added, but should not be changed or removed.
+// Record describes a version for "history versions" and "history changes". Programs read its JSON, so fields may only
+// be added.
 type Record struct {
 	Revision int64             `json:"revision"`
 	Time     *time.Time        `json:"time,omitempty"`
@@ -46,8 +46,7 @@ type Record struct {
 type Describer struct {
 	// Plain is called for a value that is not a Kubernetes object. It returns the text for Record.Note.
 	Plain func(key, value []byte) string
-	// Authors looks up the Kubernetes users who may have made a change. It is set only by callers that run inside a
-	// member. If it is nil, Describe uses Version.Authors.
+	// Authors looks up the users who may have made a change. If it is nil, Describe uses Version.Authors.
 	Authors AuthorsFunc
 	// Object is decoded from the version last passed to Describe. It is nil if that version is a deletion or
 	// unreadable.
@@ -62,8 +61,7 @@ type Describer struct {
 	lastKnown bool
 }
 
-// Describe returns a [Record] of the change that produced v. It remembers v, so that the next call can compare the
-// key's next version with it.
+// Describe returns a [Record] of the change that produced v. It remembers v for the next call.
 func (d *Describer) Describe(v *historypb.Version) *Record {
 	if d.key != string(v.Key) {
 		*d = Describer{Plain: d.Plain, Authors: d.Authors, key: string(v.Key)}
@@ -73,8 +71,7 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 	if d.Authors != nil {
 		r.Authors = d.Authors(d.last, v)
 	}
-	// Detect whether versions are missing between d.last and v. If so, a comparison of the two would attribute the
-	// changes of the missing versions to v's author.
+	// Do not compare across missing versions, or v's author would be credited with their changes.
 	isGap := v.CreateRevision != d.last.GetCreateRevision() || v.Version > d.last.GetVersion()+1
 	d.last = v
 	if v.Time > 0 {
@@ -158,8 +155,7 @@ func weight(c objects.Change) int {
 	}
 }
 
-// IsHeartbeat reports whether key holds a Kubernetes lease or event (see route.EphemeralResources). By default,
-// "history changes" omits such keys. root is --etcd-prefix with a trailing slash.
+// IsHeartbeat reports whether key holds a Kubernetes lease or event. root is --etcd-prefix with a trailing slash.
 func IsHeartbeat(root, key string) bool {
 	resource, _, _ := strings.Cut(strings.TrimPrefix(key, root), "/")
 	return slices.Contains(route.EphemeralResources(), resource)

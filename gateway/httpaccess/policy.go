@@ -46,8 +46,8 @@ func New(cfg Config) *Policy {
 	if p.AllowsOrigin(wildcard) {
 		return p
 	}
-	// CORS headers are not enough: they stop a web page from reading the response, but not from sending the request. A
-	// browser submits a cross-origin HTML form without a preflight, so the server itself must refuse it.
+	// CORS headers only stop a page from reading the response. It can still submit a form, so the server itself must
+	// refuse the request.
 	p.protection = http.NewCrossOriginProtection()
 	for _, o := range p.origins {
 		if err := p.protection.AddTrustedOrigin(o); err != nil {
@@ -75,8 +75,8 @@ func allowed(list []string, one string) bool {
 // AllowsOrigin reports whether web pages of an origin may send requests.
 func (p *Policy) AllowsOrigin(origin string) bool { return allowed(p.origins, withoutPort(origin)) }
 
-// CheckOrigin sets the CORS headers, and reports whether the request should be served. If it returns false, it has
-// already refused the request or answered a preflight.
+// CheckOrigin sets the CORS headers, and reports whether the request should be served. If not, it has already
+// responded.
 func (p *Policy) CheckOrigin(w http.ResponseWriter, r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if p.AllowsOrigin(wildcard) {
@@ -98,8 +98,7 @@ func (p *Policy) CheckOrigin(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// CheckHost returns true if the request uses TLS or names an allowed host. Otherwise it writes an error
-// response and returns false.
+// CheckHost reports whether the request uses TLS or names an allowed host. If not, it writes an error response.
 func (p *Policy) CheckHost(w http.ResponseWriter, r *http.Request) bool {
 	if host := hostname(r); r.TLS == nil && !allowed(p.hosts, host) {
 		p.refuseHost(w, host)

@@ -124,8 +124,7 @@ func streamsRequests(r *http.Request) bool {
 	return r.URL.Path == Path+"watch" || r.URL.Path == Path+"lease/keepalive"
 }
 
-// boundedMarshaler limits the size of each message in a request body. It cannot limit the whole body, because a
-// stream of requests may be endless.
+// boundedMarshaler limits the size of each message in a request body. The body itself may be an endless stream.
 type boundedMarshaler struct{ *runtime.HTTPBodyMarshaler }
 
 // NewDecoder implements runtime.Marshaler.
@@ -139,8 +138,7 @@ func (m boundedMarshaler) NewDecoder(r io.Reader) runtime.Decoder {
 		body.remaining = body.max
 		err := d.Decode(v)
 		if err != nil && body.isStream && !errors.Is(err, io.EOF) {
-			// After a decoding error, the call ignores all further requests but stays open, as in etcd. Keep reading
-			// the body, or the server would never notice that the client has left.
+			// As in etcd, the call stays open after a decoding error. Keep reading, to notice when the client leaves.
 			go func() { _, _ = io.Copy(io.Discard, body.ReadCloser) }()
 		}
 		return err

@@ -9,9 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A long JSON response stays in memory until the client has read all of it, and does not count towards the gRPC
-// server's memory limits. To keep a stalled client from holding that memory, the response is written in pieces. The
-// client must read each piece within Config.StallTimeout. Short responses have no deadline.
+// A long JSON response is written in pieces, each with a deadline. Otherwise a stalled client could keep it in memory,
+// outside the gRPC server's limits.
 const (
 	pieceBytes          = 1 << 20
 	defaultStallTimeout = time.Minute

@@ -15,9 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// WebSockets let a browser stream requests and responses at the same time. As in etcd, the client's messages are joined
-// into the body of one POST request. A method that takes only one request ignores all later messages. Each line of the
-// response is sent back as a message.
+// WebSockets let a browser stream in both directions. As in etcd, the client's messages form the body of one POST
+// request, and each line of the response is sent back as a message.
 
 const (
 	// A browser cannot set headers on a WebSocket. So the browser sends its token in a cookie, or by requesting the
@@ -84,8 +83,7 @@ func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next htt
 			}
 			_, _ = in.Write(append(message, '\n'))
 			if !streamsRequests(r) {
-				// The RPC takes a single request. Close the request body now, because the handler reads to EOF before
-				// it starts the RPC.
+				// End the body after the only request, because the handler reads to EOF before it starts the RPC.
 				_ = in.Close()
 			}
 		}

@@ -22,18 +22,14 @@ const (
 	forwardedFor = "x-forwarded-for"
 )
 
-// forwardedKeys lists the metadata keys that OnBehalfOf passes on. The list must include every key that affects
-// authentication.
-//
-// For example, users.JSONHeader tells the server to ignore the client's certificate, which may be a proxy's. If the
-// header were dropped, the server's call to itself would run with the proxy's permissions.
+// forwardedKeys lists the metadata keys that OnBehalfOf passes on. It must include every key that affects
+// authentication. Without users.JSONHeader, for example, a call could get the permissions of a proxy's certificate.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }
 
-// OnBehalfOf lets the server make calls to itself with the identity of the client whose request has the context ctx.
-// Use the returned context for calls on [Loopback.Trusted]. These calls carry the client's token, certificate and
-// address until release is called.
+// OnBehalfOf returns a context for calls on [Loopback.Trusted]. Until release is called, they carry the token,
+// certificate and address of the client in ctx.
 func (l *Loopback) OnBehalfOf(ctx context.Context) (outgoing context.Context, release func()) {
 	md := metadata.MD{}
 	for _, key := range forwardedKeys {
@@ -43,9 +39,8 @@ func (l *Loopback) OnBehalfOf(ctx context.Context) (outgoing context.Context, re
 	return l.withCaller(ctx, md, p)
 }
 
-// FromAddress is like [Loopback.OnBehalfOf], but the calls carry only the IP address in remoteAddr, which has the form
-// of http.Request.RemoteAddr. They carry no token and no certificate, even if ctx has them. If remoteAddr is not an IP
-// address with a port, the calls carry nothing.
+// FromAddress is like [Loopback.OnBehalfOf], but the calls carry no token or certificate. They carry only the IP of
+// remoteAddr, if that is a valid IP:port.
 func (l *Loopback) FromAddress(ctx context.Context, remoteAddr string) (outgoing context.Context, release func()) {
 	var p *peer.Peer
 	if from, err := netip.ParseAddrPort(remoteAddr); err == nil {
@@ -84,8 +79,8 @@ func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.
 	switch {
 	case !ok:
 	case !info.trusted && len(addresses) > 0:
-		// A client can forge this call's metadata, except for the last address in X-Forwarded-For, which grpc-gateway
-		// has appended. So use only that address. gateway/admission needs it to tell clients apart.
+		// Trust only the last address in X-Forwarded-For, which grpc-gateway has appended. gateway/admission needs it
+		// to tell clients apart.
 		list := addresses[len(addresses)-1]
 		address := strings.TrimSpace(list[strings.LastIndexByte(list, ',')+1:])
 		return peer.NewContext(ctx, &peer.Peer{Addr: &net.IPAddr{IP: net.ParseIP(address)}, LocalAddr: p.LocalAddr, AuthInfo: info})
