@@ -19,9 +19,8 @@ const ingestPrefix = "ingest-"
 // maxTableBytes is the approximate maximum size of a table that an Ingest writes.
 const maxTableBytes = 64 << 20
 
-// Ingest receives a raft snapshot. It writes the chunks of an [Export] to new sstables, and [Ingest.Commit] replaces a
-// group's state with these sstables. An Ingest holds at most the blocks of one sstable in memory. It is not safe for
-// concurrent use, and only the applying goroutine may call Commit.
+// Ingest receives a raft snapshot, and writes its chunks to new sstables. It holds at most one sstable in memory, and
+// is not safe for concurrent use.
 type Ingest struct {
 	db    *engine.DB
 	fs    engine.FS
@@ -58,8 +57,7 @@ type Ingest struct {
 	afterReplaceHook func()
 }
 
-// NewIngest begins an ingest of a group's rows into db. The ingest writes sstables to a new directory under dir.
-// RemoveIngests cleans up after a crash.
+// NewIngest begins an ingest of a group's rows into db, using a temporary directory under dir.
 // REQUIRES: db and dir are both on fs.
 func NewIngest(db *engine.DB, fs engine.FS, dir string, g GroupID) (*Ingest, error) {
 	in := &Ingest{
@@ -169,8 +167,7 @@ func (in *Ingest) addRow(key, value []byte) error {
 	return in.write(key, value)
 }
 
-// note inspects a row of the snapshot, and saves its value if the ingest needs it later. The saved values are the
-// pending bulk deletes, the applied log position, raft's configuration, and the revision for [Ingest.Scrubbed].
+// note saves the value of a row if the ingest needs it later.
 func (in *Ingest) note(key, value []byte) (err error) {
 	switch {
 	case key[2] == tableBulk:
@@ -200,8 +197,7 @@ func (in *Ingest) note(key, value []byte) (err error) {
 	return nil
 }
 
-// writeRestored writes the metaRestored row, with the snapshot's index and term. Call writeRestored before writing any
-// row that sorts later, because sstables are written in key order.
+// writeRestored writes the metaRestored row. Call it before writing any row that sorts later.
 func (in *Ingest) writeRestored() error {
 	if in.applied.Index == 0 {
 		return errors.New("the snapshot has no applied index")
@@ -240,8 +236,7 @@ func (in *Ingest) Applied() Applied { return in.applied }
 // ConfState returns the raft configuration stored in the received rows, or nil. It is valid after the last chunk.
 func (in *Ingest) ConfState() []byte { return in.conf }
 
-// Scrubbed returns the revision up to which the snapshot's sender has deleted compacted versions (see [Store.Scrub]).
-// The snapshot may lack versions below that revision. The result is valid after the last chunk.
+// Scrubbed returns the sender's [Store.Scrubbed]. It is valid after the last chunk.
 func (in *Ingest) Scrubbed() int64 { return in.scrubbed }
 
 // Finish makes the snapshot's sstables durable. It fails if the last chunk has not arrived. Finish may be called more
@@ -290,20 +285,15 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if err != nil {
 		return err
 	}
-	// The snapshot replaces all rows, including the one that records the progress of [Store.Scrub]. Block Scrub, or it
-	// could act on the old rows and overwrite the snapshot's progress with its own.
+	// Block Scrub, or it could overwrite the snapshot's metaScrubbed row with its progress on the old rows.
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
-	// The snapshot lacks the versions that its sender has scrubbed, so refuse reads that could need them. This is safe,
-	// because the sender scrubs only after a committed compaction.
+	// Refuse reads of the versions that the sender has scrubbed. Their compaction is already committed.
 	s.Compact(in.scrubbed)
 	s.scrubbing.Store(in.scrubbed)
-	// The snapshot can hold bulk-deleted keys that have no tombstones yet. Register its bulk deletes before its rows
-	// become visible, so that readers skip those keys.
+	// Register the snapshot's bulk deletes before its rows become visible, or readers would see deleted keys.
 	s.addIngestedBulk(in.bulk)
-	// NB: increment ingestCount after registering the bulk deletes, and before replacing the rows. Store.view relies on
-	// this order: if Store.view finds the count unchanged, the bulk deletes that it has loaded cover the rows that it
-	// sees.
+	// NB: Store.view relies on this order: register the bulk deletes, increment ingestCount, replace the rows.
 	s.ingestCount.Add(1)
 	lower, upper := in.group.span()
 	// Replace the old rows with the new ones, atomically and durably.
@@ -313,12 +303,8 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if in.afterReplaceHook != nil {
 		in.afterReplaceHook()
 	}
-	// Write back the member's closed revision ([Store.Closed]), which Replace has erased. That revision is still valid,
-	// because the new state has all changes of the old state.
-	//
-	// The write needs no sync. The danger would be a closed revision that survives a crash without its changes. But the
-	// changes are always written first, and reach the disk first: an ingest is durable at once, and memtables are
-	// flushed in order.
+	// Write back the closed revision, which Replace has erased. The new state has all changes of the old one, so the
+	// revision is still valid. No sync is needed, because its changes reach the disk first.
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
 			return fmt.Errorf("mvcc: cannot save the closed revision after applying the snapshot: %w", err)
@@ -327,8 +313,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	return s.reload()
 }
 
-// Drop removes the temporary files of the ingest, and does not affect committed rows. Drop may be called more than
-// once, and after Commit.
+// Drop removes the temporary files. It may be called more than once, and after Commit.
 func (in *Ingest) Drop() {
 	if in.table != nil {
 		_ = in.closeTable()
@@ -340,10 +325,10 @@ func (in *Ingest) Drop() {
 	_ = in.fs.RemoveAll(in.dir)
 }
 
-// IngestCount returns the total number of raft snapshots that the stores have begun to ingest.
+// IngestCount returns the number of raft snapshots that the stores have begun to ingest.
 //
-// A snapshot can undo the work of [Store.FinishDeletes]. A caller that needs all tombstones reads the count before
-// FinishDeletes, and again after opening its read view. If the count has changed, the caller must start over.
+// A snapshot can undo [Store.FinishDeletes]. A caller that needs all tombstones must start over if the count changes
+// between calling FinishDeletes and opening its view.
 func IngestCount(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.ingestCount.Load()

@@ -73,8 +73,7 @@ func (g GroupID) table(dst []byte, table byte) []byte {
 	return append(dst, byte(g>>8), byte(g), table)
 }
 
-// bounds returns the range of the group's Pebble keys in one table (see Layout in doc.go). lower is inclusive, and
-// upper is exclusive.
+// bounds returns the range [lower, upper) of the group's Pebble keys in one table.
 func (g GroupID) bounds(table byte) (lower, upper []byte) {
 	return engine.AppendPrefix(g.table(nil, table)), engine.AppendPrefix(g.table(nil, table+1))
 }
@@ -92,8 +91,7 @@ func (g GroupID) dataKey(dst, key []byte, rev Revision) []byte {
 // maxSub is the greatest sub revision.
 const maxSub = math.MaxUint32 - 1
 
-// dataSeek returns the seek target for reading a key at the given main revision. Versions sort newest first, so SeekGE
-// finds the newest version at or below that revision, if there is one.
+// dataSeek returns the SeekGE target for key's newest version at or below main.
 func (g GroupID) dataSeek(dst, key []byte, main int64) []byte {
 	return g.dataKey(dst, key, Revision{main, maxSub + 1})
 }

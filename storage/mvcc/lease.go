@@ -23,11 +23,8 @@ func appendLease(dst []byte, ttl, remaining int64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(ttl)), uint64(remaining))
 }
 
-// lostTTL is the minimum TTL, in seconds, to assume for a lease whose stored TTL is lost.
-//
-// The Pebbledash release c6eac26 could overwrite a lease's TTL with 0 when it wrote a lease checkpoint. By default only
-// leases longer than 300 seconds get checkpoints. So the lost TTL was at least 300 seconds, and no less than the
-// lease's remaining time.
+// lostTTL is the minimum TTL, in seconds, to assume if the stored TTL is 0. Release c6eac26 could erase the TTL in a
+// checkpoint, and by default only leases longer than this get checkpoints.
 const lostTTL = 300
 
 func splitLease(row []byte) (ttl, remaining int64, err error) {
@@ -83,8 +80,7 @@ func (s *Store) AllLeases() (all []Lease, err error) {
 	return all, err
 }
 
-// Joins calls fn for each (lease, group) pair that [Effects.LeaseJoin] has recorded. A pair means that the group may
-// attach keys to the lease.
+// Joins calls fn for each lease and group that [Effects.LeaseJoin] has recorded.
 func (s *Store) Joins(fn func(id int64, g GroupID)) error {
 	lower, upper := s.group.bounds(tableJoin)
 	return s.each(lower, upper, func(key, _ []byte) error {

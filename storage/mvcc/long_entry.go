@@ -2,30 +2,23 @@ package mvcc
 
 import "errors"
 
-// A long entry is a log entry that is too large for one Pebble batch. Its puts and deletes are written in several
-// batches, and only the last batch marks the entry as applied:
+// A long entry is too large for one Pebble batch. Its puts and deletes are written in several batches. The last one
+// holds the rows without a revision, and marks the entry as applied. Until then:
 //
-//  1. Until the last batch, the new rows are above the store's revision. Only reads that specify no revision
-//     see them, such as LeaseKeys and the reads in storage/evaluate. Evaluation must see the changes of
-//     entries in flight anyway.
-//  2. A crash between batches leaves some of the rows. The entry is committed, so it is applied again
-//     after the restart and writes the same rows. Rows without a revision, such as records and
-//     compactions, are in the last batch.
-//  3. Until the entry is applied, metaUnfinished holds the highest revision of the rows written so far,
-//     so that Verify does not report these rows as damage.
-//  4. WriteTombstones may run between batches. The rest of the entry might revoke a lease, so the keys of
-//     that lease must stay in the lease index (see attachedAgain).
+//  1. The new rows are above the store's revision. Only reads without a revision see them, such as LeaseKeys and
+//     evaluation, which must see entries in flight anyway.
+//  2. A crash is harmless, because the entry is applied again and writes the same rows.
+//  3. metaUnfinished keeps Verify from reporting the rows as damage.
+//  4. WriteTombstones must keep the lease index rows that the rest of the entry may need (see attachedAgain).
 
 // defaultLongBytes is the default for SetLongBytes. If an entry's effects are larger, they are written in batches
 // of about this size.
 const defaultLongBytes = 16 << 20
 
-// SetLongBytes sets the size above which a log entry counts as long. The effects of a long entry are written in several
-// batches of about n bytes. SetLongBytes must be called before the store is used.
+// SetLongBytes sets the size above which an entry is written in several batches. Call it before the store is used.
 func (s *Store) SetLongBytes(n int) { s.longBytes = n }
 
-// IsLong reports whether a log entry is so large that it needs its own [Batch]. bytes is the size of the entry's
-// effects (its encoded writes).
+// IsLong reports whether an entry with effects of this size needs its own [Batch].
 func (s *Store) IsLong(bytes int) bool { return bytes > s.longBytes }
 
 // IsPartlyApplied reports whether an entry that takes several batches (see [Store.IsLong]) has been written only in
@@ -42,8 +35,7 @@ func (b *Batch) beginLong() {
 	b.rows, b.long = b.store.db.NewBatch(), true
 }
 
-// maybeWriteLong commits the rows collected so far, once they reach longBytes. This splits a large log entry (see
-// [Store.IsLong]) into several writes.
+// maybeWriteLong commits the rows collected so far, once they reach longBytes.
 func (b *Batch) maybeWriteLong() error {
 	if b.rows.Len() < b.store.longBytes {
 		return nil
@@ -66,16 +58,14 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong writes the remaining rows of a long entry, if the batch has such an entry (see [Store.IsLong]). Once the
-// entry is completely written, endLong also removes the marker that records it as partly written.
+// endLong writes the remaining rows of a long entry, if any, and removes metaUnfinished once the entry is complete.
 func (b *Batch) endLong() error {
 	if b.long {
 		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {
 			return err
 		}
 	}
-	// After a crash, this batch might hold only entries that precede a partly written long entry. So keep the
-	// metaUnfinished marker until the applied revision has reached the revision in the marker.
+	// Keep metaUnfinished if this batch precedes the long entry, as it can after a crash.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

@@ -10,11 +10,9 @@ import (
 
 // These constants name the rows of a group's metadata table ('m'). They are part of the file format.
 const (
-	// metaApplied: how far the raft log has been applied (see [Applied]). The row is written in the same batch as the
-	// applied changes.
+	// metaApplied: the [Applied] position, written in the same batch as the applied changes.
 	metaApplied = "applied"
-	// metaClosed: a revision up to which the member has applied everything in all groups, 8 bytes; see
-	// [Batch.SetClosed].
+	// metaClosed: the member's closed revision, 8 bytes.
 	metaClosed = "closed"
 	// metaCompacted: the compacted revision, 8 bytes.
 	metaCompacted = "compacted"
@@ -24,15 +22,12 @@ const (
 	metaFreed = "freed"
 	// metaConfState: raft's configuration as of the applied index.
 	metaConfState = "confstate"
-	// metaDecision: the last decision. A decision is an entry in the core group's log that commits a change to several
-	// groups. The row holds the decision's 8-byte ID, followed by its effects on the other groups, encoded as in that
-	// entry.
+	// metaDecision: the last decision's 8-byte ID, followed by its effects on the other groups, encoded as in the log.
 	metaDecision = "decision"
 	// metaRestored holds the index and term of the last raft snapshot that the store has ingested, 8 bytes each (see
 	// Store.Restored).
 	metaRestored = "restored"
-	// metaUnfinished holds the highest revision written so far by a partly applied log entry, as an 8-byte number. The
-	// row exists only while a large entry is being applied in several batches (see long_entry.go).
+	// metaUnfinished: the highest revision written by a partly applied entry, 8 bytes; see long_entry.go.
 	metaUnfinished = "unfinished"
 )
 
@@ -42,14 +37,12 @@ type Applied struct {
 	Index, Term uint64
 	// Revision is the greatest revision applied.
 	Revision int64
-	// Epoch is the sequencer epoch that the group is in. The group's last fence entry began that epoch.
-	// Number is the number of the last entry applied within that epoch. See section 2 of docs/protocol.md.
+	// Epoch is the epoch of the group's last fence. Number is the number of the last entry applied in it
+	// (docs/protocol.md, section 2).
 	Epoch, Number uint64
-	// Completed is the ID of the last decision that this group has carried out. A decision is an entry in the core
-	// group's log that commits a multi-group change (see [Store.Decision]).
+	// Completed is the ID of the last decision that this group has completed.
 	Completed uint64
-	// Written is the total size in bytes of all key versions that the group has written, including those deleted since
-	// (see Store.Bytes).
+	// Written is the size in bytes of all versions that the group has ever written (see Store.Bytes).
 	Written int64
 }
 

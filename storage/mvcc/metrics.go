@@ -38,24 +38,21 @@ func (s *Store) Stats() Stats {
 	}
 }
 
-// versionBytes returns the size of the two rows that store a version (see doc.go). The data row ('k') holds the key and
-// the version's encoded metadata and value. The row in the revision index ('r') holds the key again. The last argument
-// is the size of the encoded metadata and value.
+// versionBytes returns the size of a version's 'k' and 'r' rows. record is the size of its encoded metadata and value.
 func versionBytes(key []byte, record int) int64 {
 	const fixed = 2*tablePrefixLen + 24 // The revisions and the key terminators take 24 bytes.
 	return int64(fixed + 2*len(key) + record)
 }
 
-// Bytes returns the uncompressed size of the stored versions of all keys. Quotas apply to this size. Replicas report
-// the same size, except that each one counts compacted versions until it has deleted them.
+// Bytes returns the uncompressed size of the stored versions, to which quotas apply. It differs between replicas only
+// by their scrubs' progress.
 func (s *Store) Bytes() int64 { return s.bytes.Load() }
 
 // loadBytes recomputes the result of Bytes from the stored counters.
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed
-	// Store the written bytes minus the freed bytes as a single value. If readers loaded the two counts separately,
-	// they could pair a new count with an old one, and wrongly find the quota exceeded.
+	// Store a single value, or a reader could pair a new count with an old one, and wrongly find the quota exceeded.
 	s.bytes.Store(s.applied.Written - freed)
 	return err
 }

@@ -9,9 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Records hold small amounts of cluster data, such as users and alarms. Unlike clients' keys, records have no
-// revision. Instead, each table of records has a version that counts its changes. The table stores this version
-// in the row whose key is empty.
+// Records have no revisions. Instead, each table has a version that counts its changes, in the row with the empty key.
 
 // RecordWrite sets or deletes one row of a table of records.
 type RecordWrite struct {
@@ -64,8 +62,7 @@ func (s *Store) Records(table string) (version int64, rows map[string][]byte, er
 	return version, rows, err
 }
 
-// Records adds an effect that changes a table of records, such as the users or alarms. The effect applies the given
-// writes in order, and sets the table's version.
+// Records adds an effect that applies writes to a table, in order, and sets the table's version.
 func (e *Effects) Records(table string, version int64, writes []RecordWrite) {
 	e.kind(effectRecords)
 	e.bytes([]byte(table))

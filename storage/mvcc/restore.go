@@ -36,8 +36,7 @@ func NewRestore(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupI
 	}
 }
 
-// MaxImported is the highest revision that may be imported from a snapshot or by a migration. It leaves room
-// for later writes, so that their revisions do not overflow.
+// MaxImported is the highest revision that a snapshot or a migration may import. It leaves room for later writes.
 const MaxImported = 7 << 60
 
 // Version adds a version of a key.
@@ -109,10 +108,7 @@ func (r *Restore) commit() error {
 	return err
 }
 
-// Finish sets every group to the given revision, and flushes the restored data to disk. It also removes keys from the
-// lease index if a later version deleted them or changed their lease.
-//
-// compactedRev and scrubbedRev become [Store.Compacted] and [Store.Scrubbed]. Both may be 0.
+// Finish sets every group to the given revision, and flushes the restored data. compactedRev and scrubbedRev may be 0.
 //
 // REQUIRES: scrubbedRev <= compactedRev <= revision, and no version is above revision.
 func (r *Restore) Finish(revision, compactedRev, scrubbedRev int64) error {
@@ -157,15 +153,13 @@ func (r *Restore) Finish(revision, compactedRev, scrubbedRev int64) error {
 	return nil
 }
 
-// attach finishes restoring the rows that attach the keys of group g to leases. It deletes a row if the key no longer
-// exists or no longer has that lease. It also records in the core group which leases still have keys in g.
+// attach removes stale rows from g's lease index, and records in core which leases have keys in g.
 func (r *Restore) attach(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {
 		return err
 	}
-	// joined is the last lease that was recorded as having keys in group g. Lease IDs arrive sorted, so a comparison
-	// with the last ID is enough to skip duplicates.
+	// Lease IDs arrive sorted, so the last one is enough to skip duplicates.
 	var joined int64
 	return r.settleAttachments(context.Background(), s, func(lease int64) error {
 		if g == CoreGroup || lease == joined || !r.leases[lease] {
@@ -176,8 +170,7 @@ func (r *Restore) attach(g GroupID) error {
 	})
 }
 
-// settleAttachments examines the rows that attach keys to leases. It deletes a row if the key has since been deleted or
-// detached from the lease. For each remaining row, it calls fn with the lease ID.
+// settleAttachments deletes the stale rows of the lease index, and calls fn with the lease of each remaining row.
 //
 // REQUIRES: the restored rows are committed.
 func (r *Restore) settleAttachments(ctx context.Context, s *Store, fn func(lease int64) error) error {

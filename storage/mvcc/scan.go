@@ -47,8 +47,7 @@ func WithoutValue(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	}
 }
 
-// Scanner is a Cursor over stored rows. An open Scanner is not affected by later writes, or by the deletion of
-// compacted versions. It must be closed, and is not safe for concurrent use.
+// Scanner is a Cursor over stored rows. Later writes and scrubs do not affect it.
 type Scanner struct {
 	openSegment
 	// rest is the list of [Segment] values that remain to be scanned after the current one.
@@ -67,13 +66,11 @@ type Scanner struct {
 	seekBuf []byte
 }
 
-// openSegment is a [Segment] (a key range in one store) that is open for reading. Its iterator is nil if the key range
-// is empty.
+// openSegment is a [Segment] that is open for reading. Its iterator is nil if the span is empty.
 type openSegment struct {
 	store *Store
 	it    *engine.Iterator
-	// deletes holds the unfinished bulk deletes that might cover keys in the range. A bulk delete is unfinished until
-	// all its tombstones are written.
+	// deletes holds the pending bulk deletes that might cover keys in the span.
 	deletes bulkDeletes
 }
 
@@ -83,8 +80,7 @@ const stepsPerCheck = 1024
 // Latest is a revision that stands for the newest applied state.
 const Latest int64 = maxRevision
 
-// Scan opens a cursor over the keys in span, as of main revision rev. The revision must not be compacted. Pass [Latest]
-// to read the newest applied state.
+// Scan opens a cursor over the keys in span at main revision rev, which may be [Latest]. rev must not be compacted.
 func (s *Store) Scan(ctx context.Context, span Span, rev int64) (Cursor, error) {
 	sc, err := s.scan(ctx, span, rev)
 	if err != nil {
@@ -101,8 +97,8 @@ func (s *Store) scan(ctx context.Context, span Span, rev int64) (*Scanner, error
 	return &Scanner{openSegment: open, ctx: ctx, main: rev}, nil
 }
 
-// ScanSegments opens a Scanner over several key ranges, each in its own [Segment]. REQUIRES: the segments are disjoint
-// and in key order.
+// ScanSegments opens a Scanner over several segments.
+// REQUIRES: the segments are disjoint and in key order.
 func ScanSegments(ctx context.Context, segments []Segment, rev int64) (*Scanner, error) {
 	sc := &Scanner{ctx: ctx, main: rev, rest: make([]openSegment, 0, len(segments))}
 	for _, seg := range segments {
@@ -176,8 +172,7 @@ func (sc *Scanner) nextInSegment() bool {
 	return false
 }
 
-// nextSegment moves the scan to the next [Segment], a part of the span that one store holds. If none is left, the
-// scan ends.
+// nextSegment moves to the next segment, or ends the scan if none is left.
 func (sc *Scanner) nextSegment() {
 	if len(sc.rest) == 0 {
 		sc.done = true
@@ -190,8 +185,8 @@ func (sc *Scanner) nextSegment() {
 	sc.started = false
 }
 
-// settle moves the iterator forward to the first version that is not newer than the scan's revision. live is false if
-// that version's key is deleted. ok is false on an error, or at the end of the current key range.
+// settle skips the versions that are newer than the scan's revision. live is false if it stops at a deleted key. ok is
+// false on an error, or at the end of the segment.
 func (sc *Scanner) settle() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())
@@ -268,9 +263,8 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// The fields Value, CreateRevision, Version and Lease take no more bytes in protobuf than in the stored row,
-	// because both encodings use varints. So the row's size is an upper bound for those four fields. Add Key,
-	// ModRevision, tags and length prefixes.
+	// Value, CreateRevision, Version and Lease take no more bytes in protobuf than in the row. Add Key, ModRevision,
+	// tags and length prefixes.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()
