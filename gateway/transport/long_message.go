@@ -12,15 +12,12 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// LongMessage is a message that is sent in parts while it is being produced. [SendLong] creates it. Its methods must
-// not be called concurrently, except for Wait.
+// LongMessage is a message that is sent in parts while it is being produced. In a unary call, it replaces the handler's
+// response. Only Wait may be called concurrently.
 //
-// In a unary call, the LongMessage replaces the response that the handler returns. If the handler returns an error, the
-// server aborts the call and drops the unsent parts. NB: after Unavailable, the client may retry the call
-// automatically. So a handler that has modified data must not return that code.
+// The stream is reset if the handler returns in the middle of the message, or if a unary handler fails.
 //
-// A streaming handler may send any of its messages as a LongMessage. If the handler returns in the middle of a message,
-// the stream is reset.
+// NB: a handler that has modified data must not return Unavailable, because the client may retry the call.
 type LongMessage struct {
 	call *Call
 	// left is the number of bytes still to be sent.
@@ -30,8 +27,7 @@ type LongMessage struct {
 // CanSendLong reports whether the handler of ctx may call SendLong.
 func CanSendLong(ctx context.Context) bool { return longCall(ctx) != nil }
 
-// longCall returns the call that ctx belongs to. It returns nil if the call uses compression or is not served by this
-// package.
+// longCall returns the call of ctx, or nil if it uses compression or another transport.
 func longCall(ctx context.Context) *Call {
 	t, ok := grpc.ServerTransportStreamFromContext(ctx).(transportStream)
 	if !ok || t.call.compressor != nil {
@@ -134,8 +130,8 @@ func (s *Call) endLongLocked(err error) {
 		// The message cannot be completed, so drop its queued parts.
 		s.conn.dropQueueLocked(s)
 		if s.expired {
-			// The deadline has expired. Send no reset, and let the client's own timer end the call. If a reset arrived
-			// first, the client would report a broken message instead of a timeout.
+			// Let the client's own timer end the call. After a reset, it would report a broken message instead of a
+			// timeout.
 			s.conn.forgotten.add(s.id)
 			s.conn.removeLocked(s)
 			return

@@ -2,14 +2,13 @@ package transport
 
 import "google.golang.org/grpc/mem"
 
-// A connection collects its output, such as the answers to a batch of calls, and sends it in one write. Small pieces of
-// data are copied into one buffer. Large pieces are written from their own memory, without a copy.
+// A connection collects its output and sends it in one write. Small pieces are copied into one buffer, and large ones
+// are written from their own memory.
 
 const (
 	// copiedBytes is the size up to which message data is copied into the connection's output buffer.
 	copiedBytes = 512
-	// maxPooledOutput is the capacity above which an output buffer is not reused. It must be large enough for a write
-	// of maxOutput bytes.
+	// maxPooledOutput is the capacity above which an output buffer is not reused. It must exceed maxOutput.
 	maxPooledOutput = 2 * maxOutput
 )
 
@@ -18,8 +17,7 @@ type piece struct {
 	data []byte
 	// buffer, if not nil, is freed when piece.data has been written or dropped.
 	buffer mem.Buffer
-	// isRemainder is set if piece.data is the rest of some data whose start went into an earlier frame. piece.buffer
-	// must not be freed until that frame has been written.
+	// isRemainder is set if an earlier frame took the start of the piece. buffer must outlive the write of that frame.
 	isRemainder bool
 }
 
@@ -53,9 +51,8 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add appends p.data to the next write, and frees p.buffer once it is no longer needed. Large data is referenced
-// instead of copied, unless forceCopy is set. Adding a piece without data is a way to keep its buffer alive until after
-// the write.
+// add appends p to the next write, and takes ownership of p.buffer. A piece without data only keeps its buffer alive
+// until after the write.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)

@@ -36,8 +36,8 @@ func (c *conn) read(onReady func()) error {
 			return err
 		}
 		if c.heardClosing {
-			// The client has seen the first GOAWAY of a graceful close (closing.go). All streams that it opened before
-			// then are now registered. Send the final GOAWAY, and refuse any later streams.
+			// The client has seen the first GOAWAY, and all its earlier streams are now registered. Refuse any later
+			// ones.
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)
@@ -141,8 +141,7 @@ func (c *conn) handleFrame(kind, flags byte, stream uint32, p []byte) error {
 	return c.countIdle()
 }
 
-// countIdle counts a frame that advances no request, such as SETTINGS or an empty DATA frame. Too many in a row
-// end the connection.
+// countIdle counts a frame toward maxIdleFrames.
 func (c *conn) countIdle() error {
 	now := c.server.ticks.Load()
 	if c.idleFrames == 0 || now-c.idleSince > c.server.inTicks(idleTime) {
@@ -173,8 +172,7 @@ func (c *conn) find(stream uint32) *Call {
 	return c.calls[stream]
 }
 
-// isNew reports whether s was opened during the current socket read. Such a call is visible only to the
-// goroutine that reads the connection.
+// isNew reports whether the current socket read opened s. Only the reader goroutine can see such a call.
 func (c *conn) isNew(s *Call) bool { return len(c.newCalls) > 0 && s.id >= c.newCalls[0].id }
 
 func nilIfEnded(s *Call) *Call {
@@ -273,8 +271,7 @@ func (c *conn) wasEndedEarly(stream uint32) bool {
 	return c.forgotten.has(stream)
 }
 
-// open creates the call for a new stream. startOpened starts the call later, when all frames of the current
-// socket read have been processed.
+// open creates the call for a new stream. startOpened starts it later.
 func (c *conn) open(stream uint32, complete bool) {
 	r := c.requestOf()
 	if r.malformed || complete && r.length > 0 {
@@ -330,8 +327,7 @@ func (c *conn) admit(s *Call) *status.Status {
 // maxTimeout caps timeouts, so that deadlines do not overflow.
 const maxTimeout = 100 * 365 * 24 * time.Hour
 
-// completed records that the client has sent all its data for call s. For a streaming call, it closes the input. For a
-// unary call, it marks the call as ready to start.
+// completed records that the client has sent all its data for s.
 func (c *conn) completed(s *Call) {
 	if s.request.length >= 0 && s.receivedBytes != s.request.length {
 		c.reset(s.id, codeProtocol)
@@ -354,8 +350,7 @@ func (c *conn) completed(s *Call) {
 	c.ready = append(c.ready, s)
 }
 
-// startOpened registers the calls that arrived in the last read from the socket, and starts those that are
-// ready. A streaming call is ready at once. A unary call is ready when its request is complete.
+// startOpened registers the calls from the last socket read, and starts those that are ready.
 func (c *conn) startOpened() {
 	if len(c.newCalls) == 0 && len(c.ready) == 0 {
 		return
@@ -414,7 +409,6 @@ func (c *conn) registerLocked(s *Call) {
 }
 
 // beginLocked reports whether the caller should start the call's handler. If so, it marks the call as running.
-// Otherwise the caller has nothing to do: the call was already ending, or beginLocked has refused or postponed it.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
 	case s.over, s.ending: // The call was refused before its request was complete.
@@ -423,8 +417,7 @@ func (c *conn) beginLocked(s *Call) bool {
 		s.refuseLocked()
 		return false
 	case c.budgets[keptAnswers].full():
-		// The connection holds too many answers that the client has not read. Postpone the call: resumeLocked starts it
-		// when the budget has room again.
+		// The client has too many unread answers.
 		c.postponeLocked(s, &c.budgets[keptAnswers])
 		return false
 	}

@@ -138,8 +138,7 @@ func (c *conn) newRequest(fields []*field) *request {
 	return r
 }
 
-// answerType returns the content type of the answer, given the request's content-type field. It returns
-// false if the request is not gRPC.
+// answerType returns the content type with which to answer a request of content type f, or false if f is not gRPC.
 func answerType(f *field) (string, bool) {
 	if f == nil {
 		return "", false

@@ -11,8 +11,7 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// maxRounds limits how many socket writes in a row a handler or the connection's reader performs. These goroutines
-	// have other work, so they leave any remaining output to a new goroutine.
+	// maxRounds limits the consecutive writes of a handler or the reader, which have other work.
 	maxRounds = 4
 )
 
@@ -25,8 +24,8 @@ type sender struct {
 	writing bool
 	// flushPending is set while flushSoon yields to other goroutines, before it writes the pending output.
 	flushPending bool
-	// writeClosed is set once the sending side is shut down. Any later output must be dropped: a write would fail,
-	// and that failure would close the connection before the client has read everything.
+	// writeClosed is set once the sending side is shut down. Later output must be dropped, or its failed write would
+	// close the connection before the client has read everything.
 	writeClosed bool
 	// progressAt is the value of Server.ticks when sending to the client last made progress. Config.WriteTimeout is
 	// measured from it.
@@ -49,12 +48,9 @@ type sender struct {
 	ackTimer *time.Timer
 	// sentSincePing is set if a call has sent anything since the client's last ping.
 	sentSincePing bool
-	// probePending is set while the server owes an ack for grpc-go's [windowProbe] ping. Each ack lets the client ping
-	// again, so the server delays the ack until probeBytes have been sent since the previous ack, or until the next
-	// tick.
+	// probePending is set while the server delays its ack of a [windowProbe] ping.
 	probePending bool
-	// probeAckEnd is the number of bytes of output up to and including the last ack of a [windowProbe] ping. The next
-	// ack is due once the output has grown by another probeBytes.
+	// probeAckEnd is the output offset at which the last ack of a [windowProbe] ping ends.
 	probeAckEnd int64
 	corks       corks
 
@@ -66,8 +62,7 @@ type sender struct {
 	maxFrame int
 	// headerList is the size of the largest header list that the client accepts.
 	headerList int
-	// line is the round-robin queue of calls that wait to send. Each element is a *Call with queued data and an open
-	// stream window.
+	// line is the round-robin queue of the calls that have data to send and an open stream window.
 	line list.List
 	// queued is the total size of all calls' queues.
 	queued int
@@ -90,9 +85,8 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may add to the pending output without waiting for its turn in the queue
-// c.line. While calls are waiting there, a new call may fill the output only up to maxOutput/2. This keeps new calls
-// from starving the waiting calls.
+// maySkipLineLocked reports whether a call may send without waiting in c.line. It leaves half of the output to waiting
+// calls, so that they do not starve.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2
@@ -100,8 +94,7 @@ func (c *conn) maySkipLineLocked() bool {
 	return c.outputLen() < maxOutput
 }
 
-// sendQueueLocked starts sending a call's queued data. It sends up to firstFrames frames at once. For the rest, it
-// schedules the call to take turns with the connection's other calls.
+// sendQueueLocked sends the first frames of a call's queue at once, and schedules the rest.
 func (c *conn) sendQueueLocked(s *Call) {
 	if s.lineElem != nil {
 		return
@@ -114,8 +107,7 @@ func (c *conn) sendQueueLocked(s *Call) {
 	c.scheduleSendLocked(s)
 }
 
-// scheduleSendLocked adds a call to the connection's round-robin send queue. It does nothing if the call is already in
-// the queue, has no data to send, or has exhausted its stream's send window.
+// scheduleSendLocked adds s to c.line if it is able to send.
 func (c *conn) scheduleSendLocked(s *Call) {
 	if len(s.queue) > 0 && s.lineElem == nil && s.sendWindow > 0 {
 		s.lineElem = c.line.PushBack(s)
@@ -169,7 +161,7 @@ func (c *conn) pumpLocked() {
 	}
 }
 
-// unscheduleSendLocked removes s from c.line, the queue of calls that take turns to send. s need not be in the queue.
+// unscheduleSendLocked removes s from c.line, if it is there.
 func (c *conn) unscheduleSendLocked(s *Call) {
 	if s.lineElem != nil {
 		c.line.Remove(s.lineElem)
@@ -177,8 +169,7 @@ func (c *conn) unscheduleSendLocked(s *Call) {
 	}
 }
 
-// sentLocked must be called after call s has sent data. If s.queue is now short, sentLocked wakes the blocked
-// senders. If s.queue is empty and only the status remains to be sent, sentLocked finishes the call.
+// sentLocked wakes blocked senders or finishes the call, as needed. It must be called after s has sent data.
 func (c *conn) sentLocked(s *Call) {
 	if s.drained != nil && s.queued < streamQueue {
 		s.drained.Broadcast()
@@ -219,9 +210,8 @@ func (c *conn) flushSoon() {
 	c.flush()
 }
 
-// flush writes the pending output, unless another goroutine is already writing. It never blocks on a plain socket. If a
-// layer such as TLS wraps the socket, any write may block. flush then takes that risk for a small write, but hands a
-// large write to a new goroutine.
+// flush writes the pending output, unless another goroutine is already writing. It can block only on a small write
+// through a layer such as TLS.
 func (c *conn) flush() { c.write(false) }
 
 // flushAll is like flush, but writes all output on the calling goroutine. It blocks while the socket is full.
@@ -257,10 +247,8 @@ func (c *conn) write(wait bool) {
 // writeLocked writes until no output is left, and releases c.mu. REQUIRES: the caller has set c.writing.
 func (c *conn) writeLocked(wait bool) {
 	for rounds := 0; c.out != nil && c.err == nil; rounds++ {
-		// The caller may be the connection's reader or a handler, and has other work. Leave the writing to a new
-		// goroutine in two cases:
-		//   - More output keeps arriving.
-		//   - The write is large and might block, because it goes through a layer such as TLS.
+		// The caller has other work. Hand over to a new goroutine if output keeps arriving, or if a large write might
+		// block.
 		if !wait && (rounds == maxRounds || c.in.socket == nil && c.outputLen() > minMaxFrame) {
 			c.mu.Unlock()
 			go func() {
@@ -303,8 +291,7 @@ func (c *conn) dropOutLocked() {
 	c.out = nil
 }
 
-// writeOut writes the given output to the connection. If wait is false, it returns the parts that it cannot
-// write without blocking.
+// writeOut writes out to the connection. Unless wait is set, it returns the parts that would block.
 func (c *conn) writeOut(out *output, wait bool) (left [][]byte, err error) {
 	if c.in.socket == nil {
 		_, err := c.nc.Write(out.b) // c.copyOutput is set, so out.b holds all the output.

@@ -24,29 +24,27 @@ import (
 type Config struct {
 	// Credentials perform the handshake; nil means no handshake.
 	//
-	// NB: if the resulting net.Conn implements syscall.Conn, the server bypasses it after the HTTP/2 preface, and uses
-	// the socket directly. So a net.Conn that transforms the bytes, as TLS does, must not implement syscall.Conn.
+	// NB: the resulting net.Conn must not implement syscall.Conn if it transforms the bytes, as TLS does. The server
+	// would bypass it and use the socket directly.
 	Credentials credentials.TransportCredentials
 	// HandshakeTimeout limits the time until the client's first SETTINGS. The default is two
 	// minutes.
 	HandshakeTimeout time.Duration
 	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
-	// Sharing is an optional zero-copy decoder. The decoded request may point into the message, whose bytes are never
-	// overwritten. If Sharing cannot decode a message, it must leave the request empty and return false. The server
-	// then uses Codec.
+	// Sharing is an optional zero-copy decoder: request may point into message, which is never overwritten. To fall
+	// back to Codec, it must leave request empty and return false.
 	Sharing func(message []byte, request any) bool
-	// Short is an optional encoder for answers of at most MaxShort bytes. It appends the encoded answer to b. If it
-	// returns false, the server uses Codec instead. Short runs with the connection locked.
+	// Short, if set, appends an answer of at most MaxShort bytes to b, or returns false to fall back to Codec. It runs
+	// with the connection locked.
 	Short func(b []byte, answer any) ([]byte, bool)
-	// Tap is called with the header of each call. It runs on the goroutine that reads the connection, and must not
-	// block.
+	// Tap is called with the header of each call. It must not block.
 	Tap tap.ServerInHandle
 	// Unary and Stream are the interceptors that wrap the handlers.
 	Unary  grpc.UnaryServerInterceptor
 	Stream grpc.StreamServerInterceptor
-	// Repeatable, if set, reports whether an answer comes from a unary call that changed nothing. When too many answers
-	// are unread, the server may drop a repeatable answer and run its call again later.
+	// Repeatable, if set, reports whether an answer's unary call changed nothing. The server may drop such an answer
+	// and run the call again later.
 	Repeatable func(answer any) bool
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending.
 	// It must not block.
@@ -63,8 +61,8 @@ type Config struct {
 	KeepaliveInterval time.Duration
 	// KeepaliveTimeout is how long a client may take to answer a ping. The default is 20 seconds.
 	KeepaliveTimeout time.Duration
-	// WriteTimeout limits how long a client may go without reading. It also limits how long a client may leave a
-	// request incomplete. The default is a minute.
+	// WriteTimeout limits how long a client may go without reading, or leave a request incomplete. The default is a
+	// minute.
 	WriteTimeout time.Duration
 	// Workers is the number of long-lived goroutines that serve calls. More are started on demand.
 	Workers int
@@ -101,8 +99,7 @@ func or[T comparable](field *T, value T) {
 // Server is a gRPC server. It implements the subset of grpc.Server's methods that services and programs
 // need.
 type Server struct {
-	// maxCorkDelay limits how long a message may wait to share a write with other streams. It is a field so that tests
-	// can override the constant maxCorkDelay.
+	// maxCorkDelay lets tests override the constant of that name.
 	maxCorkDelay time.Duration
 
 	cfg Config
@@ -348,8 +345,7 @@ func (s *Server) assign(call *Call) {
 	}
 }
 
-// maxCallsPerWorker is the number of calls after which a worker goroutine is replaced, to free its stack, which may
-// have grown large.
+// maxCallsPerWorker is the number of calls after which a worker is replaced, to free its grown stack.
 const maxCallsPerWorker = 1 << 16
 
 func (s *Server) serveWork() {

@@ -116,8 +116,7 @@ func (b backlog) bytes() (n int64) {
 // maxParts is the kernel's IOV_MAX.
 const maxParts = 1024
 
-// send writes the given buffers to the socket. If mayBlock is false, send writes only as much as it can without
-// blocking, and returns the unwritten data.
+// send writes parts to the socket. Unless mayBlock is set, it returns the data that would block.
 func (s *socket) send(parts [][]byte, mayBlock bool) (left [][]byte, err error) {
 	s.parts, s.wait, s.writeErr = parts, mayBlock, nil
 	err = s.raw.Write(s.writeFunc)

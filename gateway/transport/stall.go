@@ -2,12 +2,10 @@ package transport
 
 import "context"
 
-// shortTimeoutDivisor shortens the timeout for stalled calls when the connection is low on memory. With the default
-// Config.WriteTimeout of a minute, the short timeout is five seconds.
+// shortTimeoutDivisor divides Config.WriteTimeout for stalled calls when the connection is low on memory.
 const shortTimeoutDivisor = 12
 
-// resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them. deliveredOffset is
-// the offset up to which the client has received the output.
+// resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them.
 func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []*Call) {
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
 	short := max(long/shortTimeoutDivisor, uploadStallTicks)
@@ -43,8 +41,7 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// unbudgetedBytesLocked returns the queued bytes of a streaming call or a LongMessage. These have no memory [budget],
-// so resetStalledLocked limits them instead. For a call with a budget, the result is 0.
+// unbudgetedBytesLocked returns the call's queued bytes if no [budget] limits them, as for a stream or a LongMessage.
 func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0
@@ -60,8 +57,7 @@ func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint3
 		sent, moved = c.lastDataEnd, max(s.movedAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {
-		// Some of the sent data has not reached the client yet. Do not count the delay as a stall: the client cannot
-		// read data that is still on its way.
+		// This is not a stall: the data is still on its way to the client.
 		s.movedAt = now
 		return 0
 	}

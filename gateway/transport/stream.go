@@ -18,8 +18,7 @@ import (
 type incoming struct {
 	call *Call
 
-	// current holds the data that the handler is consuming. The unread part is current[at:]. This field and the next
-	// two are used only by the handler, and need no lock.
+	// current[at:] is the data that the handler reads next. Only the handler uses current, at and charged.
 	current []byte
 	at      int
 	// charged is how many bytes this stream counts against maxIncompleteBytes, the connection's memory limit for
@@ -83,8 +82,8 @@ func (in *incoming) close(err error) {
 // errNoMessage reports that a non-blocking read found no complete message.
 var errNoMessage = errors.New("transport: the next request message has not fully arrived yet")
 
-// next returns one message from the stream. The message is valid until this method is called again. In non-blocking
-// mode (wait == false), it returns errNoMessage if no complete message has arrived.
+// next returns the next message, which is valid until the following call. Unless wait is set, it returns errNoMessage
+// instead of blocking.
 func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byte, err error) {
 	for {
 		rest := in.current[in.at:]
@@ -110,8 +109,7 @@ func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byt
 	}
 }
 
-// charge counts an incomplete message of n bytes against the connection's limit, maxIncompleteBytes. A message
-// of at most streamWindow bytes is not counted.
+// charge counts an incomplete message of n bytes against maxIncompleteBytes, unless it fits into streamWindow.
 func (in *incoming) charge(n int) error {
 	if n <= streamWindow {
 		n = 0
@@ -135,8 +133,7 @@ func (in *incoming) charge(n int) error {
 	return nil
 }
 
-// take moves newly received data (in.arrived) to the handler's buffer (in.current). If shouldWait is set, it blocks
-// until there is data to move.
+// take moves the data from in.arrived to in.current. If shouldWait is set, it blocks until there is some.
 func (in *incoming) take(shouldWait bool) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -173,8 +170,7 @@ func (in *incoming) take(shouldWait bool) error {
 	return nil
 }
 
-// consumedLocked counts n received bytes as consumed. Once they add up to a quarter of the stream's flow-control
-// window, it sends a WINDOW_UPDATE.
+// consumedLocked counts n bytes as consumed, and sends a WINDOW_UPDATE when one is due.
 func (in *incoming) consumedLocked(n int) {
 	if in.owedWindow += n; in.owedWindow >= streamWindow/4 && in.err == nil {
 		in.window += in.owedWindow
@@ -281,8 +277,7 @@ func (ss *serverStream) SendMsg(m any) error {
 	return nil
 }
 
-// Readier is a stream that can report whether a send would block. A Server's streams implement Readier. A handler with
-// a send timeout can call Ready to avoid starting a needless timer.
+// Readier is implemented by a Server's streams. It lets a handler skip the timer for a send that would not block.
 type Readier interface {
 	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool

@@ -13,8 +13,7 @@ func (c *conn) handleData(stream uint32, flags byte, p []byte) error {
 		return errIdleStream
 	}
 	length, end := len(p), flags&flagEndStream != 0
-	// Replenish the connection's flow-control window without waiting for the handler to read the data. Otherwise a
-	// stream that is not being read could block the other streams.
+	// Replenish the connection's window without waiting for the handler, or one unread stream could block the others.
 	if c.recvWindow -= length; c.recvWindow < 0 {
 		return errOverrun
 	}
@@ -98,9 +97,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body, s.ownsBody = append(s.body, p...), true
-	// Make the flow-control window one byte wider than the message needs, so that the server can detect and reject a
-	// second message. Without the extra byte, the client could not begin to send the second message, and the call would
-	// hang.
+	// Grant one extra byte, so that a client that sends a second message gets an error instead of hanging.
 	need := length + messagePrefix + 1 - n
 	if !progress && need <= s.recvWindow {
 		return true
@@ -145,8 +142,8 @@ func lengthOf(buffered, payload []byte) int {
 	return int(binary.BigEndian.Uint32(prefix[1:]))
 }
 
-// maxAllocRatio limits the ratio of a message's buffer size to the bytes received so far. Without it, a client could
-// take up memory by announcing a long message and never sending it.
+// maxAllocRatio limits the ratio of a message's buffer to the bytes received, so that a client cannot take up memory
+// just by announcing a long message.
 const maxAllocRatio = 8
 
 // makeRoom grows s.body to hold at least the first n bytes of a message. It returns false if the call has ended.
@@ -180,14 +177,12 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 	return true
 }
 
-// uploads limits the memory that a connection spends on large requests. If a request is larger than a stream's
-// flow-control window, the client must wait for its turn to send the rest. maxUploads and maxUploadBytes limit the
-// number and total size of concurrent uploads. Further calls wait in order.
+// uploads limits the memory of a connection's large requests. A request that exceeds the stream's window must wait for
+// its turn to send the rest.
 type uploads struct {
-	// The field active is the number of calls that have permission to upload. The field bytes is the total announced
-	// length of their requests.
+	// active counts the calls that have a turn. bytes is the total announced length of their requests.
 	active, bytes int
-	// waiting is the queue of calls that wait for permission to upload. Each element is a *Call.
+	// waiting is the queue of the calls that wait for a turn.
 	waiting list.List
 }
 
@@ -196,8 +191,7 @@ func (u *uploads) hasRoom(s *Call) bool {
 	return u.active == 0 || u.active < maxUploads && u.bytes+int(s.uploadBytes) <= maxUploadBytes
 }
 
-// grantLocked widens the flow-control window of s, so that the client can send the rest of the request. It first gives
-// s an upload turn (see [uploads]) if s has none.
+// grantLocked gives s a turn if it has none, and enough window for the rest of its request.
 func (u *uploads) grantLocked(c *conn, s *Call) {
 	if !s.hasUploadTurn {
 		s.hasUploadTurn, s.movedAt = true, c.server.ticks.Load()
@@ -208,7 +202,7 @@ func (u *uploads) grantLocked(c *conn, s *Call) {
 	s.neededWindow = 0
 }
 
-// leaveLocked removes s from the queue of calls that wait for permission to send a large request (see [uploads]).
+// leaveLocked removes s from u.waiting.
 func (u *uploads) leaveLocked(s *Call) {
 	if s.uploadElem != nil {
 		u.waiting.Remove(s.uploadElem)
@@ -216,10 +210,9 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-// endTurnLocked ends the call's turn to send a large request, if it has one (see [uploads]). It then gives turns to
-// waiting calls, in order, as far as the limits allow.
+// endTurnLocked ends the call's turn, if it has one, and gives turns to the waiting calls that now fit.
 //
-// NB: the client can still send the bytes that it was granted during the turn.
+// NB: the client can still send the bytes that it was granted.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
 	if s.hasUploadTurn {
 		s.hasUploadTurn = false
