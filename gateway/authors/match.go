@@ -281,7 +281,7 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		return maybeMatch
 	case auditlog.Remove:
 		// Without a matching revision, r may have been a dry run, or may have deleted another object of the same name.
-		// Bodies rule out the first, and the UID in c.prev rules out the second.
+		// An audit event with bodies rules out a dry run. The UID in c.prev rules out another object.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

@@ -122,8 +122,8 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	// A one-off backup always falls back to a full backup. A [Follower] does so only if the revisions have diverged, or
-	// a mere loss of quorum could start a new line.
+	// A one-off backup always falls back to a full backup. A [Follower] does so only if the revisions have diverged.
+	// Any other error may just mean a loss of quorum, which must not start a new line.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 

@@ -18,8 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is the least number of Intervals from the start of a successful backup to an unscheduled one. Without
-	// it, a client that keeps compacting at the newest revision would cause a backup in every interval.
+	// minSpacing is the least number of Intervals from the start of a successful backup to an unscheduled one. A
+	// compaction of changes that are not yet stored forces a backup. Without this limit, that could happen in every
+	// interval.
 	minSpacing = 5
 )
 
@@ -120,7 +121,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.reportFailure(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// After a failure, prune only if the disk is full. Otherwise the next attempt can reuse the stored files.
+		// Keep the files of a failed backup for the next attempt, unless the disk is full.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
 		}
@@ -222,7 +223,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Store segments already during the transfer, before the cluster can compact the changes.
+	// Start storing segments now. By the end of the backup's transfer, the cluster may have compacted the changes.
 	if f.next == nil || f.next.line != line {
 		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}
