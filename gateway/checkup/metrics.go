@@ -170,7 +170,8 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 }
 
 // p99 returns the 99th percentile of the observations between two samples of a histogram, or 0 if there are none. The
-// result is the bound of a finite bucket. Up to minOutliers observations may exceed it, even if they are more than 1%.
+// result is the bound of a finite bucket. Up to minOutliers observations may always exceed it, so that one slow
+// observation among few does not decide it.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]
 	if total == 0 {

@@ -22,8 +22,8 @@ const (
 	readTimeout = time.Second
 	// maxBackups is how many backups a member remembers.
 	maxBackups = 4
-	// minFetches is how many calls of Backup.Changes within shortWindow show that "backup follow" is running. A one-off
-	// backup makes fewer.
+	// minFetches is the threshold for detecting "backup follow", in calls of Backup.Changes per shortWindow. A one-off
+	// backup makes fewer calls.
 	minFetches = 5
 )
 
