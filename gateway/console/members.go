@@ -18,7 +18,7 @@ type finding struct {
 	Advice string `json:"advice"`
 }
 
-// A part is a fragment of a finding's advice. Flags are separate parts, so that no line breaks inside one.
+// A part is a fragment of a finding's advice. Each flag is a separate part, so that the page keeps it on one line.
 type part struct {
 	Text   string
 	IsFlag bool

@@ -20,8 +20,8 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// Stay on this thread for dieWithParent. Unlock it at the end, or Go would terminate it, and so kill its other
-		// children.
+		// Stay on this thread, because dieWithParent kills the child when the thread exits. Unlock at the end, or Go
+		// would terminate the thread and so kill its other children.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()
