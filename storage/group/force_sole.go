@@ -97,8 +97,11 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	return errors.Join(err, bad)
 }
 
-// MakeSole durably makes member the only replica, by removing the others. It commits the log up to index last, and
-// discards the rest. The new term exceeds aboveTerm, which lets the caller put the next epoch above all earlier ones.
+// MakeSole durably makes member the only replica, by removing the members in others. It commits the log up to index
+// last, and discards the rest.
+//
+// The new term exceeds aboveTerm. Epochs are numbered by core's term, so the caller can put the next epoch above all
+// earlier ones.
 //
 // REQUIRES: the group is not open yet. The old cluster committed no entry after last, and the removed members never run
 // again.

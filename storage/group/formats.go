@@ -31,7 +31,7 @@ const (
 	// BulkFormats adds bulk deletes, which do not list their keys (storage/mvcc, bulk.go).
 	BulkFormats Formats = 5
 	// LogFileFormats stores raft logs in files (storage/raftlog). A new cluster's initial members use files even at a
-	// lower level, since no other member reads them.
+	// lower level. That is safe, because no member reads another's log files.
 	LogFileFormats Formats = 6
 
 	// NewestFormats is the highest level of data formats that this binary can read.

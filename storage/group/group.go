@@ -128,7 +128,7 @@ type Config struct {
 	Traced bool
 	// Formats returns the current format level. If it is nil, the level is NewestFormats.
 	Formats func() Formats
-	// Behind, if set, reports whether this member lags in other groups. If so, it lets other members campaign first.
+	// Behind, if set, reports whether this member lags in other groups. A lagging member lets others campaign first.
 	Behind func() bool
 	// Fatal is called on an unrecoverable error.
 	Fatal func(error)
@@ -340,7 +340,7 @@ func (g *Group) run() {
 	defer func() { g.queue = append(g.queue, box.proposals...) }()
 	for {
 		g.handleReady()
-		// A leader evaluates nothing during a log append (see canEvaluate).
+		// New requests need not wake a leader during a log append, because it evaluates nothing then (see canEvaluate).
 		g.inbox.setAwaitsAppend(g.role == raft.StateLeader && g.appending > 0)
 		select {
 		case <-g.stop:
@@ -543,8 +543,8 @@ func (g *Group) apply(m *raftpb.Message) {
 
 // log passes m to the log writer. To save a sync, a change of only the commit index waits for the next entries.
 func (g *Group) log(m *raftpb.Message) {
-	// Deferring the commit index is safe for elections (docs/protocol.md, 8). They need the stored index to cover every
-	// configuration change but the last. Each change is written with an index that covers the previous one.
+	// Deferring the commit index is safe (docs/protocol.md, 8). Elections need the stored commit index to cover every
+	// configuration change but the last. Each change is written with a commit index that covers the previous change.
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
@@ -726,7 +726,7 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64
 			return err
 		}
 	}
-	// Flush the state before creating the log, which could not rebuild it after a crash.
+	// Flush the state before creating the log, because the log cannot rebuild the initial state after a crash.
 	if err := flushState(); err != nil {
 		return fmt.Errorf("group: cannot flush the initial state to disk: %w", err)
 	}
