@@ -36,7 +36,8 @@ type appliedNote struct {
 	epoch uint64
 	// own counts the batch's entries that were in this member's [inflightQueue].
 	own int
-	// evaluated counts those of them that the evaluator built. A split entry counts only at its last piece.
+	// evaluated counts the entries in appliedNote.own that the evaluator built. A split entry counts only at its last
+	// piece.
 	evaluated int
 	// calls holds the onApplied callbacks of the batch's entries (see [Group.Submit]). The loop runs them, unless their
 	// epoch has ended.

@@ -36,7 +36,7 @@ func (g *Group) yieldsElection() bool {
 }
 
 // maybeCampaignInstead starts an election if this replica has just refused a candidate whose log is behind. This saves
-// an election timeout when the sequencer's replica has skipped the pre-vote (see RequestLeadership).
+// an election timeout. The pre-vote normally stops such a candidate, but RequestLeadership can skip it.
 func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

@@ -125,7 +125,7 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Bootstrap stores no hard state, but raft assumes that its term is at least the log's first term.
+	// Log.Bootstrap stores no hard state, but raft assumes that the hard state has at least the log's first term.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}

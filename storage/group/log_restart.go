@@ -14,11 +14,13 @@ import (
 // A snapshot is restored in two steps:
 //
 //  1. The snapshot's rows replace the state, which records the snapshot's index and term.
-//  2. The log is restarted: one synced write drops all entries, and makes the log begin after the snapshot. Any entries
-//     after the snapshot conflict with it, so they were never committed.
+//  2. The log is restarted: one synced write drops all entries, and makes the log begin after the snapshot.
 //
-// A crash between the steps leaves the state exactly at the snapshot. That is how finishRestore tells such a crash from
-// a damaged log.
+// Step 2 is safe: raft restores a snapshot only if the log lacks the snapshot's last entry, so any later entries were
+// never committed.
+//
+// No entry is applied between the steps, so a crash there leaves the state exactly at the snapshot. That is how
+// finishRestore tells such a crash from a damaged log.
 
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
 // does nothing if the log is already bootstrapped.
@@ -40,7 +42,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Do not recreate a missing log. It existed before the snapshot (see BeginEmpty), so the replica has lost its vote.
+	// A log is created before any snapshot arrives (see BeginEmpty). So a missing log was lost, together with the
+	// replica's vote. Do not recreate it.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start will report that the data directory is damaged.
 	}
