@@ -367,7 +367,7 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Confirm that this member is still the sequencer, or the requests may have missed a new sequencer's writes.
+	// Confirm that this member is still the sequencer. Otherwise the requests may have missed a new sequencer's writes.
 	// Waiting for the entries in flight is not enough: they can still commit after those writes.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {

@@ -160,7 +160,7 @@ func (g *Group) restored(m *raftpb.Message) {
 		g.deferredAppends = g.deferredAppends[1:]
 		// Raft requires log writes to be done in order, so stop at the next snapshot.
 		if next.Snapshot != nil {
-			// restored runs again once that snapshot is installed.
+			// This function runs again once that snapshot is installed.
 			return
 		}
 		g.log(next)

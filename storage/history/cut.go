@@ -135,7 +135,7 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64)
 		if row.replacedBy > rev {
 			return nil
 		}
-		// Delete a key's newest row last. If it is a tombstone, a crash could otherwise bring the key back.
+		// Delete a key's newest row last, because it may be a tombstone. Otherwise a crash could bring the key back.
 		goes := row.key
 		if !row.sameUserKey(&newest) {
 			goes, newest = newest.key, *row
@@ -196,8 +196,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// Call findReplacing outside st.do, which abandons its callback if the database fails. No read of the member's
-		// state may outlive forEachRow.
+		// Call findReplacing outside st.do, because no read of the member's state may outlive forEachRow. If the
+		// history's database fails, st.do returns without waiting for its callback.
 		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}

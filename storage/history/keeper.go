@@ -29,7 +29,7 @@ type keeper struct {
 	covered []Interval
 	// err is the first error since BeginRound. Once it is set, the keeper copies no more versions to the history.
 	err error
-	// lastMissing is the revision up to which the history may be incomplete.
+	// lastMissing is the revision up to which the history may be incomplete: versions replaced by then may be missing.
 	lastMissing int64
 	// slot is the [slot] of the current batch of versions.
 	slot slot
