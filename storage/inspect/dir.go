@@ -223,8 +223,8 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	return nil
 }
 
-// Incomplete returns the names of the groups that have yet to apply their part of a multi-group change. The part may
-// even be missing from their logs.
+// Incomplete returns the names of the groups that have not applied their part of a multi-group change, although another
+// group has. The part may even be missing from their logs.
 //
 // NB: core stores only the latest decision, so Incomplete overlooks a lagging group that has no part in it.
 func (d *Dir) Incomplete() (names []string, err error) {
