@@ -221,7 +221,7 @@ func (le *Lessor) Promote(extension time.Duration) {
 }
 
 // Pause suspends or resumes the expiry of all leases. Any member may call it. When expiry resumes, the primary restarts
-// the countdowns as [Lessor.Promote] does, but expired leases stay expired.
+// the countdowns as [Lessor.Promote] does. A lease that [Lessor.Expired] has returned stays expired.
 func (le *Lessor) Pause(on bool, extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()

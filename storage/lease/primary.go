@@ -118,8 +118,8 @@ func (le *Lessor) Expired(limit int) []int64 {
 	return ids
 }
 
-// RevokeFailed records that the revocation of an expired lease may have failed. Expired returns the lease again after
-// RetryInterval.
+// RevokeFailed records that a revocation has failed, or that its outcome is unknown. [Lessor.Expired] returns the lease
+// again after RetryInterval.
 func (le *Lessor) RevokeFailed(id int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()

@@ -135,7 +135,7 @@ func (be *backend) stores() []*mvcc.Store {
 
 // maxCompacted returns the revision below which versions may be missing on this member.
 func (be *backend) maxCompacted() int64 {
-	// The key space is ahead of its stores while a raft snapshot is being installed.
+	// The key space's compacted revision can exceed that of its stores while a raft snapshot is being installed.
 	compacted := be.space.Compacted()
 	for _, s := range be.stores() {
 		compacted = max(compacted, s.Compacted())

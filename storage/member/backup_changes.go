@@ -27,7 +27,8 @@ type lineage struct {
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
 	// Moment holds the newest timestamped revision up to the Mark, and its time in Unix milliseconds. A restore or
-	// rollback reuses revision numbers, and the time tells them apart even after a compaction.
+	// rollback reuses revision numbers. The time tells two revisions with the same number apart, even after a
+	// compaction.
 	Moment [2]int64 `json:"moment"`
 	// Voters lists the cluster's voters when the [backup.Mark] was made. It lets checkMark detect a later use of
 	// --force-new-cluster.
@@ -105,7 +106,8 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, currentRev
 	return nil
 }
 
-// openDelta opens a view of the changes in the revisions [from, to]. The view may lack versions below compacted.
+// openDelta opens a view of the changes in the revisions [from, to]. It also returns the compacted revision, below
+// which the view may lack versions.
 func (bk *backups) openDelta(ctx context.Context, from, to int64) (d *mvcc.Delta, compacted int64, err error) {
 	for ok := false; !ok; {
 		if err := bk.backend.finishDeletes(ctx, to); err != nil {

@@ -99,7 +99,7 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	}
 	for _, m := range answer.Members {
 		if m.ID == self.ID && hasServed(m) {
-			// The member has served before, so it has lost its data.
+			// The member has served before, but its data directory is empty. So it has lost its data.
 			return errBootstrapped(m)
 		}
 	}
@@ -136,8 +136,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 			cluster, strings.Join(pairs, ","))
 	}
 	if slices.ContainsFunc(others, func(u string) bool { return !running.has([]string{u}) }) {
-		// Another initial member is not in the running cluster either, so ours may really be new. One misconfigured
-		// peer must not keep us from starting.
+		// The running cluster lacks both us and another initial member, so we may really be forming a new cluster. One
+		// misconfigured peer must not keep us from starting.
 		return nil
 	}
 	return fmt.Errorf("the other members in --initial-cluster belong to the running cluster %s, but the flags describe a new cluster: add this member (etcdctl member add %s --peer-urls=%s), and start it with --initial-cluster-state=existing",
