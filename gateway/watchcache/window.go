@@ -31,7 +31,8 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is set if the segment holds a bulk delete, which is then its only batch. Read it only after seeing n > 0.
+	// bulk is set if the segment holds a bulk delete. The segment then has only one batch, which ends at the delete's
+	// revision. Read bulk only after seeing n > 0.
 	bulk *bulk
 	// bytes and events measure the segment. A bulk delete's events count once they are loaded.
 	bytes, events int64
@@ -187,8 +188,8 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// The soft limit drops only segments that the hub has left. NB: at oldestEnd == w.fanned, Hub.pos may still point
-	// into the segment.
+	// The soft limit drops only segments that the hub has read past. NB: at oldestEnd == w.fanned, Hub.pos may still
+	// point into the segment.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 

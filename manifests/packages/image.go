@@ -22,8 +22,8 @@ import (
 // nobody is the image's user and group ID. It is numeric, so that Kubernetes can verify runAsNonRoot.
 const nobody = 65532
 
-// image writes an OCI archive for podman, docker and ctr. Like the image of manifests/Containerfile, it holds no other
-// program, and does not run as root.
+// image writes an OCI archive for podman, docker and ctr. As in manifests/Containerfile, the image holds no program but
+// pebbledash, and does not run as root.
 func (r *release) image(p *program) error {
 	base, err := r.layer(func(t *tarWriter) {
 		t.folder("etc", 0o755, 0)

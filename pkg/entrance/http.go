@@ -32,8 +32,8 @@ type HTTPLimiter struct {
 type httpConn struct {
 	place    *list.Element
 	handlers int
-	// hijacked is set if a handler has taken over the connection. net/http does not report its close, so it counts only
-	// until the handler returns.
+	// hijacked is set if a handler has taken over the connection. The HTTP server does not report when such a
+	// connection closes, so the limiter stops counting it when the handler returns.
 	hijacked bool
 }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
-// shortBytes and shortParts limit the calls made with syscall.RawSyscall, which keeps its P and delays the garbage
-// collector.
+// shortBytes and shortParts limit the size of a syscall.RawSyscall. It must be short, because it keeps the Go
+// scheduler's P and delays the garbage collector.
 const (
 	shortBytes = 64 << 10
 	shortParts = 16
@@ -57,7 +57,8 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// Unlike unix.Writev, even a failed syscall.Write tells the race detector that it happens before later reads.
+		// Tell the race detector that this write happens before the peer's read. unix.Writev does not do that, but
+		// syscall.Write does, even if it fails.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

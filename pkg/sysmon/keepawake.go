@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// minRate and maxRate bound the writes per second at which KeepAwake holds a P. Below minRate, that costs more than
-	// it saves. Above maxRate, the process is rarely idle anyway.
+	// minRate and maxRate bound the writes per second at which KeepAwake holds a P (a processor of Go's scheduler).
+	// Below minRate, that costs more than it saves. Above maxRate, the process is rarely idle anyway.
 	minRate, maxRate = 50, 5000
 	// maxProcessors is the highest CPU use, in cores, at which KeepAwake holds a P. A busier process may need all its
 	// Ps.
