@@ -19,8 +19,8 @@ func EscapeLine(s string) string {
 	return s
 }
 
-// EscapeText escapes invalid UTF-8 and control characters, except newlines and tabs. The output of a JSON or YAML
-// encoder keeps its meaning.
+// EscapeText escapes invalid UTF-8 and control characters, except newlines and tabs. If s is the output of a JSON or
+// YAML encoder, its meaning does not change.
 func EscapeText(s string) string { return escape(s, nil) }
 
 func escape(s string, allowed []string) string {

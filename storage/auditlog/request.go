@@ -42,8 +42,8 @@ type Request struct {
 	// Revision and UID identify the object in the response. They are zero if unknown.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote is set if this request certainly created Revision. An update that changes nothing returns an earlier
-	// writer's revision.
+	// Wrote is set if this request certainly created Revision. A nonzero Revision is no proof, because an update that
+	// changes nothing returns an earlier writer's revision.
 	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies is set if the audit event included the request and response bodies.
 	HadBodies bool `json:"bodies,omitempty"`
