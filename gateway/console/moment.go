@@ -99,7 +99,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // pin fixes t at the revision of h, so that the page's later reads use the same one.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Never reset t.Lacks. Only the first read, which still asks for a time, can tell that it predates the history.
+	// Never reset t.Lacks. Only the first read can tell that the requested time predates the history, because later
+	// reads ask for a revision.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

@@ -141,7 +141,8 @@ func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 		return s, nil
 	}
 	s.Prefix, s.Name = s.Prefix+rest, name
-	// Check that the namespace exists. Ignore errors, because the user might not be allowed to read all its resources.
+	// Check that the namespace exists. Ignore errors, because the check reads all resources, and the user might lack
+	// permission for some.
 	if ok, err := c.hasVersions(r, scope{Prefix: c.root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
 		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
 	}

@@ -178,7 +178,8 @@ func octal(s string) string {
 	return string(format)
 }
 
-// commandFor returns a command line for one key, or "" if the command would not take it for a key.
+// commandFor returns a command line for one key, or "" if the command would mistake the key for something else, such as
+// a flag.
 func (c *console) commandFor(key, name string, args ...string) string {
 	if !strings.HasPrefix(key, "/") || strings.HasSuffix(key, "/") {
 		return ""
