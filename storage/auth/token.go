@@ -22,8 +22,8 @@ type Tokens interface {
 
 // Members provides the clocks and signing keys of the cluster's members.
 type Members interface {
-	// TimeOf returns the time on a member's clock, which never jumps, or false if it is unknown. The local time is
-	// always known.
+	// TimeOf returns the time on a member's clock, or false if it is unknown. The local time is always known. No
+	// member's clock ever jumps.
 	TimeOf(member uint64) (time.Time, bool)
 	// TokenKeys returns a member's recent signing keys, newest first, or nil if they are unknown. The local member's
 	// keys are always known. Keys exist only in memory, and are rotated.

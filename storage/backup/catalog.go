@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Point is a revision and a time, on the member's clock, at which it was current.
+// Point is a revision and a time at which it was current. The time is from the member's clock.
 type Point struct {
 	Revision int64     `json:"revision"`
 	Time     time.Time `json:"time"`

@@ -70,8 +70,8 @@ const RevokedTTL = -1
 
 // State holds a store's unversioned data: leases, users, roles and alarms.
 type State struct {
-	// Leases holds the lease's new state after each grant, checkpoint and revocation, in order, unless
-	// ChangesHead.AllLeases is set.
+	// Leases holds a lease's new state for each grant, checkpoint and revocation, in order. If ChangesHead.AllLeases is
+	// set, it lists all leases instead.
 	Leases []mvcc.Lease
 	// Tables holds all users, roles and alarms.
 	Tables []mvcc.Table

@@ -107,7 +107,8 @@ func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) 
 	return sizes, nil
 }
 
-// has reports whether f is stored with the expected size. If not, writing it again also repairs older backups.
+// has reports whether f is stored with the expected size. A file of the wrong size is written again, which also repairs
+// the older backups that share it.
 func (c *Creation) has(f File) bool {
 	size, ok := c.stored[f.object()]
 	if c.key != nil {
@@ -126,7 +127,7 @@ func (c *Creation) Has(ctx context.Context, f File) (bool, error) {
 	if _, inPrevious := c.generations[f.SHA]; c.key != nil && !inPrevious {
 		switch err := c.get(ctx, f.object(), func(io.Reader) error { return nil }); {
 		case errors.As(err, new(*age.NoIdentityMatchError)):
-			// Another writer used a different key. Replacing the file would break its backups.
+			// Another writer used a different key. Replacing the file would break that writer's backups.
 			return false, fmt.Errorf("cannot decrypt a file in the repository; all writers must use the same encryption keys: %w", err)
 		case isDamage(err):
 			return false, nil

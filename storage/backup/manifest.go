@@ -145,7 +145,7 @@ const (
 // incrementPrefix is the name prefix of the files in [Manifest.Increments]. The rest of each name is random.
 const incrementPrefix = "increment-"
 
-// object returns the file's name in the repository. Files are spread over subdirectories to keep each one small.
+// object returns the file's name in the repository. Subdirectories keep any one directory from growing too large.
 func (f File) object() string {
 	name := f.SHA.String()
 	dir := name[:2]

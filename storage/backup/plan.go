@@ -131,8 +131,8 @@ func (l *Line) end() lineEnd {
 //
 // REQUIRES: e's line has a more recent backup than other's.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// A restored cluster has a lower revision too, so e's time must also be earlier. But the time of an Unconfirmed
-	// backup proves nothing, because its data may be stale.
+	// A lower revision may mean a restore rather than a lag, so e's time must also be earlier. But the time of an
+	// Unconfirmed backup proves nothing, because its data may be stale.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
