@@ -181,7 +181,8 @@ func (l *longList) finish() error {
 // appendSuffix appends the fields that follow the padding.
 func (l *longList) appendSuffix(b []byte) []byte {
 	if l.end.count == 0 {
-		// Write even a zero Count, or the client would take the padding for the real one.
+		// Write even a zero Count. The padding consists of dummy Counts, and the client keeps the last one that it
+		// reads.
 		return append(b, rangeCount, 0)
 	}
 	return l.end.appendSuffix(b)

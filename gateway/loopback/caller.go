@@ -23,7 +23,8 @@ const (
 )
 
 // forwardedKeys lists the metadata keys that OnBehalfOf passes on. It must include every key that affects
-// authentication. Without users.JSONHeader, for example, a call could get the permissions of a proxy's certificate.
+// authentication. For example, users.JSONHeader makes the server ignore the client's certificate, which may be a
+// proxy's.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }
