@@ -22,7 +22,8 @@ import (
 const Scheme = "s3://"
 
 const (
-	// maxAttempts limits the attempts per request. If half of all attempts fail, one request in a million does.
+	// maxAttempts limits the number of attempts for one request. Even if half of all attempts fail, only one request
+	// in a million runs out of attempts.
 	maxAttempts = 20
 	// silenceLimit is how long the bucket may take to begin or to continue a response.
 	silenceLimit = 30 * time.Second

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// partBytes is the part size of a multipart upload. S3 allows 10,000 parts, or 156 GiB per object.
+	// partBytes is the part size of a multipart upload. S3 allows 10,000 parts, so this limits an object to 156 GiB.
 	partBytes = 16 << 20
 	// abortLimit is the time limit for the request that aborts an upload.
 	abortLimit = 5 * time.Second
