@@ -24,7 +24,7 @@ const (
 	changeBytes = 64
 	// maxUnacked limits the number of batches that were sent but not yet acknowledged.
 	maxUnacked = 2
-	// lostTTL is the TTL, in seconds, of a lease that an old version names but the source no longer has.
+	// lostTTL is the TTL, in seconds, for a lease that is gone from the source but appears in an old version of a key.
 	lostTTL = 3600
 	// spreadRevisions is how far beyond an oversized revision the operator is told to compact the source. The resulting
 	// [gap] has room to spread a huge deletion over several revisions.

@@ -123,7 +123,7 @@ func retryOnTimeout(ctx context.Context, method string, req, reply any, conn *gr
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	// Repeating a call is cheaper than failing the attempt, which may cost a new snapshot.
+	// Repeating a call is cheaper than restarting the migration attempt, which may need a new snapshot.
 	for n := 1; ; n++ {
 		err := restoreCode(call(ctx, method, req, reply, conn, opts...))
 		if n == maxTimeouts || !strings.HasPrefix(status.Convert(err).Message(), rpctypes.ErrorDesc(rpctypes.ErrGRPCTimeout)) {

@@ -42,7 +42,7 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 	}
 	if got.Hash != want.Hash && !m.src.runsPebbledash {
 		// The mismatch may be harmless. An etcd restored with --bump-revision hashes a dummy KeyValue, which is not
-		// migrated. Hash a snapshot of the source without it.
+		// migrated. Hash a snapshot of the source, and leave the dummy out.
 		if want.Hash, err = m.hashSnapshot(ctx, revision, got.CompactRevision); err != nil {
 			return 0, 0, err
 		}

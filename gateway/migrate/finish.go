@@ -22,7 +22,8 @@ var ErrSourceWritten = errors.New("clients may still be writing to the source: s
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash of both clusters at revision Compared. Revision can be higher if a lease has expired since.
+	// Hash is the hash of both clusters at the revision in Compared. The final revision can be higher, if a lease has
+	// expired since.
 	Hash     uint32
 	Compared int64
 	Leases   int
@@ -120,8 +121,8 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err := noSpaceError(m.noRoom); err != nil {
 		return done, err
 	}
-	// Fetch the users before catching up. That may take a snapshot download, which would otherwise delay the clients'
-	// switch to the destination.
+	// Fetch the users before catching up. The fetch may need a slow snapshot download, which must not delay the
+	// clients' switch to the destination.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err

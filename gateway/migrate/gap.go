@@ -95,8 +95,8 @@ func (g *gap) plan(have map[string]int64) {
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds the deletions planned before the given revision to the batch. Call it before adding that revision's
-// changes.
+// advance adds to the batch the deletions planned for revisions below the given one. Call it before adding that
+// revision's changes.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.replan(ctx, last); err != nil {
