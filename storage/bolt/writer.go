@@ -148,7 +148,8 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	// Add one page to round up, and one because the last leaf may be almost empty.
 	leaves := total/used + 2
 	w.next += leaves
-	// Reserve the branch pages. Each holds one element less than fits, because push moves the last to the next page.
+	// Reserve the branch pages. Each holds one element less than its capacity, because Writer.push moves the last
+	// element to the next page.
 	full := uint64(PageSize-headerLen)/uint64(elementLen+maxKey) - 1
 	for n := min(leaves, uint64(rows)); n > 1; {
 		n = (n-1)/full + 1

@@ -14,7 +14,8 @@ const (
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the minimum number of bytes by which each step of shrinkLocked lowers the cache's size limit.
 	evictionStep = 1 << 20
-	// busyMisses is the number of misses per second above which the cache may double. They cost about 1% of a CPU.
+	// busyMisses is the number of misses per second above which the cache may double. At that rate, misses cost about
+	// 1% of a CPU.
 	busyMisses = 2000
 	// If misses stay at or below calmMisses per second for calmTime, the cache shrinks by a quarter.
 	calmMisses = 200
@@ -90,7 +91,8 @@ func (c *Cache) LimitGrowth() (release func()) {
 
 // shrinkLocked evicts blocks until the cache is no larger than size. The cache may then grow again, up to c.budget.
 func (c *Cache) shrinkLocked(size int64) {
-	// Lower the limit in steps. It also covers the memtables, whose size is only an estimate.
+	// Pebble's limit also covers the memtables, whose size is only an estimate. So lower the limit in steps until
+	// enough blocks are evicted.
 	limit := c.blocks.Size() + c.memTables
 	for excess := c.blocks.Size() - size; excess > 0 && limit > size; excess = c.blocks.Size() - size {
 		limit = max(limit-max(excess, evictionStep), size)

@@ -68,7 +68,7 @@ const (
 	//   - An LSM compaction starts after about unsortedBytes have been flushed.
 	//   - Writes stall while about unsortedBytes of memtables wait to be flushed.
 	unsortedBytes = 128 << 20
-	// minRuns and maxRuns bound Config.runs. Reads must visit every sorted run.
+	// minRuns and maxRuns bound Config.runs. More runs slow down reads, which must visit each one.
 	minRuns, maxRuns = 4, 16
 )
 
