@@ -60,10 +60,10 @@ type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
 	// Base is the compacted revision of the migration's first snapshot. It must not change: older versions of
-	// "pebbledash migrate" cannot cross a gap, and rely on Base to detect one.
+	// "pebbledash migrate" cannot cross a gap (see GapEnd), and rely on Base to detect one.
 	Base int64 `json:"base"`
-	// GapEnd is the end of the latest range of revisions that the source compacted before they were copied, or 0.
-	// Versions below it may be missing.
+	// GapEnd is the end of the most recent gap, or 0 if there was none. A gap is a range of revisions that the source
+	// cluster compacted before they were copied. Versions below GapEnd may be missing.
 	GapEnd int64 `json:"gapEnd,omitempty"`
 	// Empty is set once Begin has verified that this cluster holds no data. Only then may copying start.
 	Empty bool `json:"empty,omitempty"`
@@ -139,8 +139,8 @@ func (s *migrationServer) writeRow(ctx context.Context, m migrations, name strin
 	return err
 }
 
-// retry calls fn with the current migrations, and repeats the call if they have changed meanwhile. It fails unless the
-// caller is an administrator.
+// retry calls fn with the current migrations. If fn fails because they have changed meanwhile, retry calls it again. It
+// refuses a caller that is not an administrator.
 func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, migrations) error) error {
 	if err := s.users.CheckLatest(ctx, users.Admin); err != nil {
 		return toGRPC(err)

@@ -257,7 +257,8 @@ func (m *mirror) begin(ctx context.Context) error {
 		err = m.copyNewSnapshot(ctx)
 	}
 	if errors.Is(err, errTooLarge) {
-		// Remove the snapshot, or the next run would find the oversized revision in it and fail too.
+		// Remove the snapshot. It would still hold the oversized revision after the user compacts the source, and so
+		// fail the next run too.
 		return errors.Join(err, removeSnapshot(m.snapshotPath()))
 	}
 	if err != nil {

@@ -31,7 +31,7 @@ func (m *mirror) snapshotPath() string {
 func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	head, err := m.src.head(ctx)
 	if err == nil {
-		// Watch first, or the source might compact the revisions after the snapshot during the download.
+		// Start the watch first. During the download, the source might compact the revisions that follow the snapshot.
 		m.head = head.Revision
 		err = m.watchFrom(ctx, m.head+1)
 	}
@@ -139,8 +139,8 @@ func (m *mirror) lockWorkDir() (unlock func(), err error) {
 		return nil, err
 	}
 	unlock = func() { _ = dir.Close() }
-	// Ignore other errors, because some network file systems cannot lock a directory. snapshot.Open still detects a
-	// garbled file.
+	// Fail only if another process holds the lock, because some network file systems cannot lock a directory. If two
+	// processes then garble the file, snapshot.Open detects it.
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		unlock()
 		return nil, transientError("another migration is using the same work directory and is still copying data")
