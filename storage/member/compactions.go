@@ -53,8 +53,8 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// The stores need this even if a raft snapshot has already raised the key space's floor. Holding c.mu makes the
-		// change atomic for lastEffective.
+		// Raise each store's compacted revision, even if a raft snapshot has already raised the key space's floor.
+		// Because c.mu is held, lastEffective sees the new revision in all stores or in none.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

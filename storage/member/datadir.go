@@ -105,8 +105,8 @@ type DataDir struct {
 	others []string
 }
 
-// HoldsMember reports whether dir contains a VERSION file. If not, it returns an error if dir is unfit for a new
-// member. The directory need not exist.
+// HoldsMember reports whether dir contains a VERSION file. It returns an error if the file is missing and dir is unfit
+// for a new member. The directory need not exist.
 func HoldsMember(dir string) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
 		return err == nil, err
@@ -214,7 +214,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // decodeVersion returns nil for an empty list, so use nil here too.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// A joining member adopts its cluster's level instead, so that it can be downgraded to the other members' release.
+	// A joining member adopts its cluster's format level (see bindDir), so that it can be downgraded to the other
+	// members' release.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -226,8 +227,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	return want, true, nil
 }
 
-// blockEtcd keeps etcd from starting here by mistake and serving an empty store, as after "kubeadm upgrade" without
-// --patches. It creates a file where etcd needs a directory.
+// blockEtcd keeps etcd from starting here by mistake, for example after "kubeadm upgrade" without --patches. etcd would
+// serve an empty store. blockEtcd creates a file where etcd needs a directory.
 //
 // Errors are only logged, because a member must be able to start on a full disk.
 func (d *DataDir) blockEtcd() {

@@ -86,7 +86,8 @@ func (m *Member) mightBeInOldCluster(id uint64) bool {
 		// Until this member becomes the sequencer, the member list may still be the old one.
 		return true
 	}
-	// The old cluster may have added unknown peers while this member was down. ID 0 is an anonymous caller.
+	// Refuse unknown peers, because the old cluster may have added them while this member was down. ID 0 is an
+	// anonymous caller.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }
