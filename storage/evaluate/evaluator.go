@@ -40,8 +40,8 @@ type Config struct {
 	// Compacted returns the revision of the last compaction applied from core's log. If it is nil, the state's
 	// compacted revision is used.
 	//
-	// NB: it must include a compaction that has not taken effect yet. Otherwise the evaluator could accept a lower one,
-	// which no replica could apply.
+	// NB: it must report a compaction as soon as the entry is applied, although the compaction takes effect later.
+	// Otherwise the evaluator could accept a compaction at a lower revision, which no replica could apply.
 	Compacted func() int64
 	// Mirroring reports whether the applied state shows a running migration. If so, ordinary writes are refused.
 	Mirroring func() bool
@@ -130,7 +130,8 @@ func (e *Evaluator) Applied() {
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > maxReusedKeys || done.bulk
 	if many {
-		// Clear the cache. Many keys would evict everything anyway, and a bulk delete would leave stale keys in it.
+		// Clear the cache instead of updating it. An update of many keys would evict everything anyway, and would miss
+		// the keys of a bulk delete.
 		e.w.heads.reset()
 	}
 	if done.bulk {
@@ -164,8 +165,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// Joining a lease writes to core, so it takes a [MultiGroup]. A joined lease exists, because revoking it
-		// removes the join.
+		// Only a [MultiGroup] can join a lease, because that writes to core. A join also proves that the lease exists,
+		// because a revocation removes the join.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}
