@@ -39,8 +39,9 @@ type Server struct {
 	mux *connmux.Mux
 	// grpc serves clients.
 	grpc grpcServer
-	// inner serves loopback calls, and gRPC calls that arrive through net/http. It has no stream limit, because waiting
-	// Lock calls could exhaust it. The limit on the original calls bounds its load.
+	// inner serves loopback calls, and gRPC calls that arrive through net/http. It does not limit streams, because
+	// waiting Lock calls could exhaust any limit. Its load is still bounded, because the clients' original calls are
+	// limited.
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server

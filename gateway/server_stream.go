@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
 
-// leaderlessTimeouts is how many election timeouts a stream that requires a leader survives without one. Streams get
-// this grace period because restarting them is costly.
+// leaderlessTimeouts is how many election timeouts may pass without a leader before the streams that require one are
+// ended. Streams get this grace period because restarting them is costly.
 const leaderlessTimeouts = 3
 
 // stream is the gRPC interceptor for streaming calls. It keeps its state on the heap, so that the stack of an idle

@@ -48,7 +48,8 @@ type tracedCall struct {
 	marks *tracing.Request
 }
 
-// begin starts the span of a sampled call. It samples at random unless the client has decided.
+// begin starts a call's span if the call is sampled. It follows the client's sampling decision, or else samples at
+// random.
 func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tracedCall) {
 	parents := metadata.ValueFromIncomingContext(ctx, "traceparent")
 	if len(parents) > 0 && isUnsampled(parents[0]) {

@@ -259,8 +259,8 @@ func (t *TLS) Server() *tls.Config {
 	return c
 }
 
-// ServerRequestingCert is like Server, but only requests a client certificate. The caller must check each HTTP request
-// with Verify.
+// ServerRequestingCert is like Server, but the handshake only asks for a client certificate. It neither requires nor
+// verifies one. The caller checks each HTTP request later, with Verify.
 func (t *TLS) ServerRequestingCert() *tls.Config {
 	if t.controller == nil {
 		return nil

@@ -38,8 +38,8 @@ const (
 	maxUnreadBytes = 64 << 20
 	// maxCharge caps how much one answer counts toward maxUnreadBytes, so that one large list cannot delay other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit for answers that may exceed maxUnreadBytes, because their calls cannot be
-	// repeated. Beyond it, errUnread replaces a large answer.
+	// maxOverdrawn is the hard limit on unread answers. The answer to a write may exceed maxUnreadBytes, because a
+	// write cannot be run again. Beyond the hard limit, errUnread replaces a large answer.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

@@ -8,7 +8,7 @@ import (
 )
 
 // This file limits the memory of unread answers. The size of an answer is known only after its handler has run. So if
-// the answer to a read does not fit, it is dropped, and the call runs again once room is reserved for it.
+// the answer to a read does not fit, it is dropped. The call runs again when room has been reserved for the answer.
 
 // A budget limits the memory of a connection's unread unary answers of one kind. conn.mu guards it.
 //
@@ -34,7 +34,7 @@ const (
 	answerKinds
 )
 
-// errUnread replaces a large answer beyond maxOverdrawn.
+// errUnread replaces a large answer if the unread answers exceed maxOverdrawn.
 //
 // NB: its code must not suggest that the call was refused, or clients would retry a write that has taken effect.
 var errUnread = status.Error(codes.Unknown,
