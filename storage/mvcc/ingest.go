@@ -303,8 +303,11 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if in.afterReplaceHook != nil {
 		in.afterReplaceHook()
 	}
-	// Write back the closed revision, which Replace has erased. The new state has all changes of the old one, so the
-	// revision is still valid. No sync is needed, because its changes reach the disk first.
+	// Write back the closed revision, which Replace has erased. It is still valid, because the new state has all
+	// changes of the old one.
+	//
+	// No sync is needed. The revision cannot reach the disk before its changes, because an ingest is durable at once,
+	// and memtables are flushed in order.
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
 			return fmt.Errorf("mvcc: cannot save the closed revision after applying the snapshot: %w", err)
@@ -327,8 +330,8 @@ func (in *Ingest) Drop() {
 
 // IngestCount returns the number of raft snapshots that the stores have begun to ingest.
 //
-// A snapshot can undo [Store.FinishDeletes]. A caller that needs all tombstones must start over if the count changes
-// between calling FinishDeletes and opening its view.
+// A snapshot can undo [Store.FinishDeletes]. A caller that needs all tombstones reads the count before FinishDeletes,
+// and again after opening its view. It must start over if the count has changed.
 func IngestCount(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.ingestCount.Load()

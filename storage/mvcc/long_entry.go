@@ -2,11 +2,11 @@ package mvcc
 
 import "errors"
 
-// A long entry is too large for one Pebble batch. Its puts and deletes are written in several batches. The last one
-// holds the rows without a revision, and marks the entry as applied. Until then:
+// A long entry is too large for one Pebble batch, so its puts and deletes are written in several. The last batch marks
+// the entry as applied, and holds the rows that have no revision, such as records. Until that batch:
 //
-//  1. The new rows are above the store's revision. Only reads without a revision see them, such as LeaseKeys and
-//     evaluation, which must see entries in flight anyway.
+//  1. The new rows are above the store's revision. Only reads that specify no revision see them, such as LeaseKeys and
+//     evaluation. Evaluation must see entries in flight anyway.
 //  2. A crash is harmless, because the entry is applied again and writes the same rows.
 //  3. metaUnfinished keeps Verify from reporting the rows as damage.
 //  4. WriteTombstones must keep the lease index rows that the rest of the entry may need (see attachedAgain).

@@ -52,7 +52,8 @@ func (s *Store) Bytes() int64 { return s.bytes.Load() }
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed
-	// Store a single value, or a reader could pair a new count with an old one, and wrongly find the quota exceeded.
+	// Store the difference as one value. A reader of two separate counts could pair a new one with an old one, and
+	// wrongly find the quota exceeded.
 	s.bytes.Store(s.applied.Written - freed)
 	return err
 }
