@@ -151,8 +151,10 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// The group's first timestamp is after t, which is harmless if the group was idle. But timestamps may be
-		// missing if the read starts right before it, at a revision without one, or if older ones may have expired.
+		// The group's first timestamp, m, is after t. That is harmless if the group was idle. But there are two signs
+		// of missing timestamps:
+		//   - The read starts right before m, at a revision that has no timestamp.
+		//   - m is so old that earlier timestamps may have expired.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}

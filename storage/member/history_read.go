@@ -98,8 +98,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, send the header after reading the first page. The request then need not fail if versions are
-	// dropped during that read.
+	// For a single key, send the header after reading the first page. If versions are dropped during that read, the
+	// header reflects their loss, and the request need not fail.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -302,9 +302,9 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// A gap between v and From may hide a deletion. v is in the history, so something replaced it. If the
-				// key has no version after From, or its next version belongs to a recreated key, it was deleted in the
-				// gap.
+				// A gap between v and From may hide a deletion. The history holds only replaced versions, so if the key
+				// has no version after From, the key was deleted in the gap. The same holds if its next version is a
+				// put with another create revision.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},
@@ -330,8 +330,8 @@ func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		// This replica diverged in a bulk delete, which is now finished. Retrying is safe, because no version has been
-		// read yet.
+		// Store.Versions finished a bulk delete, and found that this replica has diverged. Retrying is safe, because no
+		// version has been read yet.
 		_ = kh.backend.logMismatch(r, err)
 	}
 }
