@@ -56,8 +56,8 @@ func (m *MultiGroup) Begin() {
 	m.reset()
 	m.base = m.newest
 	if m.cfg.Present != nil {
-		// NB: answers must not report a revision that clients cannot see yet. Any later revisions, up to m.base,
-		// changed only groups that the batch does not touch.
+		// NB: answers must not report a revision that clients cannot see yet, so start from the visible one. The batch
+		// still sees the same data: the later revisions, up to m.base, changed only groups that it does not touch.
 		m.newest = m.cfg.Present()
 	}
 	m.begin()

@@ -88,7 +88,8 @@ const (
 
 // Compare is one condition of a Txn. If End is set, the condition must hold for every key in the range.
 //
-// For a missing key or an empty range, every number is 0, and every comparison of the value is false.
+// For a missing key or an empty range, the version, revisions and lease are 0, and every comparison of the value is
+// false.
 type Compare struct {
 	Target   CompareTarget
 	Result   CompareResult

@@ -11,7 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// request holds the state of one request during its evaluation. Later requests see its changes only after commit.
+// request holds the state of one request during its evaluation. Later requests see its changes only after
+// request.commit.
 type request struct {
 	s   *stage
 	ctx context.Context
@@ -72,8 +73,8 @@ func (r *request) forget() {
 // REQUIRES: the request can no longer fail. A failure would leave a gap in the revisions.
 func (r *request) takeRevision(res *Result) {
 	provisionalRev := r.main
-	// NB: on a deposed sequencer, Next can return a revision that its successor has used. The entry will be dropped, so
-	// max only keeps noteRevisions from panicking.
+	// NB: on a deposed sequencer, Config.Next can return a revision that the new sequencer has used. The entry will
+	// then be dropped. The call of max only keeps noteRevisions from panicking.
 	r.main = max(r.s.cfg.Next(), provisionalRev)
 	if r.main != provisionalRev {
 		for i := range r.changes {

@@ -142,8 +142,8 @@ func (s *stage) begin() {
 // maxReusedChanges is the capacity limit for reusing the buffer stage.changes. A larger buffer is dropped.
 const maxReusedChanges = 128
 
-// defaultYieldInterval is the default number of keys between two calls of [Config.Meanwhile]. They take a fraction of a
-// millisecond.
+// defaultYieldInterval is the default number of keys between two calls of [Config.Meanwhile]. That many keys take a
+// fraction of a millisecond.
 const defaultYieldInterval = 256
 
 // SetYieldInterval sets how many keys are processed between two calls of Config.Meanwhile.
