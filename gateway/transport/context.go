@@ -61,7 +61,7 @@ func (x *callContext) Value(key any) any {
 	return x.base.Value(key)
 }
 
-// AfterFunc lets package context derive a context from x without a goroutine.
+// AfterFunc lets the context package derive a context from x without a goroutine.
 func (x *callContext) AfterFunc(f func()) (stop func() bool) {
 	x.ctxMu.Lock()
 	defer x.ctxMu.Unlock()

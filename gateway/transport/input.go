@@ -23,8 +23,8 @@ type input struct {
 	// buffer[from:to] is the unparsed input. buffer is nil while there is none.
 	buffer   *inputBuffer
 	from, to int
-	// idleBuffer takes reads from nc while there is no unparsed input, so that an idle connection holds no pooled
-	// buffer.
+	// idleBuffer is a small buffer for reading from nc while there is no unparsed input. It saves an idle connection
+	// from holding a pooled buffer.
 	idleBuffer []byte
 }
 
@@ -63,7 +63,8 @@ func (in *input) unparsed() []byte {
 	return in.buffer[in.from:in.to]
 }
 
-// next blocks until more input arrives, so start all ready calls first. It invalidates all slices of earlier input.
+// next blocks until more input arrives, and invalidates all slices of earlier input. The caller must first start all
+// calls that are ready.
 func (in *input) next() error {
 	in.release()
 	if in.from > 0 {

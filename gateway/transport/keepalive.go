@@ -69,8 +69,8 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 // acks only once per probeBytes sent, or at the next tick.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
-	// probeBytes is below the 42 KiB at which the client widens its windows, so the delay does not keep them from
-	// growing.
+	// The client widens its windows if it receives 42 KiB between a probe and its ack. probeBytes is less than that, so
+	// delaying the ack does not keep the windows from growing.
 	probeBytes = 32 << 10
 )
 
