@@ -16,7 +16,8 @@ func (s *Store) ScrubPending() bool {
 	return s.Scrubbed() < s.compacted.Load() || s.partlyScrubbed.Load()
 }
 
-// HasScrubbed reports whether [Store.Scrub] has deleted the compacted versions up to revision rev.
+// HasScrubbed reports whether [Store.Scrub] has deleted the compacted versions up to revision rev. If rev is above the
+// compacted revision, it reports whether Scrub has deleted all compacted versions.
 func (s *Store) HasScrubbed(rev int64) bool {
 	done := s.Scrubbed()
 	if s.partlyScrubbed.Load() {
@@ -126,7 +127,7 @@ type scrubRound struct {
 	looked int
 	// keptBytes is the total size of the versions passed to keeper. maxBytes is its limit.
 	keptBytes, maxBytes int64
-	// tombstones holds the deletions at the last scrubbed revision. Their rows stay until the scrub passes it.
+	// tombstones holds the deletions at the last scrubbed revision. Their rows stay until a later revision is scrubbed.
 	tombstones []*scrubChange
 }
 
@@ -354,7 +355,8 @@ func (r *scrubRound) step(stepRows int) error {
 	to, at := r.to, int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
-		// Progress is recorded in whole revisions, so end the batch only between revisions, and only past r.last.
+		// Progress is recorded in whole revisions, so end the batch only between revisions. The batch must also get
+		// past r.last, or it would record no progress.
 		if step.rows >= stepRows && c.rev.Main != at && c.rev.Main-1 > r.last {
 			to = c.rev.Main - 1
 			break

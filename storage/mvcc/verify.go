@@ -223,8 +223,8 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// The gap might be legal: a migration covers its gaps with a compaction, which core might not have applied
-			// yet.
+			// Gaps are legal up to the compacted revision. A migration creates a gap and compacts in the same change,
+			// but core might not have applied that compaction yet.
 			v.isUndecided = true
 			return
 		}
