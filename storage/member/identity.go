@@ -65,7 +65,7 @@ func (id Identity) check() error {
 	return nil
 }
 
-// A cluster that is bootstrapped from flags derives the same IDs from them as etcd does:
+// A cluster that is bootstrapped from flags derives its IDs from the flags, exactly as etcd does:
 //
 //	member  = sha1(peer URLs, sorted, joined without a separator
 //	               + cluster token)[:8]

@@ -25,7 +25,8 @@ func OpenForInspection(cfg DataDirConfig) (*DataDir, error) {
 	if _, err := d.fs.Stat(d.dir); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("there is no data directory %s", d.dir)
 	}
-	// Inspect the directory before taking the lock too, so that a foreign directory gets no LOCK file.
+	// Inspect the directory first, so that a foreign one gets no LOCK file. Inspect it again under the lock, because it
+	// may have changed.
 	if err := d.loadExistingVersion(); err != nil {
 		return nil, err
 	}

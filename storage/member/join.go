@@ -24,7 +24,7 @@ type joinResponse struct {
 	Origin  origin        `json:"origin,omitzero"`
 }
 
-// joinRequest selects whose member list a joinResponse contains.
+// joinRequest selects whose member list a joinResponse contains. It is part of the protocol between members.
 //
 // On the wire, it is followed by a uvarint: the newest format level that the caller can read. A missing uvarint means
 // group.FirstFormats.

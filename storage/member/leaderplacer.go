@@ -233,8 +233,9 @@ func (p *leaderPlacer) abandonDeposed() {
 		p.leader[0], p.electedAt = leader, now
 	}
 	for _, id := range p.backend.core.Replicas().Voters {
-		// Keep waiting for a sequencer that was only demoted, because it can report which writes had no effect. Like
-		// any follower, it is silent after the election. A dead one fell silent well before.
+		// Keep waiting for a sequencer that was only demoted, because it can report which writes had no effect. It
+		// falls silent after the election, because followers send each other no raft messages. A dead one fell silent
+		// well before.
 		wasOverdue := p.network.silentTicks(id)-int(now-p.electedAt) > p.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && p.network.isSilent(id) {
 			p.network.peers.Abandon(id, isForSequencer)

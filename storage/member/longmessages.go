@@ -15,8 +15,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A long message is a raft message that exceeds the transport's size limit, because the first release logged entries of
-// any length. It is sent on its own connection, like a snapshot. Members that run the first release refuse it.
+// A long message is a raft message that exceeds the transport's size limit. Such messages exist because the first
+// release logged entries of any length. Each is sent on its own connection, so that it does not delay other messages.
+// Members that run the first release refuse these connections.
 
 // maxLongMessage is the maximum size of a protobuf message.
 const maxLongMessage = math.MaxInt32

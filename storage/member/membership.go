@@ -43,7 +43,8 @@ type membership struct {
 	members []Info
 	// removed holds the IDs of all former members.
 	removed map[uint64]bool
-	// refused holds the former members that must not connect: those whose votes no group needs (see stillNeeded).
+	// refused holds the former members that must not connect. A member is added only once no group can need its vote
+	// (see stillNeeded).
 	refused map[uint64]bool
 }
 
