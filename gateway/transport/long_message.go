@@ -130,8 +130,8 @@ func (s *Call) endLongLocked(err error) {
 		// The message cannot be completed, so drop its queued parts.
 		s.conn.dropQueueLocked(s)
 		if s.expired {
-			// Let the client's own timer end the call. After a reset, it would report a broken message instead of a
-			// timeout.
+			// Send no reset, or the client would report a broken message instead of a timeout. Its own timer ends the
+			// call.
 			s.conn.forgotten.add(s.id)
 			s.conn.removeLocked(s)
 			return

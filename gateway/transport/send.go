@@ -11,7 +11,7 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// maxRounds limits the consecutive writes of a handler or the reader, which have other work.
+	// maxRounds limits how many socket writes in a row a handler or the reader performs, because they have other work.
 	maxRounds = 4
 )
 
@@ -210,8 +210,8 @@ func (c *conn) flushSoon() {
 	c.flush()
 }
 
-// flush writes the pending output, unless another goroutine is already writing. It can block only on a small write
-// through a layer such as TLS.
+// flush writes the pending output, unless another goroutine is already writing. It never blocks on a plain socket. With
+// a layer such as TLS, a small write may block, but a large one goes to a new goroutine.
 func (c *conn) flush() { c.write(false) }
 
 // flushAll is like flush, but writes all output on the calling goroutine. It blocks while the socket is full.
@@ -291,7 +291,8 @@ func (c *conn) dropOutLocked() {
 	c.out = nil
 }
 
-// writeOut writes out to the connection. Unless wait is set, it returns the parts that would block.
+// writeOut writes the given output to the connection. If wait is false, it returns the parts that it cannot
+// write without blocking.
 func (c *conn) writeOut(out *output, wait bool) (left [][]byte, err error) {
 	if c.in.socket == nil {
 		_, err := c.nc.Write(out.b) // c.copyOutput is set, so out.b holds all the output.

@@ -24,8 +24,8 @@ import (
 type Config struct {
 	// Credentials perform the handshake; nil means no handshake.
 	//
-	// NB: the resulting net.Conn must not implement syscall.Conn if it transforms the bytes, as TLS does. The server
-	// would bypass it and use the socket directly.
+	// NB: if the resulting net.Conn implements syscall.Conn, the server bypasses it after the HTTP/2 preface, and uses
+	// the socket directly. So a net.Conn that transforms the bytes, as TLS does, must not implement syscall.Conn.
 	Credentials credentials.TransportCredentials
 	// HandshakeTimeout limits the time until the client's first SETTINGS. The default is two
 	// minutes.
@@ -35,8 +35,8 @@ type Config struct {
 	// Sharing is an optional zero-copy decoder: request may point into message, which is never overwritten. To fall
 	// back to Codec, it must leave request empty and return false.
 	Sharing func(message []byte, request any) bool
-	// Short, if set, appends an answer of at most MaxShort bytes to b, or returns false to fall back to Codec. It runs
-	// with the connection locked.
+	// Short, if set, encodes an answer of at most MaxShort bytes and appends it to b. It returns false to fall back to
+	// Codec. It runs with the connection locked.
 	Short func(b []byte, answer any) ([]byte, bool)
 	// Tap is called with the header of each call. It must not block.
 	Tap tap.ServerInHandle

@@ -2,7 +2,7 @@ package transport
 
 import "context"
 
-// shortTimeoutDivisor divides Config.WriteTimeout for stalled calls when the connection is low on memory.
+// shortTimeoutDivisor shortens the timeout for stalled calls when the connection is low on memory.
 const shortTimeoutDivisor = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them.

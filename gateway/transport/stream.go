@@ -18,7 +18,7 @@ import (
 type incoming struct {
 	call *Call
 
-	// current[at:] is the data that the handler reads next. Only the handler uses current, at and charged.
+	// current[at:] is the data that the handler reads next. Only the handler uses this field and the next two.
 	current []byte
 	at      int
 	// charged is how many bytes this stream counts against maxIncompleteBytes, the connection's memory limit for

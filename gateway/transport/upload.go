@@ -13,7 +13,8 @@ func (c *conn) handleData(stream uint32, flags byte, p []byte) error {
 		return errIdleStream
 	}
 	length, end := len(p), flags&flagEndStream != 0
-	// Replenish the connection's window without waiting for the handler, or one unread stream could block the others.
+	// Replenish the connection's window without waiting for the handler. Otherwise one unread stream could block the
+	// others.
 	if c.recvWindow -= length; c.recvWindow < 0 {
 		return errOverrun
 	}
