@@ -92,7 +92,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: only the order of these sub-revisions is reliable. They do not count the skipped keys before span.
+		// NB: only the order of these sub-revisions is reliable. They are too low if the walk skips deleted keys that
+		// sort before span.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
