@@ -52,8 +52,8 @@ type watchServer struct {
 	largeResponse chan struct{}
 	// measuredBytes limits the total memory of the large responses that are measured and then assembled.
 	measuredBytes *semaphore.Weighted
-	// previousBytes is like measuredBytes, for responses that only their previous values make large. It is separate so
-	// that they do not delay the others.
+	// previousBytes is like measuredBytes, for responses that are large only because of their previous values. It is
+	// separate so that they do not delay the others.
 	previousBytes *semaphore.Weighted
 
 	// mu guards streams. No other lock is taken while mu is held.

@@ -11,11 +11,11 @@ import (
 )
 
 // To serve a consistent read from its cache, kube-apiserver reads the resource's root key, such as /registry/pods. It
-// then waits until its watch has reached the revision of that read. With etcd this takes up to 100 ms, the interval of
-// its progress requests.
+// then waits until its watch has reached the revision of that read. With etcd this takes up to 100 ms, the interval at
+// which kube-apiserver requests progress.
 //
-// Here, the read of the root key itself triggers a progress notification. Every member is told, because the watch may
-// be on any of them. If that message is lost, the read is merely slower.
+// Here, the read of the root key itself triggers a progress notification. Every member is told of the read, because the
+// watch may be on any of them. If that message is lost, kube-apiserver merely waits for its next progress request.
 
 // resourceWatches indexes the watches that cover a whole resource and accept progress notifications.
 type resourceWatches struct {
@@ -34,8 +34,8 @@ type watchProgress struct {
 	wantedRev atomic.Int64
 	// reportedRev is the highest revision that this watch has reported to the client.
 	reportedRev atomic.Int64
-	// awaitedRev is the revision that the next notification must reach. Unlike wantedRev it stays fixed until then, or
-	// the watch might never catch up. Only the stream's goroutine uses it.
+	// awaitedRev is the revision that the next notification must reach. It stays fixed until then, because a watch that
+	// chased wantedRev might never catch up. Only the stream's goroutine uses it.
 	awaitedRev int64
 }
 

@@ -79,7 +79,8 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 // Recheck repeats a permission check if the users or roles may have changed since the caller was identified. It does
 // not verify the token again, so a request may outlive its token.
 //
-// A request that has waited must call Recheck, or it could send data that was written after its permission was revoked.
+// A request that has waited must call Recheck before it sends data. Otherwise it could send data that was written after
+// its permission was revoked.
 func (c Caller) Recheck(may Rule) error {
 	if c.authority == nil {
 		return nil
