@@ -213,7 +213,7 @@ func (m *Member) startGroups() error {
 }
 
 func (m *Member) startWorkers() {
-	// The groups must be stopped even if the member has already failed. Member.run would do nothing in that case.
+	// Do not use Member.run, which does nothing once the member has failed. The groups must be stopped even then.
 	m.workers.Go(func() {
 		<-m.stopCtx.Done()
 		m.seq.local.End()

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// progressTimeoutKey marks the context of a request that may delete many keys. Such a request has no fixed timeout, or
-// a slow delete could be reported as failed and then succeed.
+// progressTimeoutKey marks the context of a request that may delete many keys. Such a request has no fixed timeout.
+// With one, a slow delete could be reported as failed and then succeed.
 
 type progressTimeoutKey struct{}
 
@@ -35,7 +35,8 @@ func (wp *writePath) withProgressTimeout(ctx context.Context, fn func(context.Co
 	return err
 }
 
-// waitForIdle polls progress until the result stops changing, a poll after the first fails, or ctx ends.
+// waitForIdle polls progress until its result stops changing, a poll fails, or ctx ends. Only the first poll is retried
+// if it fails.
 func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval time.Duration, progress func(context.Context) (int64, error)) {
 	timer := clk.NewTimer(initialDelay)
 	defer timer.Stop()

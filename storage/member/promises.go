@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// promises sends each [revline.Promise] from the sequencer to the other members (docs/protocol.md, section 4). They
-// also use it to tell how far they lag.
+// promises sends each [revline.Promise] from the sequencer to the other members (docs/protocol.md, section 4). The
+// newest promise also tells a member how far it lags.
 type promises struct {
 	*env
 	backend *backend

@@ -43,9 +43,9 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 		// A heartbeat with a non-empty Context must not be delayed, because linearizable reads wait for it.
 		return len(msg.GetContext()) == 0
 	case raftpb.MsgApp:
-		// An empty append carries only the commit index. The sequencer can delay it, because the receiver also needs
-		// the next entry or promise to advance. Other leaders cannot, because the sequencer needs it to answer
-		// requests.
+		// An empty append carries only the commit index. The sequencer can delay it, because the receiver cannot
+		// advance before the next entry or promise anyway. Other leaders send it at once, because the sequencer needs
+		// the commit index to answer requests.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// A successful response that repeats the previous response's index acknowledges no new entries, so it is safe
