@@ -183,8 +183,8 @@ type Transport struct {
 
 	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
-	// mu guards accepted and changes to peers, and keeps background goroutines from starting after Close. No other lock
-	// is taken while it is held.
+	// mu guards Transport.accepted, and is held to change Transport.peers. It also keeps background goroutines from
+	// starting after Close. No other lock is taken while it is held.
 	mu sync.Mutex
 	// accepted holds the newest connection from each member.
 	accepted map[uint64]*inbound
@@ -344,8 +344,8 @@ func (t *Transport) Send(to uint64, group uint16, payload []byte, lazy bool) {
 	}
 }
 
-// Notify sends a notice, a one-way message that a newer notice can replace while it is unsent. It is queued after all
-// earlier messages, and waits for a connection if there is none.
+// Notify sends a notice, a one-way message that is queued after all earlier messages. A newer notice can replace an
+// unsent one. If there is no connection, the newest notice is kept until the member is connected.
 //
 // The payload must not be modified afterwards. REQUIRES: len(payload) <= MaxNoticeBytes.
 func (t *Transport) Notify(to uint64, payload []byte) {
