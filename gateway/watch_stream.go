@@ -24,7 +24,8 @@ import (
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// underlying is the gRPC stream that arrivals polls, if any. It becomes nil when the client half-closes the stream.
+	// underlying is the call's gRPC stream, if the transport implements AsyncReceiver. It becomes nil when the client
+	// half-closes the stream.
 	underlying *serverStream
 	// arrivals lets the stream poll for requests without blocking. It is nil if the transport does not support that.
 	arrivals transport.AsyncReceiver

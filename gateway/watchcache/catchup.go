@@ -48,8 +48,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// lostPrevious returns the compacted revision if a compaction has removed a PrevKv that w wants for s.events, or else
-// 0. The caller must end such a watch as compacted, as etcd would.
+// lostPrevious returns the compacted revision if w wants PrevKv, and one of s.events has lost its PrevKv to a
+// compaction. The caller must then end the watch as compacted, as etcd would. Otherwise the result is 0.
 func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	if !w.previous {
 		return 0
@@ -61,7 +61,7 @@ func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	return 0
 }
 
-// handleReadError ends only w if its next revision is compacted. Otherwise it returns err, which ends the stream.
+// handleReadError removes w if its next revision is compacted. Otherwise it returns err, which ends the whole stream.
 func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
 	if compacted = s.hub.source.Compacted(); ctx.Err() == nil && w.next < compacted {
 		s.dropEvents()
@@ -90,7 +90,8 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// fullAt reports whether the chunk is too full for an event at revision that follows one at prevRevision.
+// fullAt reports whether the current chunk is too full to take an event of the given revision.
+// prevRevision is the revision of the previous event.
 func (s *Stream) fullAt(revision, prevRevision int64) bool {
 	// Never split a revision, even if the chunk exceeds its limits.
 	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)

@@ -21,7 +21,8 @@ type Source interface {
 	// Bytes returns the total size of all versions of all keys.
 	Bytes() int64
 	// Changes calls fn for every change of [key, end) in the revisions [from, to], in order. The events come from one
-	// consistent view and have no PrevKv. fn may keep them. Changes fails if fn does, or if from is compacted.
+	// consistent view and have no PrevKv. fn may keep them. Changes returns fn's first error. It also fails if the
+	// first revision is below the compacted revision.
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.
@@ -178,7 +179,7 @@ type Hub struct {
 
 	// waitMu guards the map below. No other lock is taken while it is held.
 	waitMu sync.Mutex
-	// waiting maps a stream to the value of fanned at which to wake it.
+	// waiting maps a stream to the revision that it waits for. The hub wakes the stream when Hub.fanned reaches it.
 	waiting map[*Stream]int64
 	// waitingCount is len(waiting), readable without the lock.
 	waitingCount atomic.Int32
@@ -235,8 +236,8 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	h.publishMu.Unlock()
 	// Wake the hub for each new segment even without watchers, or its read position would pin old segments.
 	//
-	// NB: a concurrent Stream.Add cannot miss this batch, because it increments h.watchers before it reads the
-	// revision.
+	// NB: a concurrent Stream.Add cannot miss this batch. Publish stores the revision and then reads h.watchers. Add
+	// increments h.watchers and then reads the revision. So at least one of them sees the other's write.
 	if addedSegment || h.watchers.Load() > 0 {
 		h.maybeWake()
 	}
