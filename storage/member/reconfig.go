@@ -126,7 +126,8 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 	return decodeMembers(reply)
 }
 
-// serveLinearizableMembers implements LinearizableMembers on the sequencer.
+// serveLinearizableMembers implements LinearizableMembers on the sequencer. A sequencer that has confirmed its role has
+// applied every acknowledged membership change.
 func (rc *reconfig) serveLinearizableMembers(ctx context.Context) ([]byte, error) {
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {
 		return nil, err
@@ -199,8 +200,10 @@ func (rc *reconfig) settle(ctx context.Context) error {
 	return err
 }
 
-// commitExtraEntry commits an empty entry in each group, because members save their commit index when they append.
-// Otherwise they could restart with the old membership after a crash, and be unable to elect a leader.
+// commitExtraEntry makes the members record on disk that a membership change is committed. Otherwise they could restart
+// with the old membership after a crash, and be unable to elect a leader.
+//
+// It commits an empty entry in each group, because members defer saving their commit index until they append.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
 	// With at most two voters, every majority already includes a member that knows of the commit. Without a quorum, the
 	// entry cannot commit, so acknowledge the change now, as etcd does.
@@ -347,7 +350,8 @@ func nextConfChange(from, to group.Replicas) (change group.ConfChange, id uint64
 	return 0, 0, false
 }
 
-// proposeUntil calls propose until isDone returns true. Raft drops a configuration change while another is pending.
+// proposeUntil calls propose until isDone returns true. One call might not be enough, because raft drops a
+// configuration change while another is pending.
 func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propose func()) error {
 	ctx, cancel := rc.withRequestTimeout(ctx)
 	defer cancel()

@@ -22,7 +22,7 @@ type records struct {
 	seq     *sequencerLink
 
 	mu sync.Mutex // held while reading a table from core's store or replacing rs.tables
-	// tables has an entry for each table that was ever read, which is nil once invalidated. The map is copied on write,
+	// tables has an entry for each table that was ever read. An invalidated entry is nil. The map is copied on write,
 	// so lookups take no lock.
 	tables atomic.Pointer[map[string]*table]
 	// changed is notified after any of the tables has changed.

@@ -32,7 +32,8 @@ func (ms *membership) load() error {
 	// A refused member stops, so make its removal durable first. Otherwise a group could wait for its vote after a
 	// crash.
 	//
-	// Do not flush earlier, or a restart could lose the member's address while a group still needs it.
+	// Do not flush earlier. A flush also makes the deletion of the member's address durable, and a group may still need
+	// that address after a restart.
 	if hasNewRefusal {
 		if err := ms.backend.flushState(); err != nil {
 			return err

@@ -29,8 +29,8 @@ func (d *DataDir) markStarted() error {
 	return nil
 }
 
-// CheckNotLost returns an error if the directory has lost the data of an earlier run or of a restore. applied and
-// hasLog describe core.
+// CheckNotLost returns an error if the directory has lost the data of an earlier run or of a restore. The caller passes
+// core's applied position, and whether core has a raft log.
 func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
 	if err := d.checkNotEmptied(applied, hasLog); err != nil {
 		return err
