@@ -164,7 +164,8 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 			}
 		}
 		if l.seenRevision > l.revisionLocked() {
-			// l.seenRevision comes from a newer sequencer. Beginning now would close it before it is applied here.
+			// This member has applied all earlier epochs, so l.seenRevision comes from a newer sequencer. Beginning the
+			// epoch would close that revision before it is applied here.
 			return
 		}
 		ok = true
@@ -217,7 +218,8 @@ func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.multiGroups = groups
 }
 
-// NextMultiGroup hands out the next revision for a multi-group request. It is not closed until SettleMultiGroup.
+// NextMultiGroup hands out the next revision for a multi-group request. The revision is not closed until
+// SettleMultiGroup is called.
 func (l *Line) NextMultiGroup() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -382,8 +384,8 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer exists. Wait for this member's epoch to end: raising the current revision now would close
-		// unapplied revisions.
+		// A newer sequencer exists. Do not raise the current revision until this member's epoch ends. A sequencer
+		// treats its current revision as applied, and so would close unapplied revisions.
 		return
 	}
 	l.raisePresent(revision)
