@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// tokenKeys holds the keys that sign users' tokens. Each member generates its own, and shares them with the others.
-// They are never written to disk, and a leaked key expires within two days.
+// tokenKeys holds the keys that sign users' tokens. Each member generates its own, and shares them with the others. The
+// keys are never written to disk, so no backup contains them. A leaked key expires within two days.
 type tokenKeys struct {
 	*env
 	network    *network

@@ -37,7 +37,8 @@ func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion TableVer
 func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (res evaluate.Result, err error) {
 	wp.metrics.pendingWrites.Add(1)
 	defer func() { wp.metrics.endWrite(op, &res, err) }()
-	// After a pause, first find out which member is the sequencer, or all writes that arrived meanwhile could fail.
+	// If the process was suspended, first find out which member is the sequencer now. Otherwise all writes that arrived
+	// meanwhile could fail.
 	if wp.pauses.mayBeDeposed() {
 		if _, err := wp.reads.linearizableRevision(ctx, 0); err != nil {
 			return evaluate.Result{}, err
@@ -85,8 +86,8 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 // doLocal runs a request on this member, which must be the sequencer.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// Check on every attempt, because the table can change during a long count. The local copy suffices, because a
-		// sequencer has applied all acknowledged writes of earlier epochs.
+		// Check on every attempt, because the table can change while the keys of a large delete are counted. The local
+		// copy suffices, because a sequencer has applied all acknowledged writes of earlier epochs.
 		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}

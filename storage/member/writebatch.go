@@ -10,7 +10,7 @@ import (
 )
 
 // A WriteBatch collects writes, to submit them in one step. Each outcome arrives through the write's group.Proposal. No
-// method blocks or is safe for concurrent use. The zero value accepts no write.
+// method blocks. A WriteBatch is not safe for concurrent use. The zero value accepts no write.
 type WriteBatch struct {
 	writes *writePath
 	// local holds the proposals for each group, in the order of backend.replicas.

@@ -11,7 +11,8 @@ import (
 
 // Replay applies later changes to a restored backup. It is not safe for concurrent use.
 //
-// A restore calls [Adopt] before the Replay, to roll back to the backup's revision, and again after [Replay.Finish].
+// A restore first calls [Adopt] to roll back to the backup's revision. After [Replay.Finish], it calls Adopt again to
+// make the result the initial state.
 type Replay struct {
 	// rows writes the replayed versions in batches. It also counts their bytes, to keep each group's size up to date.
 	rows      *Restore
@@ -47,7 +48,8 @@ func (r *Replay) Moment(m Moment) error {
 	return nil
 }
 
-// Retain deletes all versions except those whose revisions nextKept returns. They must come in ascending order.
+// Retain deletes all versions except those whose revisions are returned by nextKept, which must return them in
+// ascending order.
 func (r *Replay) Retain(ctx context.Context, nextKept func() (Revision, bool, error)) error {
 	stores, err := r.stores()
 	if err != nil {
