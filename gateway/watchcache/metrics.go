@@ -84,7 +84,7 @@ func resourceDesc(name, help string) *prometheus.Desc {
 	return prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "watchcache_resource", name), help, []string{"resource"}, nil)
 }
 
-// maxReported limits the resources with their own metrics, because time series are expensive.
+// maxReported limits how many resources get their own metrics, because time series are expensive.
 const maxReported = 200
 
 var (

@@ -238,7 +238,7 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	cur = &cursor{ctx: ctx, span: span}
 	seen := map[string]bool{}
 	for i, e := range changed {
-		// Only a key's first change replaced the version that was current at revision.
+		// Use only a key's first change. The version that it replaced was current at revision.
 		if key := e.plain.Kv.Key; span.Contains(key) && !seen[string(key)] {
 			seen[string(key)] = true
 			cur.undo = append(cur.undo, undoEntry{key, old[i]})

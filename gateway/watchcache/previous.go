@@ -10,7 +10,8 @@ import (
 // previousValues caches the newest version of recently changed keys, to supply the PrevKv of their next change. Hub.mu
 // guards it. The hub must clear it whenever it skips an event.
 type previousValues struct {
-	// maxBytes limits the size of the cache. Every change counts, although only a key's newest version is kept.
+	// maxBytes limits the size of the cache. Every change counts toward it, although only a key's newest version is
+	// kept.
 	maxBytes int64
 	recent   *recentLimit
 	bytes    int64

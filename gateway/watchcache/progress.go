@@ -38,7 +38,7 @@ func (s *Stream) allBegun(revision int64) bool {
 // Synced reports whether w is up to date, and returns the revision to report as its progress. As in
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
-	// Read fanned before w.queued, or an undelivered event could go unnoticed (invariant 4 in doc.go).
+	// Read Hub.fanned before w.queued, or an undelivered event could go unnoticed (invariant 4 in doc.go).
 	fanned := s.hub.fanned.Load()
 	s.mu.Lock()
 	queued := w.queued

@@ -24,7 +24,8 @@ type Resources interface {
 const (
 	// maxResources limits the number of cached resources. The rest are read from the store.
 	maxResources = 4096
-	// maxPathBytes limits a cached resource's path, which clients choose and Config.MaxBytes does not count.
+	// maxPathBytes limits the length of a cached resource's path. Clients choose the paths, which do not count against
+	// Config.MaxBytes.
 	maxPathBytes = 1024
 	// loadAfter is how many lists must miss the cache before a resource's objects are loaded.
 	loadAfter = 2
@@ -124,8 +125,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// The lookup and the maxResources check must use the same copy of the map. Otherwise this resource could take the
-	// last slot in between, and its buffer would miss an event.
+	// The lookup and the maxResources check must use the same copy of the map. Otherwise another goroutine could add
+	// this resource in between, and fill the map. The result would be nil, and the resource's buffer would miss an
+	// event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r

@@ -19,8 +19,8 @@ type span struct {
 
 	// mu guards the fields below, and Watcher.place. No other lock is taken while it is held.
 	mu sync.Mutex
-	// log[head:] holds the events that some watcher may still need, with sequence numbers from base on. Events are
-	// dropped early if they exceed maxEvents or leave the [window].
+	// log[head:] holds the events that some watcher may still need. Their sequence numbers start at span.base. Events
+	// are dropped early if the log exceeds maxEvents, or if they leave the [window].
 	log  []*Event
 	head int
 	base int64

@@ -55,7 +55,8 @@ type Watcher struct {
 	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle, span.mu
 	// guards the fields cursor, round and place.
 	cursor int64
-	// round is span.round as of when the watcher entered span.idle. If the two differ, it has left that list.
+	// round is a copy of span.round from when the watcher entered the list span.idle. If the two differ, the watcher is
+	// no longer in that list.
 	round uint64
 	// place is the watcher's index in the list span.idle. The index is valid only while Watcher.round equals
 	// span.round.
@@ -422,7 +423,7 @@ func (s *Stream) beginCycle() bool {
 // read appends w's next events from the span's log to s.events, and returns the last one's revision.
 func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
-	// Load fanned first, so that sp.log is complete up to it (invariant 4 in doc.go).
+	// Load Hub.fanned first, so that sp.log is complete up to that revision (invariant 4 in doc.go).
 	fanned := s.hub.fanned.Load()
 	sp.mu.Lock()
 	if w.cursor < sp.base {
