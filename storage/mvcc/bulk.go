@@ -117,7 +117,8 @@ func (bd bulkDeletes) next(key []byte, h Head, maxRev int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a BulkDelete of lease may read key's row in the lease index. The row must stay until then.
+// mayUseRow reports whether a BulkDelete of lease may read key's row in the lease index. If so, the row must stay until
+// it has been read.
 func (bd bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
@@ -167,8 +168,9 @@ func (s *Store) pending() bulkDeletes {
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		ingestsAtStart := s.ingestCount.Load()
-		// Load the BulkDeletes first, or one could finish in between, and the reader would see neither it nor its
-		// tombstones. One that is added in between is newer than the read.
+		// Load the BulkDeletes before opening the iterator. Otherwise one could finish in between, and the reader would
+		// see neither it nor its tombstones. One that is added in between is harmless, because it is newer than the
+		// read.
 		pending := s.pending()
 		if s.beforeViewHook != nil {
 			s.beforeViewHook()

@@ -85,8 +85,8 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 // head returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
 func (s *Store) head() int64 {
-	// Compactions are cluster-wide, so one can pass this group's last change. It takes effect only after all earlier
-	// changes are applied.
+	// Compactions are cluster-wide, so the compacted revision can be above this group's last change. It is safe to read
+	// there, because a compaction takes effect only after all earlier changes are applied.
 	return max(s.Revision(), s.Compacted())
 }
 

@@ -25,7 +25,7 @@ type bulkKeys struct {
 	// earlier holds the pending bulk deletes whose revisions are lower than that of bulkKeys.d.
 	earlier bulkDeletes
 	begun   bool
-	// visitSpared makes next stop at spared keys too.
+	// visitSpared makes [bulkKeys.next] visit spared keys too.
 	visitSpared bool
 	// spared is set if the current key is in the lease index, but was deleted or detached before d.
 	spared bool
@@ -187,8 +187,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: hold s.commitMu until d.at is updated. Batch.Commit leaves the lease index rows after d.at for this scan
-		// to delete, so a row that the scan had already passed would stay forever.
+		// NB: hold s.commitMu until d.at is updated. Batch.Commit relies on this scan to delete the lease index rows
+		// after d.at. Without the lock, the scan might already have passed such a row, which would then stay forever.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {

@@ -2,9 +2,9 @@ package mvcc
 
 import "context"
 
-// HashTail lets a member report the hash at the compacted revision, as etcd does. It saves the checksum of the changes
-// between the last two compactions, the tail, before [Store.Scrub] deletes any. The older versions in the hash, the
-// head, can be read later.
+// HashTail lets a member report the hash at the compacted revision, as etcd does. That hash has two parts. The head
+// covers the surviving versions up to the previous compaction, which can be read later. The tail covers the changes
+// between the two compactions. A HashTail saves their checksum before [Store.Scrub] deletes any.
 type HashTail struct {
 	// From is the revision of the previous compaction. The checksum covers the changes after it.
 	From int64
@@ -18,8 +18,8 @@ type HashTail struct {
 	isFullHash bool
 }
 
-// NewHashTail hashes the changes between the previous compaction and a new one. It returns nil if the new one is
-// already scrubbed, or if the stores are scrubbed up to different revisions.
+// NewHashTail hashes the changes between the previous compaction and a new one. Call it before the new one is scrubbed.
+// It returns nil if that scrub is done, or if the stores are scrubbed up to different revisions.
 //
 // REQUIRES: all changes up to the new compaction are applied, and [Store.Scrub] is not running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
