@@ -101,7 +101,7 @@ func (m *Model) Do(op evaluate.Op) (evaluate.Result, error) {
 	case *evaluate.Txn:
 		return m.run(op)
 	case *evaluate.Range, *evaluate.Put, *evaluate.DeleteRange:
-		// Run the op as a txn. But outside a txn, a negative revision means the latest.
+		// Run the op as a txn, with one difference: outside a txn, a negative revision means the latest.
 		if r, ok := op.(*evaluate.Range); ok && r.Revision < 0 {
 			head := *r
 			head.Revision = 0

@@ -78,8 +78,9 @@ type Replay struct {
 	UpTo int64
 	// Witness returns the store's events at a revision. It may be nil if acknowledged calls account for all revisions.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
-	// Crash is the logical time of a crash, or 0. One group may lose an unacknowledged change while another keeps a
-	// later one. The replay tolerates such a gap, and excuses calls that may have seen the lost change.
+	// Crash is the logical time of a crash, or 0. In a crash, one group may lose an unacknowledged change while another
+	// keeps a later one. If Crash is set, the replay tolerates such a gap, and excuses calls that may have seen the
+	// lost change.
 	Crash int64
 	// Compacted is the store's compacted revision, or 0. It shows whether an unanswered Compact took effect.
 	Compacted int64
@@ -387,8 +388,8 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt copies the compacted revision and the uncertain leases from target. A replay cannot infer them, because
-// compactions and grants create no revision.
+// Adopt copies the compacted revision and the uncertain leases from target. Compactions and grants create no revision,
+// so a replay cannot tell whether unanswered ones took effect.
 func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 	if m.compacted = target.Compacted(); m.compacted == 0 {
 		m.compacted = -1
