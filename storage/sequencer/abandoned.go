@@ -92,7 +92,7 @@ type survey struct {
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
-	// decision holds the revisions of that change in each group other than core.
+	// decision holds the revisions that the change with decisionID has in each group other than core.
 	decision map[mvcc.GroupID][]int64
 	// decidedBy maps revisions to the IDs of the committed decisions that are known to own them.
 	decidedBy map[int64]uint64
@@ -231,8 +231,8 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
-	// Had cand been committed, a newer epoch would have completed it in all its groups before writing, and would have
-	// continued above its revisions.
+	// Look for a newer epoch that has ignored cand. Had cand been committed, that epoch would have completed cand in
+	// every affected group before writing, and would have used only higher revisions.
 	for _, first := range s.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index

@@ -137,8 +137,8 @@ func (s *Sequencer) maybeStartRoundLocked() {
 		if c.isPause {
 			break
 		}
-		// NB: determine the groups only now, between rounds. An earlier round can add to them, for example by using a
-		// lease in a new group.
+		// NB: determine the request's groups only now, between rounds, because an earlier round can add to them. For
+		// example, a lease revocation needs every group that uses the lease.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
