@@ -79,8 +79,8 @@ func managerOfProtobuf(unknown []byte) string {
 	return name
 }
 
-// find returns the content of the first length-delimited field with the given number, and the rest of the message. Both
-// are nil if the field is absent or the message is damaged.
+// find looks for the first length-delimited field with the given number. It returns the bytes after the field, and the
+// field's content. Both are nil if the field is absent or the message is damaged.
 func find(message []byte, field protowire.Number) (rest, content []byte) {
 	for len(message) > 0 {
 		num, kind, n := protowire.ConsumeTag(message)

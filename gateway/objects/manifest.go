@@ -69,7 +69,8 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 		}
 	case "Secret/":
 		if obj.Object["type"] == string(corev1.SecretTypeServiceAccountToken) {
-			// The token controller issues a new token, but deletes the Secret if the service account's UID is stale.
+			// Drop the token, because the token controller issues a new one. Drop the service account's UID too: a
+			// stale UID makes the controller delete the Secret.
 			delete(obj.Object, "data")
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", corev1.ServiceAccountUIDKey)
 		}

@@ -30,7 +30,8 @@ type directAuthenticator struct{ *Config }
 // proxiedUser is the header that holds the client's user name in a request that kube-apiserver has proxied.
 const proxiedUser = "X-Remote-User"
 
-// errAnonymous refuses a direct request without credentials, which would circumvent kube-apiserver's RBAC.
+// errAnonymous refuses a direct request without credentials if Config.Kubeconfig is set. Serving it would circumvent
+// kube-apiserver's RBAC.
 var errAnonymous = errors.New("credentials are required because --operators-kubeconfig is set: connect through " +
 	"kube-apiserver, present a client certificate, or log in as a Pebbledash user")
 

@@ -39,7 +39,7 @@ type counter struct {
 	clock    clock.Clock
 	// paths maps the name of each resource to the prefix of its keys.
 	paths sync.Map
-	// shares holds the shares of the last count, by resource name.
+	// shares holds the last count's totals per namespace and field manager, by resource name.
 	shares atomic.Pointer[map[string]shares]
 
 	// mu guards the fields below, and is held during a count.
@@ -56,9 +56,10 @@ type tally struct {
 	managers   map[string]*v1alpha1.Share
 }
 
-// load counts the keys, and returns a StoredResource for each resource. Until c.again, it repeats its last result.
+// load counts the keys, and returns a StoredResource for each resource. Until the next count is due, it repeats its
+// last result.
 //
-// It ignores the request's context, or a count that outlasts the clients' timeout would start over forever.
+// It ignores the request's context. Otherwise a count that outlasts the clients' timeout would start over forever.
 func (c *counter) load(context.Context) ([]object, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
