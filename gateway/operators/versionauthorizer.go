@@ -48,8 +48,8 @@ func (a *versionAuthorizer) resource(path string) schema.GroupResource {
 	return allResources
 }
 
-// check fails unless the user may read the resource or object that q names. visible reports whether they may read a
-// key.
+// check fails unless the user may read the resource or object that q names. The returned function reports whether they
+// may read a key.
 func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
 	if !ok {

@@ -351,8 +351,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// First finish the key at which the previous page stopped.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// If this one key has no history, h.Since is just the last compaction. Do not report that for a query of
-			// all resources.
+			// h.Since must hold for the whole result, but this read covers one key. If that key has no history, h.Since
+			// is just the last compaction, which is wrong for a query of all resources.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
@@ -396,7 +396,8 @@ func (p *page) span() member.VersionsRequest {
 	return r
 }
 
-// visible reports whether the query selects key and the caller may read it. Other keys never reach the continue token.
+// visible reports whether the query selects key and the caller may read it. Other keys never reach the page, so the
+// continue token cannot reveal them.
 func (p *page) visible(key []byte) (bool, error) {
 	if at := objectRefOf(p.prefix, key); at == nil || !p.wants(at) {
 		return false, nil

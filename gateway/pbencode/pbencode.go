@@ -60,8 +60,8 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the size from which [Event] lets append allocate the space for a value. Unlike make, append does not
-// zero the memory first.
+// largeValue is the value size from which [Event] allocates with append() instead of make(), which would first zero the
+// memory.
 const largeValue = 16 << 10
 
 // Event encodes ev without PrevKv, tag and length. It also returns a copy of ev.Kv that shares no memory with ev.
