@@ -219,7 +219,8 @@ func askPage(ctx context.Context, server process.Cluster, at string) (sample, er
 // placeholder is the HTML attribute that marks a page whose content is not ready. A browser reloads that page.
 const placeholder = "data-again"
 
-// firstContent fetches a page until it has content. It returns the total time up to the last response's headers.
+// firstContent fetches a page until it has content. It returns the time from the first request to the last response's
+// headers.
 func firstContent(ctx context.Context, at string) (time.Duration, error) {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, at, http.NoBody)
 	if err != nil {

@@ -32,8 +32,8 @@ type Config struct {
 	From, To int
 	// Key returns key i.
 	Key func(i int) []byte
-	// Stride makes a transaction put the keys i, i+Stride, i+2*Stride and so on; 0 means 1. It keeps a transaction
-	// within one resource if Key cycles through several.
+	// Stride makes a transaction put the keys i, i+Stride, i+2*Stride and so on; 0 means 1. For example, if Key
+	// alternates between pods and nodes, a Stride of 2 puts only pods or only nodes in each transaction.
 	Stride int
 	// Value returns the value of key i, of about ValueBytes bytes. If Value is nil, values are random.
 	Value      func(i int) []byte
