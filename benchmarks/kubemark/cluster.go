@@ -130,7 +130,7 @@ func (c *cluster) alive() error {
 func (c *cluster) stop() error {
 	var errs []error
 	for i := len(c.others) - 1; i >= 0; i-- {
-		// Kill them, because hollow nodes cannot stop gracefully and the others are slow to stop.
+		// Kill the process. Hollow nodes cannot stop gracefully, and the controllers and the scheduler stop slowly.
 		errs = append(errs, c.others[i].kill())
 	}
 	if c.apiserver != nil {

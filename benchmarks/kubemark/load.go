@@ -193,7 +193,8 @@ func (l *load) configMaps(ctx context.Context, n int) {
 	_ = c.do(ctx, "delete configmaps", http.MethodDelete, all+"/"+name, nil, nil)
 }
 
-// stampedObjects is the number of objects that stamp cycles through, so that updates of one object do not overlap.
+// stampedObjects is the number of objects that load.stamp cycles through. It is large enough that updates of one object
+// do not overlap.
 const stampedObjects = 20
 
 // stamp writes the current time into a watched ConfigMap, so that the watcher can measure its lag.

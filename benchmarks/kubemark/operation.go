@@ -40,7 +40,7 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Negate the failures so far. settleFailures adds the later total, which leaves the step's own.
+	// To count only this step's failures, start at minus the current total. settleFailures adds the later total.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

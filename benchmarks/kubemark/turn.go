@@ -35,7 +35,7 @@ type result struct {
 	answered, failed     int           // counts of the load's calls, by outcome
 	// requests holds kube-apiserver's request durations, by kind.
 	requests map[string]exposition.Histogram
-	// promised is like requests, but comes from sliHistogram.
+	// promised holds the request durations from sliHistogram, by kind.
 	promised map[string]exposition.Histogram
 	// storage holds the durations of requests to the store, by operation and resource.
 	storage              map[string]exposition.Histogram
