@@ -315,7 +315,7 @@ func (r *run) renew(ctx context.Context, i int, due time.Time) error {
 	return err
 }
 
-// update writes the status of a pod, or sometimes of a node. It causes conflicts at the observed rate.
+// update writes the status of a pod, or sometimes of a node. It causes conflicts as often as in a real cluster.
 func (r *run) update(ctx context.Context, i int, due time.Time) error {
 	stale := i*observedConflicts%observedUpdates < observedConflicts
 	one, value := r.resources[pods], documents.Pod

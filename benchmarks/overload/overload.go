@@ -230,7 +230,7 @@ func renew(ctx context.Context, c *client) error {
 	})
 }
 
-// storm runs the clients that create events. They use WaitForReady, because an overloaded server accepts slowly.
+// storm runs the clients that create events. They use WaitForReady, because connecting to an overloaded server is slow.
 func storm(ctx context.Context, c *client) error {
 	conns, err := dial(c.address, writersConns)
 	if err != nil {
