@@ -114,7 +114,7 @@ func runProxies(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// measureProxy measures puts through p on a new server, while the calls in u are left unread.
+// measureProxy measures puts through p on a new server, while the responses to the calls in u are left unread.
 func (t *turn) measureProxy(ctx context.Context, p proxy, u unread) (err error) {
 	server, stop, err := t.start(ctx)
 	if err != nil {
