@@ -220,7 +220,8 @@ backup.`
 			return err
 		}
 		if len(ids) == 0 {
-			// Prune would delete every file, but the manifests may only be on an unmounted volume, or not copied yet.
+			// Do not prune, because that would delete every file. The manifests may be on an unmounted volume, or not
+			// copied yet.
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed; "+
 				"to delete the files of a failed first backup, empty the repository by hand")
 			return err

@@ -40,8 +40,8 @@ type configError struct{ error }
 // Unwrap returns the underlying error.
 func (e configError) Unwrap() error { return e.error }
 
-// stopLimit is how long the command may take to stop; Kubernetes kills a pod after 30 seconds. Only a stalled disk
-// delays the command this long.
+// stopLimit is how long the command may take to stop. It is below the 30 seconds after which Kubernetes kills a pod.
+// Only a stalled disk delays the command this long.
 const stopLimit = 25 * time.Second
 
 // Main runs the command and returns the process's exit code. Once ctx is done, Main returns within stopLimit.

@@ -44,7 +44,7 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			case "":
 			case service.scheme:
 				if found.Self != "" && found.Self != host {
-					// Each of the two records would become a voter, and one of those would never start.
+					// Two records point to this member. Both would become voters, but only one voter would ever start.
 					return Cluster{}, fmt.Errorf("--discovery-srv=%s lists this member twice, as %s and %s: remove one of the records",
 						cfg.SRV, found.Self, host)
 				}
