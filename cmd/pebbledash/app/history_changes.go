@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// formatSummary returns the summary of r, escaped for a terminal. It must be a table's last column, because colour
-// codes break the alignment.
+// formatSummary returns the summary of r, escaped for a terminal. Put the summary in a table's last column, because
+// colour codes break the alignment.
 func formatSummary(r *historyclient.Record, coloured bool) string {
 	text := printable([]byte(r.Summary()))
 	if !coloured {

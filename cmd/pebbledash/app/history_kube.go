@@ -103,7 +103,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		}
 	}
 	if k.rejectOldMembers {
-		// Send FieldChanged even if it is false, because old members reject it.
+		// To make old members fail, send FieldChanged even if it is false. They reject that selector.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}
@@ -137,8 +137,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 	return nil
 }
 
-// resourceOf returns the name of t's resource for a field selector. It turns widgets.v2.example.com into
-// widgets.v1.v2.example.com, or the server would take the group's "v2" for the API version.
+// resourceOf returns the name of t's resource for a field selector. In widgets.v2.example.com, the server would take
+// "v2" for the API version. So such a name gets an explicit version: widgets.v1.v2.example.com.
 func (k *kubeHistory) resourceOf(t *target) string {
 	exact, err := objects.PathOfStored(t.resource)
 	parsed, _ := route.PathOf(objects.Resource(t.resource))

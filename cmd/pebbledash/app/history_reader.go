@@ -436,7 +436,7 @@ func (hr *historyReader) definitions(f *historyFlags, name string) (found []obje
 			return nil
 		})
 	}
-	// Reading all CRDs can be slow, so first try name as a CRD's own name, plural.group.
+	// Reading all CRDs can be slow, so first look for one with exactly this name. CRDs are named plural.group.
 	if strings.Contains(name, ".") {
 		err = look(strings.ToLower(name))
 	}
