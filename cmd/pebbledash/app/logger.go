@@ -40,7 +40,8 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 				return nil, nil, errors.Join(fmt.Errorf("cannot open log: %w", err), files.Close())
 			}
 			if cfg.Rotation != nil {
-				// The rotating writer opens the file itself, but lazily. f only detects a bad path at startup.
+				// The rotating writer opens the file on its first write. f was opened only to detect a bad path at
+				// startup.
 				r := rotated(output, cfg.Rotation)
 				files, writers = append(files, f, r), append(writers, r)
 				break

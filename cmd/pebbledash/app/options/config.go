@@ -127,8 +127,8 @@ type CompletedConfig struct {
 	// GroupQuotaBytes holds the quotas of individual groups.
 	GroupQuotaBytes map[string]int64
 
-	// CompactionPeriod or CompactionRevisions sets how much automatic compaction retains. If both are 0, it is
-	// disabled.
+	// Automatic compaction retains either a period (CompactionPeriod) or a number of revisions (CompactionRevisions).
+	// It is disabled if both are 0.
 	CompactionPeriod    time.Duration
 	CompactionRevisions int64
 
