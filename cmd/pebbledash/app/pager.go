@@ -54,7 +54,7 @@ func screenOf(out io.Writer, environ []string) *screen {
 		s.pager = pager
 	}
 	if _, given := env("LESS"); !given {
-		// FRX makes less exit if the text fits the screen, show colours, and leave the text on the screen.
+		// With FRX, the pager "less" shows colours, exits if the text fits the screen, and does not clear it.
 		s.environ = append(slices.Clone(environ), "LESS=FRX")
 	}
 	return s

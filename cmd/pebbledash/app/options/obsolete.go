@@ -12,8 +12,8 @@ import (
 // obsoleteFlag describes a flag of etcd 3.4 or later that etcd 3.7 has removed or ignores. Pebbledash still accepts it.
 type obsoleteFlag struct {
 	name string
-	// successor names the flag that receives this flag's value. The form "name=value" instead sets a fixed value if
-	// this flag is true.
+	// successor names the flag that receives this flag's value. For a boolean flag it can be "name=value", which is
+	// applied if the flag is true.
 	successor string
 	// gate is the feature gate that has replaced this boolean flag.
 	gate string

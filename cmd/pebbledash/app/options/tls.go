@@ -172,8 +172,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns the part after o.prefix of a name such as client-crl-file or peer-crl-file. The clients' prefix is
-// empty, so their result includes "client-".
+// flag returns a flag's name without o.prefix, for pairs such as --client-crl-file and --peer-crl-file. For clients
+// o.prefix is empty, so the result begins with "client-".
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
