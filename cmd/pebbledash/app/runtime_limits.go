@@ -48,7 +48,8 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 	case given:
 		return goDefault, "GOMAXPROCS is set"
 	case goDefault < processors:
-		// More threads would exhaust the CPU quota early, and the kernel would pause the process, including heartbeats.
+		// Keep Go's value. More threads would exhaust the CPU quota early, and the kernel would pause the process,
+		// including heartbeats.
 		return goDefault, "the control group has a CPU quota"
 	case goDefault < manyProcessors:
 		// With extra threads, short tasks wait less behind a list or an LSM compaction. The kernel preempts much sooner

@@ -44,7 +44,8 @@ func refuseUnknownSubcommands(cmd *cobra.Command, hint string) {
 		if len(args) == 0 || args[0] == "help" {
 			return cmd.Help()
 		}
-		// cobra would print the help and exit with 0, so a script would assume that "snapshot save" had worked.
+		// Fail on an unknown subcommand, such as "snapshot save". cobra would exit with 0, so a script would assume
+		// success.
 		return usageError{fmt.Errorf("%s has no command %q; %s", cmd.CommandPath(), args[0], hint)}
 	}
 }

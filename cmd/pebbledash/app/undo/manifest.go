@@ -32,8 +32,8 @@ var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs"
 // forCreation prepares the manifest m for recreating a deleted object. It adds finalizers, and any [assignedFields]
 // that were set explicitly.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// A value that the control plane assigned has no field manager. For a Service, any manager will do. For a pod it
-	// must be a person, because controllers also choose nodes.
+	// Keep only the values that were set explicitly. In a Service, those are the values with a field manager. In a pod,
+	// the manager must be a person, because controllers also choose nodes.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)

@@ -65,9 +65,10 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	return element, ok
 }
 
-// choose returns the whole old field, or the current one if only controllers changed it.
+// choose returns the old field without merging. If only controllers changed the field, it returns the current one.
 func (m *merger) choose(path string, was, is field) field {
-	// The current owners last changed the field. A removed field has none, so assume that its former owners removed it.
+	// The field was last changed by its current owners. A removed field has no owners, so assume that its former owners
+	// removed it.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners
