@@ -161,7 +161,7 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	return c
 }
 
-// pointClass returns Leases for the keys of Kubernetes Lease objects and masterleases, and class for all others.
+// pointClass returns Leases for the keys of Kubernetes Lease objects and masterleases, and otherwise the given class.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
 		// Also match the bare resource path, such as /registry/leases: kube-apiserver reads that key before answering a

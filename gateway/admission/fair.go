@@ -127,7 +127,7 @@ func (f *fairQueues) first() *waiter {
 	return first
 }
 
-// dispatch removes w from its queue, and charges the queue w's estimated cost.
+// dispatch removes w from its queue, and charges the queue for w's estimated cost.
 func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q := w.queue
 	f.now = max(f.now, q.start)

@@ -94,7 +94,7 @@ func (g *gate) take(seats int64) bool {
 	}
 }
 
-// seatLocked gives seats to waiting requests until the next one does not fit. It adds them to h.
+// seatLocked gives seats to waiting requests until the next one does not fit. It adds the seated requests to h.
 func (g *gate) seatLocked(now time.Time, h *Handoff) {
 	for w := g.fair.first(); w != nil && g.take(w.seats); w = g.fair.first() {
 		g.fair.dispatch(w, now)

@@ -182,8 +182,8 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 	}
 }
 
-// applyRules skips s if a [rule] excludes its object, or if a controller rather than a person wrote it. current is nil
-// if the object was deleted.
+// applyRules skips s if a [rule] excludes its object, or if a controller wrote the object. Naming the object overrides
+// most skips. current is nil if the object was deleted.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	r := ruleFor(s.old, current)
 	if r == nil && hasRun(s.newest) {

@@ -191,7 +191,7 @@ func (s *Step) parents() (refs []Ref) {
 	return refs
 }
 
-// checkParent refuses the creation s if its parent is being deleted, or is gone (liveParent is nil).
+// checkParent refuses to create the object of s if its parent is being deleted, or is gone (liveParent is nil).
 func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructured) {
 	switch {
 	case liveParent == nil:
