@@ -106,7 +106,7 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if !wide {
 		return resp, nil
 	}
-	// Encode the answer now, while the list holds its CPU slot. gRPC would encode it outside that limit.
+	// Encode the answer now, while the list holds its CPU slot. gRPC would encode it after the slot is released.
 	resp, held = holdUntilSent(r, a.buffers, v), true
 	return resp, nil
 }

@@ -189,8 +189,8 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// A delete with a body ignores ?dryRun. This one shows no body, but the audit policy may have omitted it. A
-	// recorded response proves that the policy keeps bodies.
+	// For a delete, ?dryRun counts only if the request has no body. The event shows none, but the audit policy may omit
+	// bodies. A recorded response proves that the policy keeps them.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 
