@@ -64,8 +64,8 @@ const (
 	tableRequests = 'r'
 )
 
-// durationClasses holds the longest duration of each class of requests. Rows are sorted by end time, so Find must scan
-// that far past its interval. The classes keep this scan short for most requests.
+// durationClasses groups requests by their maximum duration, to keep Find's scans short. Rows are sorted by end time,
+// so Find must scan past its interval by each class's maximum.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.

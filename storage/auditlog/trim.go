@@ -96,7 +96,7 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// The clock has gone back, so sequence numbers no longer show the entries' age. Keep a fixed number of entries.
+		// Sequence numbers serve as timestamps, but the clock has gone back. Keep a fixed number of entries instead.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

@@ -185,6 +185,5 @@ func DenyAll(version int64) *State {
 	return &State{version: version, enabled: true, revision: firstRevision, deniesAll: true}
 }
 
-// DeniesAll reports whether st comes from [DenyAll]. Such a State stands in for a table that cannot be read, so its
-// version might be lower than the table's.
+// DeniesAll reports whether st comes from [DenyAll], and so stands in for an unreadable auth table.
 func (st *State) DeniesAll() bool { return st.deniesAll }

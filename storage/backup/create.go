@@ -67,7 +67,8 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		// In a directory, the lock alone keeps Prune away, and older releases cannot read names with a suffix.
+		// A directory needs no generation, because its locks never expire. Also, older releases cannot read
+		// generations.
 		return ""
 	case ok:
 		return generation
@@ -86,8 +87,8 @@ func (c *Creation) Close() error { return c.lock.Close() }
 func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	ids, err := r.IDs(ctx)
 	for _, id := range slices.Backward(ids) {
-		// In a bucket, do not skip a missing manifest. A new backup would reuse an older one's files, which a Prune
-		// that has outlived its lock might still delete.
+		// In a bucket, a missing manifest is an error. Reusing an older backup's files is unsafe: a Prune whose lock
+		// has expired might still delete them.
 		if m, err := r.Manifest(ctx, id); !isDamage(err) && (!errors.Is(err, fs.ErrNotExist) || r.store.LocksExpire()) {
 			return m, err
 		}
@@ -241,8 +242,8 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	return c.checkAfterLockLoss(ctx, m)
 }
 
-// checkAfterLockLoss is called if the lock expired while m was being written. It fails if a Prune that did not see m
-// has removed one of m's files, or still could.
+// checkAfterLockLoss fails if a concurrent Prune has removed one of m's files, or still could. It is called if the lock
+// expired while m was being written.
 func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	switch err := c.checkStored(ctx, m); {
 	case errors.Is(err, errRemoved):
@@ -250,7 +251,7 @@ func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// m shares files with c.Previous. A running Prune might delete them if another process has added a newer backup.
+	// Fail if another process has added a backup. A running Prune might then delete c.Previous's files, which m shares.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()

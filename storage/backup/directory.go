@@ -61,8 +61,8 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		}
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
-			// The file may still exist. Never omit a manifest, or Prune would delete its backup's files. Never omit
-			// REPOSITORY, or a writer would overwrite it.
+			// Stat may be wrong, so list manifests and REPOSITORY anyway. Otherwise Prune could delete a backup's
+			// files, or a writer could overwrite REPOSITORY.
 			if dir == backupsName || name == labelName {
 				err = fn(name, 0)
 			}

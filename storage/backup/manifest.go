@@ -126,11 +126,10 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is the suffix of the file's name in a bucket, or "" in a directory. It is the ID of the newest backup
-	// when the file was written, or firstGeneration.
+	// Generation is the ID of the backup that was newest when the file was written, or firstGeneration. In a bucket, it
+	// ends the file's name. In a directory, it is "".
 	//
-	// It protects a backup in progress, which has no manifest yet: [Repository.Prune] spares files whose generation is
-	// the newest backup's ID.
+	// [Repository.Prune] spares files of the current generation, because a backup in progress may need them.
 	Generation string `json:"generation,omitempty"`
 }
 

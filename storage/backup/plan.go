@@ -131,8 +131,8 @@ func (l *Line) end() lineEnd {
 //
 // REQUIRES: e's line has a more recent backup than other's.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// A lower revision may mean a restore rather than a lag, so e's time must also be earlier. But the time of an
-	// Unconfirmed backup proves nothing, because its data may be stale.
+	// Compare the times too, because a restored cluster also has a lower revision. Ignore the time of an Unconfirmed
+	// backup, whose data may be stale.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -211,8 +211,8 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// A long interval may be just a pause, so look for a step whose time is out of order. If the interval is 10:00 to
-	// 15:00 and t is 10:07, that could be an earlier step at 10:10, or a later one at 10:05.
+	// Tell a clock jump from a pause: only a jump leaves steps out of time order. For example, the times 10:00, 15:00,
+	// 10:05 show a jump over 10:07.
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
