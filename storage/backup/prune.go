@@ -114,8 +114,8 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// Refuse to prune if the rule might keep an unreadable backup, which may only need another key or a newer
-		// release. The backup's age is unknown, so any time-based rule might keep it.
+		// An unreadable backup may only need another key or a newer release. Refuse to prune if the rule might keep it.
+		// Any time-based rule might, because the backup's age is unknown.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)

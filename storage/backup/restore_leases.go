@@ -12,8 +12,8 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback holds the leases that change sets mention or remove. It supplies a key's lease if live lacks it, which
-	// can happen when:
+	// fallback supplies a key's lease if the live map lacks it. It holds the leases that change sets mention or remove.
+	// It is needed when:
 	//   - The restore stops in the middle of a segment.
 	//   - The lease was revoked while the member was producing the last change set.
 	//   - Clock skew made the restore skip the segment with the grant (see [ChangesHead.OrderedAfter]).

@@ -58,8 +58,7 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// Test the age of the next newer backup, not of m: restoring any point in the last 24 hours needs one backup
-		// that is at least 24 hours old.
+		// Also keep one backup that is older than rule.Within. It is needed to restore the start of that period.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}

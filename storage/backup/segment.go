@@ -104,8 +104,8 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 
 // OrderedAfter returns a copy of h, with Time advanced if necessary so that h's segment sorts after the given [Point].
 func (h ChangesHead) OrderedAfter(previous Point) ChangesHead {
-	// A segment that changes only leases adds no revision, so its time decides its order. If the member's clock is
-	// behind, a restore would skip the segment.
+	// Segments can end at the same revision if only leases changed. They then sort by time, and a restore would skip
+	// one that is dated too early.
 	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.Revision && h.Time.Before(earliest) {
 		h.Time = earliest
 	}

@@ -250,8 +250,7 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// Start a new page with the last element of the full one. A branch needs two elements, and e may be the last to
-		// arrive.
+		// Move the last element to the new page, so that e is not alone there. A branch needs at least two elements.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key

@@ -129,9 +129,9 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// A lock has expired if it is much older than ours. So has a much newer one, because the bucket's clock may
-		// have been set back. But a lock renewed since firstListing is live, whatever its timestamp: we may have frozen
-		// after writing ours.
+		// A lock has expired if both conditions hold:
+		//   - It is unchanged since firstListing. Timestamps alone can mislead if this process froze.
+		//   - Its timestamp is far from ours, in either direction. The bucket's clock may have been set back.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
