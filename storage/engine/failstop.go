@@ -52,8 +52,8 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// abort is like fail, but also stops the deletion of files. It is only for errors that Pebble treats as fatal. After
-// other errors, Pebble should still remove partial tables from a full disk.
+// abort is like fail, but also stops the deletion of files. Use it only for errors that Pebble treats as fatal. After
+// other errors, Pebble should still delete partial tables to free disk space.
 func (fs *failStop) abort(err error) {
 	// A running LSM compaction could still delete its inputs, which a restart from an older manifest needs.
 	fs.aborted.Store(true)

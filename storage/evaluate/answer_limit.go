@@ -11,9 +11,9 @@ var ErrAnswerTooLong = errors.New("evaluate: the response exceeds the size limit
 
 type maxAnswerKey struct{}
 
-// WithMaxAnswer limits the size of the keys and values in an answer, so that the answer can be delivered. A request
-// that exceeds the limit fails with ErrAnswerTooLong. If it is a read, the caller should stream it instead. Sorted or
-// filtered reads cannot be streamed, so they are exempt.
+// WithMaxAnswer limits the total size of the keys and values in an answer. A request that exceeds the limit fails with
+// ErrAnswerTooLong. The caller should retry such a read as a stream. Sorted or filtered reads cannot be streamed, so
+// they are exempt.
 func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }

@@ -117,8 +117,8 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks stops the scan for keys to delete after about 17,000 rows: a scan checks its [boundedContext] every
-	// 1024 rows. Limiting the keys found is not enough, because the scan may skip many deleted keys.
+	// maxScanChecks limits a delete's scan to about 17,000 rows (one [boundedContext] check per 1024 rows). It limits
+	// rows rather than keys, because the scan may skip many tombstones.
 	maxScanChecks = 16
 )
 
@@ -130,7 +130,7 @@ func (r *request) listAllowance() int {
 	if r.s.limits.Listed == 0 {
 		return -1
 	}
-	// Allow a few keys beyond the limit, or every further range, however small, would become a bulk delete.
+	// Always allow a few keys, so that a small range does not become a bulk delete.
 	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
 }
 

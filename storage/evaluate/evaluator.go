@@ -55,8 +55,8 @@ type Config struct {
 	// Next hands out the next revision. It is called once for each request that changes a key, when
 	// the request can no longer fail.
 	Next func() int64
-	// NextAt reserves the given revision for a [Mirror]. It must exceed all earlier revisions. Only a [MultiGroup] has
-	// NextAt.
+	// NextAt reserves a revision for a [Mirror]. The revision must exceed all earlier ones. NextAt is set only for a
+	// [MultiGroup].
 	NextAt func(revision int64)
 	// Meanwhile is called periodically during a long evaluation, so that the caller can attend to urgent
 	// tasks. It must not call the evaluator.
@@ -165,8 +165,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// Only a [MultiGroup] can join a lease, because that writes to core. A join also proves that the lease exists,
-		// because a revocation removes the join.
+		// If the group has joined the lease, the lease exists: a revocation removes all joins. Otherwise the group must
+		// join, which writes to core and so needs a [MultiGroup].
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}

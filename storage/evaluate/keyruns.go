@@ -6,8 +6,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// keyRuns is a list of changed keys that can be searched by range. Keys often arrive in order, so each ascending run
-// gets a binary search.
+// keyRuns is a list of changed keys that can be searched by range. Keys often arrive in sorted runs, so a lookup does
+// one binary search per run.
 type keyRuns struct {
 	keys []string
 	// starts holds the index at which each sorted run begins.

@@ -56,8 +56,8 @@ func (m *MultiGroup) Begin() {
 	m.reset()
 	m.base = m.newest
 	if m.cfg.Present != nil {
-		// NB: answers must not report a revision that clients cannot see yet, so start from the visible one. The batch
-		// still sees the same data: the later revisions, up to m.base, changed only groups that it does not touch.
+		// NB: start from the visible revision, because answers must not report a later one. The batch misses no data:
+		// the revisions from there to m.base changed none of its groups.
 		m.newest = m.cfg.Present()
 	}
 	m.begin()
