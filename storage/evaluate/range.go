@@ -167,8 +167,8 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is the number of keys that a range read visits before it yields the processor. Otherwise a concurrent
-// write could wait milliseconds for preemption, each time it passes to another goroutine.
+// yieldEvery is the number of keys that a range read visits before it yields the processor. Without yielding, each
+// goroutine of a concurrent write could wait milliseconds to run.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.

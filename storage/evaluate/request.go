@@ -73,8 +73,8 @@ func (r *request) forget() {
 // REQUIRES: the request can no longer fail. A failure would leave a gap in the revisions.
 func (r *request) takeRevision(res *Result) {
 	provisionalRev := r.main
-	// NB: on a deposed sequencer, Config.Next can return a revision that the new sequencer has used. The entry will
-	// then be dropped. The call of max only keeps noteRevisions from panicking.
+	// NB: max keeps noteRevisions from panicking on a deposed sequencer, where Config.Next can return a revision that
+	// is already used. Such an entry never takes effect.
 	r.main = max(r.s.cfg.Next(), provisionalRev)
 	if r.main != provisionalRev {
 		for i := range r.changes {
@@ -107,8 +107,8 @@ func (r *request) setResultRevisions(res *Result, provisionalRev int64) {
 	case res.Revision == provisionalRev:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction's first change, so it reports the preceding revision. That revision is
-		// visible by the time the transaction is.
+		// This op ran before the transaction's first change, so it reports the preceding revision. Clients can read
+		// that revision once the transaction is visible.
 		res.Revision = r.main - 1
 	}
 	if r.multiOp && r.main != provisionalRev {

@@ -206,8 +206,8 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// A read at an explicit revision sees only applied changes, so it must wait for those in flight. Checking r.s is
-	// enough: a group's [Evaluator] and the [MultiGroup] never both have changes in flight.
+	// A read at an explicit revision sees only applied changes, so it must wait for those in flight. Only this stage
+	// can have any: a group's [Evaluator] and the [MultiGroup] take turns.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}

@@ -202,8 +202,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Answer only now that the effects are readable, even if a request changed nothing. If a failed compare returns a
-	// new value, the client's next read must not return the old one.
+	// Answer only after the effects are readable. Even a failed compare must wait: it may return a new value, which the
+	// client's next read must see too.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {

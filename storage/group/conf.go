@@ -210,8 +210,8 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 
 // isLastVoter reports whether this replica has been removed, and member id is the only voter left.
 //
-// That member needs our vote until it learns that the removal is committed. A removed replica never campaigns, so
-// refusing would leave the group leaderless forever (testdata/last-voter.txt).
+// That member needs our vote until it learns that the removal is committed. Without the vote the group would stay
+// leaderless, because a removed replica never campaigns (testdata/last-voter.txt).
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
