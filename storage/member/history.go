@@ -226,8 +226,8 @@ func completeFrom(
 	return rev, revTime, len(all) > 0
 }
 
-// checkNotDropped returns ErrVersionsDropped if a finished read is less complete than its header h announced. oldExtent
-// is the [extent] from before the read.
+// checkNotDropped returns ErrVersionsDropped if versions that the header h promised were dropped during the read.
+// oldExtent is the [extent] from before the read.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
@@ -246,8 +246,8 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept returns the resources in span whose history is off, if a read from the given revision might miss their
-// versions. Without a history store it returns nil, because [VersionsHead.Since] then applies to all resources.
+// notKept returns the value of [VersionsHead.NotKept] for a read of span. Without a history store it returns nil,
+// because [VersionsHead.Since] then applies to all resources.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil

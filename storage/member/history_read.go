@@ -293,8 +293,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes from w the versions that only seem current at From, because their key's deletion fell into a gap in
-// the history.
+// hideStale removes from w the versions that wrongly seem current at From. This happens if a gap in the history hides a
+// key's deletion.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -302,9 +302,9 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// A gap between v and From may hide a deletion. The history holds only replaced versions, so if the key
-				// has no version after From, the key was deleted in the gap. The same holds if its next version is a
-				// put with another create revision.
+				// Check whether the key was deleted in the gap between v and From. Some change has replaced v, so look
+				// for the key's first version after From. The key was deleted if there is none, or if it is a put with
+				// another create revision.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},

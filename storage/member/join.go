@@ -65,8 +65,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 	return json.Marshal(answer)
 }
 
-// awaitReplay waits until core's log is replayed, and reloads the member list. Until then, the list may lack client
-// URLs, so a member that has lost its data could rejoin as new (see [hasServed]).
+// awaitReplay waits until core's log is replayed, and reloads the member list. [hasServed] needs the replayed list to
+// keep a member that has lost its data from rejoining as new.
 func (ms *membership) awaitReplay(ctx context.Context) error {
 	stored, _, _ := ms.backend.core.log.InitialState()
 	for ms.backend.core.AppliedIndex() < stored.GetCommit() {

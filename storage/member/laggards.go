@@ -134,8 +134,8 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 	return behind
 }
 
-// needsSnapshot reports whether the last snapshot for member id in the given term failed. It is false during a
-// transfer, when the receiver itself declines to become the sequencer (see serveAppliedIndexes).
+// needsSnapshot reports whether the last snapshot for member id in the given term failed. It is false while a snapshot
+// is being sent. serveAppliedIndexes covers that case.
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -143,8 +143,8 @@ func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// updateProgress records each laggard's progress, and forgets those that have caught up or are gone. The leader keeps
-// the entries after caughtUpIndex in any case.
+// updateProgress records each laggard's progress, and forgets those that are gone or have caught up. caughtUpIndex is
+// where the log would be truncated without laggards.
 func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

@@ -233,9 +233,9 @@ func (p *leaderPlacer) abandonDeposed() {
 		p.leader[0], p.electedAt = leader, now
 	}
 	for _, id := range p.backend.core.Replicas().Voters {
-		// Keep waiting for a sequencer that was only demoted, because it can report which writes had no effect. It
-		// falls silent after the election, because followers send each other no raft messages. A dead one fell silent
-		// well before.
+		// Give up only on a member that fell silent well before the election. A live former sequencer falls silent
+		// after it, because followers exchange no raft messages. Wait for its answers, which tell which writes had no
+		// effect.
 		wasOverdue := p.network.silentTicks(id)-int(now-p.electedAt) > p.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && p.network.isSilent(id) {
 			p.network.peers.Abandon(id, isForSequencer)
