@@ -43,8 +43,8 @@ type membership struct {
 	members []Info
 	// removed holds the IDs of all former members.
 	removed map[uint64]bool
-	// refused holds the former members that must not connect. A member is added only once no group can need its vote
-	// (see stillNeeded).
+	// refused holds the former members that must not connect. It omits those whose votes a group may still need (see
+	// stillNeeded).
 	refused map[uint64]bool
 }
 

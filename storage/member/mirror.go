@@ -13,7 +13,7 @@ const (
 )
 
 // loadMirroring reads from [MirrorTable] whether a migration is running. It runs before a change to the table is
-// acknowledged, so later requests see the change. [evaluate.Mirror] waits for earlier writes.
+// acknowledged, so later requests see the change. Writes already under way are safe: [evaluate.Mirror] waits for them.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {
@@ -24,8 +24,8 @@ func (m *Member) loadMirroring() error {
 	return m.maybePauseLeases()
 }
 
-// mirrorBase returns the revision below which a migration may have missed versions because the source had compacted
-// them. It returns 0 if there is none.
+// mirrorBase returns the revision from which a migration has copied every version, or 0. The source may have compacted
+// earlier versions.
 func (rs *records) mirrorBase() (base int64, err error) {
 	_, rows, err := rs.read(MirrorTable)
 	for _, row := range rows {

@@ -90,8 +90,8 @@ func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) ||
 // heardFrom records that a raft message has arrived from a member.
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
-// expectAll lets [network.isSilent] report the connected peers that have never sent a raft message. A new sequencer
-// calls it, because followers do not hear from each other.
+// expectAll starts counting [network.silentTicks] for connected peers that have sent no raft message yet. A new
+// sequencer needs this: as a follower, it heard only from leaders.
 func (nw *network) expectAll() {
 	for _, id := range nw.connectedMembers() {
 		nw.lastHeard.LoadOrStore(id, nw.ticks.Load())

@@ -43,7 +43,8 @@ func (m *Member) open(ctx context.Context) error {
 	if m.backend.routes, err = route.Decode(m.id.Routes); err != nil {
 		return err
 	}
-	// Make room before opening the databases, in case the disk is full. The leader resends partly received snapshots.
+	// Free space before opening the databases, in case the disk is full. Partial snapshots can go: the leader resends
+	// them.
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
 		return err
 	}

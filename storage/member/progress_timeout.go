@@ -10,12 +10,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// progressTimeoutKey marks the context of a request that may delete many keys. Such a request has no fixed timeout.
-// With one, a slow delete could be reported as failed and then succeed.
+// progressTimeoutKey marks the context of a request that may delete many keys. Such a request times out only if
+// progress stops. A fixed timeout could report a failure for a delete that later succeeds.
 
 type progressTimeoutKey struct{}
 
-// hasProgressTimeout reports whether the request in ctx has no fixed timeout, and times out only if progress stops.
+// hasProgressTimeout reports whether ctx is marked with [progressTimeoutKey].
 func hasProgressTimeout(ctx context.Context) bool { return ctx.Value(progressTimeoutKey{}) != nil }
 
 // withProgressTimeout runs fn with the request timeout, which it extends while the sequencer makes progress.

@@ -27,8 +27,8 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// Clients may have seen a revision above the closed one. Read at that revision if the groups have applied it, so
-	// that clients do not see the revision go back. Only a former sequencer knows which changes are still unapplied.
+	// A former sequencer may have shown clients a revision above the closed one. Read at the shown revision if the
+	// groups have applied it, so that clients do not see the revision go back.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil

@@ -90,7 +90,8 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Use no timeout. Each retry would wait for a later index, so a lagging member might never catch up.
+	// Wait without a timeout. A timeout would restart the wait at a later index, which a lagging member might never
+	// reach.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }
 
