@@ -108,7 +108,7 @@ func asRetryable(err error) error {
 // remote returns the sequencer's ID, or 0 if the sequencer is unknown, silent, or this member.
 func (sl *sequencerLink) remote() uint64 {
 	leader := sl.backend.core.Status().Leader
-	// A write that is sent to a dead leader fails, but one that waits here can go to the next leader.
+	// Avoid a silent leader. A write sent to it could fail, but an unsent write can go to the next leader.
 	if leader == sl.id.MemberID || sl.network.silentTicks(leader) > sl.cfg.ElectionTicks/2 {
 		return 0
 	}

@@ -162,7 +162,7 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach removes the stale rows of d.Lease from the lease index, as the dropped bulk delete d would have done.
+// detach removes the stale rows of d.Lease from the lease index. They were left for d to remove, but Adopt drops d.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {

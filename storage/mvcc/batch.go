@@ -465,8 +465,8 @@ func (b *Batch) commitBulk() error {
 
 // commitRows commits and closes a Pebble batch. Only the applying goroutine may call it.
 func (s *Store) commitRows(rows *engine.Batch) error {
-	// Keep WriteTombstones from writing during the commit. The check needs no lock, because only this goroutine adds
-	// BulkDeletes.
+	// Keep WriteTombstones from writing during the commit. Checking s.pending before locking is safe, because only this
+	// goroutine adds BulkDeletes.
 	if len(s.pending()) > 0 {
 		s.commitMu.Lock()
 		defer s.commitMu.Unlock()

@@ -168,9 +168,8 @@ func (s *Store) pending() bulkDeletes {
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		ingestsAtStart := s.ingestCount.Load()
-		// Load the BulkDeletes before opening the iterator. Otherwise one could finish in between, and the reader would
-		// see neither it nor its tombstones. One that is added in between is harmless, because it is newer than the
-		// read.
+		// Load the BulkDeletes before opening the iterator. Otherwise the reader could miss both a BulkDelete that has
+		// just finished and its tombstones. BulkDeletes added after the load are too new to affect the read.
 		pending := s.pending()
 		if s.beforeViewHook != nil {
 			s.beforeViewHook()
