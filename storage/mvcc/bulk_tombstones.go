@@ -187,8 +187,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: hold s.commitMu until d.at is updated. Batch.Commit relies on this scan to delete the lease index rows
-		// after d.at. Without the lock, the scan might already have passed such a row, which would then stay forever.
+		// NB: hold s.commitMu from this scan until d.at is updated. Batch.Commit leaves stale lease index rows after
+		// d.at for the scan to delete. If the scan ran ahead of d.at, such a row could stay forever.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -324,8 +324,8 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether a key was put with the same lease after its bulk delete at minRev. The key's versions
 // begin at seekKey.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
-	// Check every version back to the newest fully applied one. A partly written long entry may still revoke that
-	// version's lease, and must then find the key in the lease index (TestTombstonesAmidLongEntry).
+	// The newest version may belong to a partly written long entry, so check back to the last applied version. The
+	// entry may still revoke the applied version's lease, and needs its lease index row (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

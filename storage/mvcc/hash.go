@@ -22,8 +22,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV, but for several stores. It uses and returns their highest compacted revision, or
-// minCompacted if that is higher.
+// HashKV is like Store.HashKV, but for several stores. It treats them all as compacted at maxCompacted: their highest
+// compacted revision, but at least minCompacted.
 //
 // REQUIRES: all changes up to rev are applied.
 func HashKV(

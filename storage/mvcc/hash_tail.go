@@ -2,9 +2,9 @@ package mvcc
 
 import "context"
 
-// HashTail lets a member report the hash at the compacted revision, as etcd does. That hash has two parts. The head
-// covers the surviving versions up to the previous compaction, which can be read later. The tail covers the changes
-// between the two compactions. A HashTail saves their checksum before [Store.Scrub] deletes any.
+// HashTail lets a member report the hash at the compacted revision, as etcd does. That hash has two parts:
+//   - The head covers the surviving versions up to the previous compaction. It can be computed later.
+//   - The tail covers the changes between the two compactions. A HashTail saves it before [Store.Scrub] runs.
 type HashTail struct {
 	// From is the revision of the previous compaction. The checksum covers the changes after it.
 	From int64
@@ -33,7 +33,7 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	}
 	var h hasher
 	first := t.From + 1
-	// If no key is left, the head includes versions that the scrub will delete (see [HashKV]), so hash it now too.
+	// If no key is left, hash the head now too. It then covers versions that the scrub will delete (see [HashKV]).
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}

@@ -23,8 +23,8 @@ func appendLease(dst []byte, ttl, remaining int64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(ttl)), uint64(remaining))
 }
 
-// lostTTL is the minimum TTL, in seconds, to assume if the stored TTL is 0. Pebbledash release c6eac26 could erase the
-// TTL when it wrote a lease checkpoint. By default, only leases longer than lostTTL get checkpoints.
+// lostTTL is the minimum TTL, in seconds, to assume if the stored TTL is 0. Lease checkpoints of release c6eac26 could
+// erase the TTL. It was probably above lostTTL, because by default shorter leases get no checkpoints.
 const lostTTL = 300
 
 func splitLease(row []byte) (ttl, remaining int64, err error) {

@@ -44,16 +44,16 @@ func versionBytes(key []byte, record int) int64 {
 	return int64(fixed + 2*len(key) + record)
 }
 
-// Bytes returns the uncompressed size of the stored versions, to which quotas apply. It differs between replicas only
-// by their scrubs' progress.
+// Bytes returns the uncompressed size of the stored versions. Quotas apply to it. Replicas agree on it once their
+// scrubs finish.
 func (s *Store) Bytes() int64 { return s.bytes.Load() }
 
 // loadBytes recomputes the result of Bytes from the stored counters.
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed
-	// Store the difference as one value. A reader of two separate counts could pair a new one with an old one, and
-	// wrongly find the quota exceeded.
+	// Publish the size as one atomic value. With separate counters, a reader could see only one updated, and wrongly
+	// find the quota exceeded.
 	s.bytes.Store(s.applied.Written - freed)
 	return err
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Records have no revisions. Instead, each table has a version that counts its changes, in the row with the empty key.
+// Records have no revisions. Instead, each table has a version that counts its changes. It is stored under the empty
+// key.
 
 // RecordWrite sets or deletes one row of a table of records.
 type RecordWrite struct {
