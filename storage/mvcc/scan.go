@@ -263,8 +263,8 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// Value, CreateRevision, Version and Lease take no more bytes in protobuf than in the row. Add Key, ModRevision,
-	// tags and length prefixes.
+	// The row's length is an upper bound for Value, CreateRevision, Version and Lease in protobuf. Add Key,
+	// ModRevision, tags and length prefixes.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()

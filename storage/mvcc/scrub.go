@@ -30,8 +30,8 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // could miss versions.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom returns the lowest revision at which a read cannot miss scrubbed versions. Call it after a read, to
-// check that the read missed nothing. Unlike [Store.Scrubbed], it advances before the versions are deleted.
+// CompleteFrom returns the lowest revision that is still fully readable. Call it after a read, to check that the read
+// missed nothing. Unlike [Store.Scrubbed], it advances before Scrub deletes the versions.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
 // Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes, not the number of
@@ -52,8 +52,8 @@ func (s *Store) ScrubTo(rev int64, stepRows int, pause func() bool) error {
 	return nil
 }
 
-// scrubLimit returns the revision up to which Scrub may run. It is below any pending BulkDelete, whose tombstones Scrub
-// needs.
+// scrubLimit returns the revision up to which Scrub may run. Scrub cannot pass a BulkDelete until its tombstones are
+// written.
 func (s *Store) scrubLimit(to int64) int64 {
 	to = min(to, s.compacted.Load())
 	if l := s.pending(); len(l) > 0 {
@@ -107,8 +107,8 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound scrubs one range of revisions, in steps. Each step must act as a small compaction (doc.go, invariant 4),
-// because a restarted store accepts reads from the last scrubbed revision on.
+// scrubRound scrubs one range of revisions, in steps. Each step must leave its last revision readable, including the
+// tombstones (doc.go, invariant 4). After a restart, the store accepts reads at that revision.
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
@@ -148,8 +148,7 @@ type scrubChange struct {
 func (r *scrubRound) prepare(limit int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
-		// A round deletes tombstones too, except those at the round's last revision. So revisit the last revision of
-		// the previous round.
+		// Include r.from, the previous round's last revision. Its tombstones have not been deleted yet.
 		LowerBound: s.group.revsKey(nil, Revision{Main: r.from}),
 		UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1}),
 	})

@@ -15,8 +15,8 @@ type Keeper interface {
 	BeginRound(from, to int64)
 	// MaxRoundBytes returns the approximate limit on the bytes that Keep receives between BeginRound and EndRound.
 	MaxRoundBytes() int64
-	// BatchEnd returns the last revision of the batch that starts at rev. The scrub sorts each batch by key, so
-	// versions that must not mix need separate batches.
+	// BatchEnd lets the Keeper split a round into batches, which are sorted separately. It returns the last revision of
+	// the batch that starts at rev.
 	BatchEnd(rev int64) (last int64)
 	// Wants reports whether to keep a version of key. freedAt is the first compaction revision that frees the version.
 	// For example, a key is put at revision 3 and deleted at 7. freedAt is 7 for the put, and 8 for the tombstone.

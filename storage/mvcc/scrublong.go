@@ -9,9 +9,9 @@ import (
 
 // This file scrubs long revisions, which have too many changes for one batch.
 //
-// The first batch already records the revision as scrubbed. Otherwise a restarted store would accept reads at earlier
-// revisions, which now miss versions. A crash can thus leave the scrubbed revision unfinished, so the first scrub after
-// Open repeats it.
+// Once the first batch is deleted, reads at earlier revisions must be refused, even after a restart. So that batch
+// already marks the long revision as scrubbed. In case a crash interrupted the remaining batches, the first scrub after
+// Open repeats the marked revision.
 
 // scrubFrom returns the revision at which the deletion of compacted versions continues. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {

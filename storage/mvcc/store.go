@@ -47,8 +47,8 @@ type Store struct {
 	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the pending BulkDeletes. It has two writers: WriteTombstones holds both scrubMu and commitMu, and the
-	// applying goroutine holds either.
+	// bulk holds the pending BulkDeletes. To change it, WriteTombstones must hold both scrubMu and commitMu. The
+	// applying goroutine needs only one of them.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
 	// locks as changing Store.bulk.

@@ -115,8 +115,8 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack is how long ForgetTimes lets expired timestamps accumulate, so that it can delete many at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes the timestamps older than t, even if their revisions can still be read. It keeps the newest of
-// them, which dates the unstamped revisions that follow.
+// ForgetTimes deletes the timestamps older than t, even if their revisions can still be read. It keeps the last old
+// timestamp, because the unstamped revisions after it depend on it.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()

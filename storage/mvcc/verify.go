@@ -223,8 +223,8 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// Gaps are legal up to the compacted revision. A migration creates a gap and compacts in the same change,
-			// but core might not have applied that compaction yet.
+			// This gap may be legal. A migration can skip versions, and covers the gap with a compaction. Core might
+			// not have applied that compaction yet.
 			v.isUndecided = true
 			return
 		}

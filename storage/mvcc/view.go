@@ -99,7 +99,7 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// NB: read these revisions only after opening the view, or a scrub just before it would go unnoticed.
+		// NB: read these revisions after opening the view. In the other order, a scrub in between would go unnoticed.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {

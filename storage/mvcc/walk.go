@@ -92,8 +92,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: only the order of these sub-revisions is reliable. They are too low if the walk skips deleted keys that
-		// sort before span.
+		// NB: use these sub-revisions only for ordering. They can be too low, because the walk skips the keys before
+		// span.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
