@@ -41,8 +41,8 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Wait twice as long as the dialing side before closing a silent connection, so that a paused caller can still
-		// get its answers. Recovery is no slower, because a new connection replaces a dead one at once.
+		// Tolerate silence twice as long as the dialing side does, so that a paused caller can still get its answers.
+		// This does not delay reconnecting: a new connection replaces a dead one at once.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,

@@ -159,8 +159,8 @@ func (x *callContext) Err() error {
 // Done implements context.Context.
 func (x *callContext) Done() <-chan struct{} { return x.stdContext().Done() }
 
-// stdContext returns a standard context that is canceled with x. Derive contexts from it, because each child of x would
-// need a goroutine.
+// stdContext returns a standard context that is canceled with x. Use it as the parent of other contexts. Deriving one
+// directly from x costs a goroutine.
 func (x *callContext) stdContext() context.Context {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -110,7 +110,7 @@ func (t *callTable) find(matchMethod func(method byte) bool) (ids []uint64) {
 
 // close fails all pending calls, and returns the asynchronous ones for Transport.answered.
 //
-// REQUIRES: the [outbox] is closed, or a call could fail with ErrNotSent and still be sent.
+// REQUIRES: the [outbox] is closed. An open one could still send a call that failed with ErrNotSent.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

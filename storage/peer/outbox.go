@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// outbox is the send queue of one stream. Notices wait beside the queue, because a new one can replace an unsent one.
+// outbox is the send queue of one stream. Notices are stored separately, so that a new one can replace an unsent one.
 type outbox struct {
 	// maxMessages and maxBytes limit the queue. See hasRoomLocked for the exceptions.
 	maxMessages, maxBytes int
@@ -35,8 +35,8 @@ type outbox struct {
 	nextNotice notice
 	// newerNotice holds the latest notice that could not replace nextNotice, because noticePinned was set.
 	newerNotice notice
-	// noticePinned protects nextNotice from being replaced once a frame has left without it. A replacement starts at
-	// the back of the queue, so a busy connection might otherwise never send a notice.
+	// noticePinned keeps nextNotice from being replaced. It is set when a frame leaves without that notice. This
+	// prevents starvation on a busy connection, because each replacement starts at the back of the queue.
 	noticePinned bool
 	// urgent is set if something must be sent at once. armed is set while the timer runs.
 	urgent, armed bool
@@ -234,8 +234,7 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// The queue is empty. No [notice] is waiting either, because an empty queue lets takeNoticeLocked take the
-		// newest one.
+		// Nothing is left to send. When the queue is empty, takeNoticeLocked leaves no [notice] behind.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}

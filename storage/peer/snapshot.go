@@ -26,7 +26,7 @@ const (
 	snapshotPart = 4
 )
 
-// maxPartsBytes limits a chunk that arrives in parts. It must exceed the largest value, which protobuf limits to 2 GiB.
+// maxPartsBytes limits a chunk that arrives in parts. A chunk must fit any key's value, which protobuf limits to 2 GiB.
 const maxPartsBytes = 4 << 30
 
 // SendSnapshot sends a snapshot over a separate connection. It returns the result of the receiver's Handler.Snapshot,

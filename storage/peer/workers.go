@@ -23,7 +23,7 @@ func newWorkers(maxIdle int) *workers {
 	return &workers{work: make(chan *Incoming), maxIdle: int32(maxIdle)}
 }
 
-// do runs c on a worker, without blocking. A closed pool drops c, whose connection has already ended.
+// do runs c on a worker, without blocking. If the pool is closed, c's connection has ended too, and c is dropped.
 func (w *workers) do(c *Incoming) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()

@@ -225,7 +225,7 @@ func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s St
 	return l.Stored, true, nil
 }
 
-// PinnedBytes returns the size of the log files that the entry at index keeps from being freed. The newest file does
+// PinnedBytes returns the size of the log files that must stay while the entry at index is needed. The newest file does
 // not count.
 func (f *Files) PinnedBytes(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
