@@ -106,7 +106,7 @@ func (f *Files) fill(s *segment, bytes int64) error {
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Write one page at a time. The kernel would cache a single write as one large folio, and write all of it back for
+	// Write one page at a time. The kernel would cache a large write as one unit (a folio), and flush all of it for
 	// each small record.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
@@ -153,7 +153,8 @@ func (f *Files) beginSegment() error {
 	return nil
 }
 
-// entriesToCopy returns the old, short logs to copy to the new segment, so that idle groups do not pin old segments.
+// entriesToCopy returns the entries to copy to the new segment, so that idle groups do not pin old segments. It selects
+// only short logs.
 func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 	left := int64(float64(f.cfg.SegmentBytes) * maxCopyFraction)
 	for _, l := range f.groups {

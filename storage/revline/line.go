@@ -36,8 +36,8 @@ type Config struct {
 	Advanced func()
 	// Tell, if set, is called on the sequencer when it has a new [Promise] for the other members.
 	Tell func()
-	// MaxHeldBytes limits the size of the events that wait for a slower group, not counting the revision with the most
-	// bytes. Above the limit they are dropped, and the sink must skip them. The default is 64 MiB.
+	// MaxHeldBytes limits the size of the events that wait for a slower group. Above the limit they are dropped, and
+	// the sink must skip them. The revision with the most bytes does not count. The default is 64 MiB.
 	MaxHeldBytes int
 	// Forgot, if set, is called when unpublished events are dropped for exceeding MaxHeldBytes.
 	Forgot func()
@@ -164,8 +164,8 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 			}
 		}
 		if l.seenRevision > l.revisionLocked() {
-			// This member has applied all earlier epochs, so l.seenRevision comes from a newer sequencer. Beginning the
-			// epoch would close that revision before it is applied here.
+			// A newer sequencer exists: l.seenRevision is above all revisions of earlier epochs. Beginning the epoch
+			// would close that revision before it is applied here.
 			return
 		}
 		ok = true
@@ -210,8 +210,8 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	return l.lastRevision
 }
 
-// SetMultiGroupScope sets the groups whose reads must wait for outstanding multi-group requests, including those that
-// already have a revision.
+// SetMultiGroupScope sets the groups whose reads must wait for outstanding multi-group requests. It also applies to
+// requests that are already outstanding.
 func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -384,8 +384,8 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer exists. Do not raise the current revision until this member's epoch ends. A sequencer
-		// treats its current revision as applied, and so would close unapplied revisions.
+		// A newer sequencer exists. Leave it to endLocked to raise l.present. Raising it during this member's epoch
+		// would close revisions that are not applied here.
 		return
 	}
 	l.raisePresent(revision)

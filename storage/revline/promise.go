@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// Promise is the sequencer's guarantee that a member has every change up to Closed once it has applied the logs up to
-// Indexes (docs/protocol.md, 4).
+// Promise is a guarantee from the sequencer: once a member has applied the logs up to Indexes, it has every change up
+// to revision Closed (docs/protocol.md, 4).
 type Promise struct {
 	// Epoch is the epoch of the sequencer that made the promise.
 	Epoch  uint64

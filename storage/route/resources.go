@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources numbers the resources that a [Table] routes outside core, for metrics. All other keys share [Other], so
-// clients cannot add counters by inventing keys. It is immutable.
+// Resources assigns a number to each resource that a [Table] routes outside core, for metrics. All other keys share
+// [Other], so clients cannot add counters by inventing keys. It is immutable.
 type Resources struct {
 	table *Table
 	names []string

@@ -25,8 +25,8 @@ type Findings struct {
 	FirstAbandoned []uint64
 	// NewestEpoch is the highest epoch in the applied state or the raft log of any of this member's replicas.
 	NewestEpoch uint64
-	// MissingDecision is the index of the first committed decision that core's local log lacks, although another group
-	// has its completion. Core's local entries from there on were never committed. It is 0 if none is missing.
+	// MissingDecision is the index of the first committed decision that core's local log lacks, or 0. A completion in
+	// another group reveals such a decision. Core's local entries from that index on were never committed.
 	MissingDecision uint64
 	// Unverified is set if a compaction prevented a check, so that a missing decision may have been overlooked.
 	Unverified bool
@@ -35,8 +35,8 @@ type Findings struct {
 // FindAbandoned searches one member's raft logs for entries that were still uncommitted when the next epoch began.
 // Their revisions may have been reused, so --force-new-cluster must not commit them. replicas[0] must be core's.
 //
-// NB: it reports an entry only with proof. The stored commit index is no proof: after a crash, acknowledged writes can
-// lie above it.
+// NB: it reports only entries that are provably abandoned. An entry above the stored commit index may still have been
+// acknowledged before a crash.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
 	s := survey{
 		replicas: replicas, decidedBy: map[int64]uint64{},
@@ -75,8 +75,8 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// Core committed a decision at s.lastCompleted. If the local entry there is abandoned, it is not that decision,
-	// even if it has the same effects.
+	// The committed decision at s.lastCompleted is missing if core's local entry at that index is abandoned. This holds
+	// even if both have the same effects.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -231,8 +231,8 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
-	// Look for a newer epoch that has ignored cand. Had cand been committed, that epoch would have completed cand in
-	// every affected group before writing, and would have used only higher revisions.
+	// cand is abandoned if a newer epoch has ignored it. An epoch uses only revisions above all committed ones. It also
+	// completes any committed decision in a group before it writes there.
 	for _, first := range s.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index
