@@ -335,8 +335,7 @@ func (g *Group) run() {
 		}
 	}
 	var box inputs
-	// A failed log write can end this goroutine before new requests are queued. Queue them, so that failAll answers
-	// them.
+	// On exit, queue any requests left in box, so that failAll answers them. A failed log write can leave some there.
 	defer func() { g.queue = append(g.queue, box.proposals...) }()
 	for {
 		g.handleReady()
@@ -380,9 +379,9 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Let dropAbandoned scan again. It otherwise waits for the queue to double, which a nearly full queue cannot do.
+	// Let dropAbandoned scan again, even if the queue has not doubled. A nearly full queue cannot double.
 	//
-	// NB: do not call it here, because a tick can run while evaluateEntry iterates over the queue.
+	// NB: do not call dropAbandoned here. A tick can run while evaluateEntry iterates over the queue.
 	g.lenAfterScan = 0
 	if g.seq.epoch == 0 {
 		return
@@ -439,8 +438,8 @@ func (g *Group) step(m *raftpb.Message) {
 		// Refuse to lead core: the sequencer needs an up-to-date replica of every group.
 		return
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
-		// The last voter needs our vote even if its log is behind, so make its log look newer. This is safe: with two
-		// voters, nothing could commit without the candidate.
+		// Make the candidate's log look newer, so that raft grants the vote. This is safe: the candidate was one of
+		// only two voters, so it has every committed entry.
 		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {
@@ -541,10 +540,10 @@ func (g *Group) apply(m *raftpb.Message) {
 	g.applier.submit(task{m: m})
 }
 
-// log passes m to the log writer. To save a sync, a change of only the commit index waits for the next entries.
+// log passes m to the log writer. If only the commit index has changed, the write is deferred to save a sync.
 func (g *Group) log(m *raftpb.Message) {
-	// Deferring the commit index is safe (docs/protocol.md, 8). Elections need the stored commit index to cover every
-	// configuration change but the last. Each change is written with a commit index that covers the previous change.
+	// The commit index can safely wait for the next entries. Elections only need it to cover the second-to-last
+	// configuration change, and appending the last change stored such an index (docs/protocol.md, 8).
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)

@@ -183,8 +183,8 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns index, or a higher one that the log's configuration changes prove to be committed. Older
-// releases could store a commit index that is too low for safe elections (see Group.log).
+// knownCommitted returns the highest index known to be committed, judging by the configuration changes after index. It
+// is needed because older releases could store too low a commit index (see Group.log).
 //
 // REQUIRES: the entry at index is committed.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {

@@ -42,8 +42,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A log is created before any snapshot arrives (see BeginEmpty). So a missing log was lost, together with the
-	// replica's vote. Do not recreate it.
+	// Do not recreate a missing log. It existed before the snapshot arrived (see BeginEmpty), and the replica's vote
+	// was lost with it.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start will report that the data directory is damaged.
 	}

@@ -48,7 +48,8 @@ func Limits(formats Formats) evaluate.Limits {
 	}
 }
 
-// maxListed limits how many keys a request deletes one by one. Deleting that many takes tens of milliseconds.
+// maxListed is the key count above which a deletion becomes a bulk delete. Deleting that many takes tens of
+// milliseconds.
 const maxListed = 2048
 
 // isLong reports whether an entry of the given size is cut into pieces.

@@ -13,7 +13,8 @@ import (
 const (
 	// worthPlaceholder is the smallest entry size at which a placeholder is cheaper than letting raft copy the entry.
 	worthPlaceholder = 1 << 10
-	// placeholderFormat is the first byte of a placeholder, and of no real entry. An index into Group.realData follows.
+	// placeholderFormat is a placeholder's first byte, followed by an index into Group.realData. No real entry starts
+	// with it.
 	placeholderFormat = 0
 	placeholderBytes  = 5
 )
