@@ -21,7 +21,7 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	}
 	before := []int64{m.compacted}
 	// At the compacted revision, etcd may return a hash that it saved while compacting. That hash depends on the
-	// previous compaction, so try them all.
+	// previous compacted revision, so try every past one.
 	if revision == m.compacted {
 		before = m.compactions
 	}

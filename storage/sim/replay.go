@@ -240,7 +240,7 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// Discard the calls that saw the lost revision, and their workers' later calls, which began after the crash.
+	// Discard the remaining calls of each worker that saw the lost revision. None of them ended before the crash.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
@@ -337,7 +337,7 @@ func (r *Replay) try(c *Call) error {
 	if u := r.unansweredCompact; u != nil && u.Begin < c.End && r.Compacted <= r.Model.revision {
 		candidates = append(slices.Clip(candidates), compaction{r.Compacted, math.MaxInt64})
 	}
-	// Revisions do not order a read and a concurrent Compact, so try each compaction that may have been in force.
+	// A read may have run before or after a concurrent Compact. Try each compacted revision that it could have seen.
 	for _, last := range slices.Backward(candidates) {
 		if last.supersededAt < c.Begin || compacts && last.revision != latest {
 			break
@@ -388,8 +388,8 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt copies the compacted revision and the uncertain leases from target. Compactions and grants create no revision,
-// so a replay cannot tell whether unanswered ones took effect.
+// Adopt copies from target the state that a replay cannot determine: the compacted revision and the uncertain leases.
+// An unanswered compaction or grant leaves no revision to show whether it took effect.
 func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 	if m.compacted = target.Compacted(); m.compacted == 0 {
 		m.compacted = -1

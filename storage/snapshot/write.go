@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// fileVersion is the etcd version in a snapshot file. etcd 3.6 refuses a higher one, and 3.7 has the same buckets.
+// fileVersion is the etcd version in a snapshot file. It suits both etcd 3.6, which refuses higher versions, and 3.7.
 const fileVersion = "3.6.0"
 
 // Source is the content of a snapshot.
