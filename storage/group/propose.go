@@ -314,8 +314,8 @@ func (g *Group) evaluateEntry() {
 			break
 		}
 		taken++
-		// Return a redirect at once, since it never reaches the client. Other errors must wait, because they may reveal
-		// uncommitted writes.
+		// An error may reveal uncommitted writes, so it must wait for their commit. A redirect need not wait: clients
+		// never see it.
 		if err != nil && isRedirect(err) {
 			g.queue[i] = nil
 			p.fail(err)

@@ -44,8 +44,8 @@ func (g *Group) handleReadError(index uint64, err error) error {
 		g.cfg.Fatal(err)
 		runtime.Goexit()
 	}
-	// Only another member needs the entries. ErrCompacted, the only error that raft tolerates, makes raft send a
-	// snapshot instead.
+	// This replica has applied the entries, so raft wants them for a follower. Return ErrCompacted to make raft send a
+	// snapshot instead. Raft tolerates no other error.
 	g.cfg.Logger.Error("cannot read old raft log entries; members that need them will get a snapshot instead", "index", index, "error", err)
 	return raft.ErrCompacted
 }
@@ -127,7 +127,8 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	return nil
 }
 
-// checkRestored checks that the restored state matches meta. Raft uses meta now, but reads the state after a restart.
+// checkRestored checks that the restored state matches meta. Otherwise raft's view of the group would change at a
+// restart.
 func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	row, err := a.g.cfg.Store.ConfState()
 	if err != nil {

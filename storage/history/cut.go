@@ -135,7 +135,7 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64)
 		if row.replacedBy > rev {
 			return nil
 		}
-		// Delete a key's newest row last, because it may be a tombstone. Otherwise a crash could bring the key back.
+		// Delete a key's newest row last. If a tombstone went first, a crash could bring the key back.
 		goes := row.key
 		if !row.sameUserKey(&newest) {
 			goes, newest = newest.key, *row
@@ -196,8 +196,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// Call findReplacing outside st.do, because no read of the member's state may outlive forEachRow. If the
-		// history's database fails, st.do returns without waiting for its callback.
+		// Call findReplacing outside st.do, whose callback can outlive forEachRow if the history's database fails.
+		// Reads of the member's state must end before forEachRow returns.
 		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -264,8 +264,8 @@ func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 			// A key's versions are sorted newest first, so the previous row replaced this one.
 			row.replacedBy = prev.rev.Main
 		default:
-			// Look up the key's next version in the member's state. If that version has moved to the history, the
-			// result is too high, which only keeps the row longer.
+			// Look up the key's next version in the member's state. If it has moved to the history, replacedBy will be
+			// too high. That only delays the row's deletion.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		prev, before = row, key

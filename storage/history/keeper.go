@@ -29,7 +29,7 @@ type keeper struct {
 	covered []Interval
 	// err is the first error since BeginRound. Once it is set, the keeper copies no more versions to the history.
 	err error
-	// lastMissing is the revision up to which the history may be incomplete: versions replaced by then may be missing.
+	// lastMissing is the highest revision whose replaced versions may be missing from the history.
 	lastMissing int64
 	// slot is the [slot] of the current batch of versions.
 	slot slot
@@ -77,8 +77,8 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has no timestamps yet, for example after a restore. File the versions under the current time.
-			// Too late a time is safe, because ReadSince has no upper bound.
+			// The group has no timestamps yet, for example after a restore. Use the current slot. ReadSince still finds
+			// the versions, because it reads all later slots too.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.history.checkHasTimes()
 			break
 		}

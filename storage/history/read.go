@@ -104,7 +104,7 @@ func (st *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, f
 	return st.do(func() error { return st.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack allows for clock skew. If a sequencer's clock is behind, versions are filed under too early a time.
+// slack is how much further back a search by time starts, in case a sequencer's clock was behind.
 const slack = time.Hour + slotSpan
 
 // ReadSince is like Read without an upper bound. It may also pass older versions to fn. The zero time selects the whole
