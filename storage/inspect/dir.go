@@ -223,10 +223,10 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	return nil
 }
 
-// Incomplete returns the names of the groups that have not applied their part of a multi-group change, although another
-// group has. The part may even be missing from their logs.
+// Incomplete returns the names of the groups that lag in a partly applied multi-group change. Even their logs may lack
+// the change.
 //
-// NB: core stores only the latest decision, so Incomplete overlooks a lagging group that has no part in it.
+// NB: core stores only its latest decision, so Incomplete cannot check earlier ones.
 func (d *Dir) Incomplete() (names []string, err error) {
 	err = d.guard(func() error {
 		space, err := d.space()

@@ -104,8 +104,8 @@ type lease struct {
 	ttl int64 // seconds
 	// remaining is the time left at the last checkpoint, in seconds, or 0 if there is no checkpoint.
 	remaining int64
-	// due holds the times of the lease's expiry and next checkpoint. The expiry stays valid while the lease is not
-	// queued.
+	// due holds the times of the lease's expiry and next checkpoint. due[byExpiry] stays valid even after the lease
+	// leaves that queue.
 	due [numQueues]time.Duration
 	// pos is the lease's index in each queue.
 	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.

@@ -212,7 +212,7 @@ func (le *Lessor) nextLocked() time.Duration {
 	return min(expiry, checkpoint)
 }
 
-// kickLocked wakes [Lessor.Wait] if an expiry or a checkpoint is now due earlier than the time that Wait sleeps until.
+// kickLocked wakes [Lessor.Wait] if an expiry or a checkpoint is due before Wait's timer fires.
 func (le *Lessor) kickLocked() {
 	if next := le.nextLocked(); next < le.armed {
 		le.armed = next

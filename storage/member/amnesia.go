@@ -82,8 +82,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer says that we are new, but it may have lost its data too. Trust it if it remembers that any member
-		// has served. Otherwise a quorum must agree, counting ourselves.
+		// The peer says that we are new, but it may have lost its own data. One peer is enough if it remembers any
+		// member serving. Otherwise we need a quorum, including ourselves.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil

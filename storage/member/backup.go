@@ -125,8 +125,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	}
 }
 
-// maxBulkTries limits the attempts to get a checkpoint without an unfinished bulk delete. The retries help only older
-// releases: if one of them restores such a checkpoint, the bulk delete also removes keys that are written later.
+// maxBulkTries limits the attempts at a checkpoint while bulk deletes interfere. An unfinished bulk delete harms only a
+// restore by an older release, which would also delete keys written later.
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

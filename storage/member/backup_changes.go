@@ -26,9 +26,8 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment holds the newest timestamped revision up to the Mark, and its time in Unix milliseconds. A restore or
-	// rollback reuses revision numbers. The time tells two revisions with the same number apart, even after a
-	// compaction.
+	// Moment detects revision numbers that a restore or rollback has reused, even after a compaction. It holds the
+	// newest timestamped revision up to the Mark, and its time in Unix milliseconds.
 	Moment [2]int64 `json:"moment"`
 	// Voters lists the cluster's voters when the [backup.Mark] was made. It lets checkMark detect a later use of
 	// --force-new-cluster.

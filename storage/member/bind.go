@@ -123,8 +123,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			// A member with our peer URL has already served, so we were not just added. Assume that a new cluster is
-			// replacing the running one.
+			// Assume that a new cluster is replacing the running one. If we were joining, our peer URL would not belong
+			// to a member that has served.
 			return nil
 		}
 		for _, u := range m.PeerURLs {
@@ -136,8 +136,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 			cluster, strings.Join(pairs, ","))
 	}
 	if slices.ContainsFunc(others, func(u string) bool { return !running.has([]string{u}) }) {
-		// The running cluster lacks both us and another initial member, so we may really be forming a new cluster. One
-		// misconfigured peer must not keep us from starting.
+		// Another initial member is also outside the running cluster, so ours may really be new. One misconfigured peer
+		// must not keep us from starting.
 		return nil
 	}
 	return fmt.Errorf("the other members in --initial-cluster belong to the running cluster %s, but the flags describe a new cluster: add this member (etcdctl member add %s --peer-urls=%s), and start it with --initial-cluster-state=existing",
