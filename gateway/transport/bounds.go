@@ -15,15 +15,15 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total size of the uploads in progress. It leaves room for waiting uploads, which may
-	// each have sent streamWindow bytes.
+	// maxUploadBytes limits the total size of the active uploads. The rest of maxIncompleteBytes is left for waiting
+	// uploads, which hold up to streamWindow bytes each.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// uploadStallTicks is how many ticks an upload may take for each 16 KiB before it loses its turn. One is too few,
-	// because a tick may come right after the turn begins.
+	// An upload loses its turn if its next 16 KiB do not arrive within uploadStallTicks. A single tick would not do: it
+	// may come right after the turn begins.
 	uploadStallTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
@@ -38,13 +38,13 @@ const (
 	maxUnreadBytes = 64 << 20
 	// maxCharge caps how much one answer counts toward maxUnreadBytes, so that one large list cannot delay other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit on unread answers. The answer to a write may exceed maxUnreadBytes, because a
-	// write cannot be run again. Beyond the hard limit, errUnread replaces a large answer.
+	// maxOverdrawn is the hard limit on unread answers (see errUnread). Answers to writes are queued even beyond
+	// maxUnreadBytes, because a write cannot be run again.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10
-	// maxIdleFrames limits the consecutive frames without progress, such as SETTINGS or empty DATA, within idleTime.
-	// Exceeding it closes the connection.
+	// The server closes a connection that sends more than maxIdleFrames idle frames in a row within idleTime. See
+	// conn.idleFrames.
 	maxIdleFrames = 1000
 	idleTime      = time.Minute
 	// largestFrame limits the size of outgoing frames, even if the client accepts larger ones.

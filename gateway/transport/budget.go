@@ -7,8 +7,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// This file limits the memory of unread answers. The size of an answer is known only after its handler has run. So if
-// the answer to a read does not fit, it is dropped. The call runs again when room has been reserved for the answer.
+// This file limits the memory of unread answers. If the answer to a read does not fit, the server drops it, waits for
+// room, and runs the call again. It cannot wait beforehand, because the answer's size is not known yet.
 
 // A budget limits the memory of a connection's unread unary answers of one kind. conn.mu guards it.
 //
@@ -56,8 +56,8 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	return b, b.full()
 }
 
-// chargeOf returns the charge for an answer of the given size. It applies until the last byte is sent, because that
-// byte may pin the whole buffer.
+// chargeOf returns how many bytes an answer counts against its budget. A partly sent answer counts in full, because it
+// may still pin its whole buffer.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
 // chargeLocked counts the call's answer against b, replacing any reservation.

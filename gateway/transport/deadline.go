@@ -20,8 +20,8 @@ type deadlines struct {
 // now returns the system time. Contexts and sockets measure their deadlines by it.
 func now() time.Time { return time.Now() } //nolint:forbidigo // Deadlines need the real clock.
 
-// scanPause is the minimum pause after a scan for expired deadlines, per call scanned. It keeps conn.mu free most of
-// the time.
+// scanPause keeps deadline scans from hogging conn.mu. After a scan of n calls, the next scan waits at least
+// n*scanPause.
 const scanPause = 500 * time.Nanosecond
 
 func (d *deadlines) addLocked(c *conn, at time.Time) {

@@ -64,13 +64,13 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of the ping with which grpc-go sizes its windows. The client sends one whenever it
-// receives data, unless the last one is unanswered. Prompt acks would double the wake-ups on both sides, so the server
-// acks only once per probeBytes sent, or at the next tick.
+// windowProbe is the payload of the ping that a grpc-go client uses to size its windows. Prompt acks would double the
+// wake-ups on both sides, because the client probes again as soon as more data arrives. So the server delays the ack
+// until it has sent probeBytes, or until the next tick.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
-	// The client widens its windows if it receives 42 KiB between a probe and its ack. probeBytes is less than that, so
-	// delaying the ack does not keep the windows from growing.
+	// probeBytes is small enough to let the client's windows grow. They grow when the client receives 42 KiB between a
+	// probe and its ack.
 	probeBytes = 32 << 10
 )
 
@@ -107,7 +107,7 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	// Close the connection if the client holds up output or a graceful close, and has read nothing for WriteTimeout.
+	// Close the connection if the client has read nothing for WriteTimeout while output or a graceful close is pending.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()

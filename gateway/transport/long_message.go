@@ -130,8 +130,7 @@ func (s *Call) endLongLocked(err error) {
 		// The message cannot be completed, so drop its queued parts.
 		s.conn.dropQueueLocked(s)
 		if s.expired {
-			// Send no reset, or the client would report a broken message instead of a timeout. Its own timer ends the
-			// call.
+			// Let the client's own timer end the call. A reset would look like a broken message instead of a timeout.
 			s.conn.forgotten.add(s.id)
 			s.conn.removeLocked(s)
 			return

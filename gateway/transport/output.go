@@ -51,8 +51,8 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add appends p to the next write, and takes ownership of p.buffer. A piece without data only keeps its buffer alive
-// until after the write.
+// add appends p to the next write, and takes ownership of p.buffer. If p has no data, its buffer is freed after that
+// write.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)

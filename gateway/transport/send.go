@@ -11,7 +11,7 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// maxRounds limits how many socket writes in a row a handler or the reader performs, because they have other work.
+	// maxRounds limits the consecutive socket writes by a goroutine that has other work: a handler or the reader.
 	maxRounds = 4
 )
 
@@ -85,8 +85,8 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may send without waiting in c.line. It leaves half of the output to waiting
-// calls, so that they do not starve.
+// maySkipLineLocked reports whether a call may send without waiting in c.line. If calls are waiting, half of maxOutput
+// is reserved for them, so that they do not starve.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2
