@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// clocks tracks the offsets of the other members' clocks, because an auth token expires by its issuer's clock. Members
-// count monotonic time from startup, so the offsets stay valid if a wall clock is adjusted.
+// clocks tracks the offsets of the other members' clocks. An auth token's expiry is checked against its issuer's clock.
+// The clocks are monotonic, so adjusting a wall clock does not change the offsets.
 type clocks struct {
 	*env
 	network *network

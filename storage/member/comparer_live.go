@@ -12,9 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Members with different compacted revisions cannot compare their checksums. They compare only their live keys instead,
-// which compaction does not affect. Waiting would not always help: the difference persists if the members began with
-// different states.
+// Full checksums are comparable only between members with the same compacted revision. Members that began with
+// different states may never reach the same one. The fallback is to compare only the live keys, which compaction does
+// not affect.
 
 // liveHashRequest asks methodHash for the checksum of the live keys. Older releases answer with an error. Its JSON is
 // part of the peer protocol.

@@ -334,8 +334,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// raft/ may be missing while the logs are still in Pebble. An empty log/ is just a mount point, unless state/
-		// is empty too, as on a joining member.
+		// raft/ may be missing if the logs are still in log/. An empty log/ may be just a mount point. It counts only
+		// if state/ is empty too, as on a joining member.
 		hasPebbleLog := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {

@@ -26,8 +26,8 @@ type env struct {
 	// workers counts the goroutines started by env.run, and the callers of env.hold that have not yet called
 	// env.release.
 	workers sync.WaitGroup
-	// startMu keeps workers from being added after Member.close has begun to wait for them. It is read-locked to check
-	// stopCtx and add a worker.
+	// startMu prevents new workers once Member.close has begun to wait. Hold its read lock while checking stopCtx and
+	// adding a worker.
 	startMu sync.RWMutex
 	failure atomic.Pointer[error]
 	// failed is a channel that is closed once an error is stored in env.failure.

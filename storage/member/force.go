@@ -10,7 +10,7 @@ import (
 )
 
 // forceNewCluster implements --force-new-cluster. It removes the other members by appending entries to every group's
-// log. It keeps uncommitted entries, unless they were provably never acknowledged.
+// log. It keeps every uncommitted entry that may have been acknowledged.
 func (be *backend) forceNewCluster(ctx context.Context) error {
 	if !be.cfg.ForceNewCluster {
 		return nil
