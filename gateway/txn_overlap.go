@@ -170,8 +170,8 @@ func (c *changes) check() error {
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Sweep in key order. Of the deletes seen so far, farthest ends last. runnerUp ends last among those with a
-	// different owner than farthest.
+	// Sweep in key order, and track two deletes. farthest has the greatest end so far. runnerUp has the greatest end
+	// among the other owners' deletes.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {

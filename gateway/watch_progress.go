@@ -34,8 +34,8 @@ type watchProgress struct {
 	wantedRev atomic.Int64
 	// reportedRev is the highest revision that this watch has reported to the client.
 	reportedRev atomic.Int64
-	// awaitedRev is the revision that the next notification must reach. It stays fixed until then, because a watch that
-	// chased wantedRev might never catch up. Only the stream's goroutine uses it.
+	// awaitedRev is the revision that the next notification must reach. It is a snapshot of wantedRev, which may rise
+	// faster than the watch can follow. Only the stream's goroutine uses it.
 	awaitedRev int64
 }
 

@@ -386,8 +386,8 @@ func (ws *watchStream) end(w *watch) {
 // watchcache.Config.ChunkBytes is not enough, because the hub only estimates the size of PrevKvs.
 const maxMergedBytes = 3 << 20
 
-// sendEvents sends a delivery, and splits a long one between revisions. A revision whose previous values make it too
-// large goes to deliverLarge.
+// sendEvents sends d's events in one or more responses, split at revision boundaries. If PrevKvs make a revision too
+// large, deliverLarge sends it.
 func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.Delivery) error {
 	m := &ws.message
 	size := 0

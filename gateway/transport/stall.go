@@ -41,7 +41,8 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// unbudgetedBytesLocked returns the call's queued bytes if no [budget] limits them, as for a stream or a LongMessage.
+// unbudgetedBytesLocked returns the queued bytes of a call without a [budget], such as a stream. For other calls it
+// returns 0.
 func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0

@@ -277,7 +277,7 @@ func (ss *serverStream) SendMsg(m any) error {
 	return nil
 }
 
-// Readier is implemented by a Server's streams. It lets a handler skip the timer for a send that would not block.
+// Readier is implemented by a Server's streams. A handler can use it to set a timeout only on sends that may block.
 type Readier interface {
 	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool

@@ -98,7 +98,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body, s.ownsBody = append(s.body, p...), true
-	// Grant one extra byte, so that a client that sends a second message gets an error instead of hanging.
+	// Grant one extra byte of window. If the client wrongly sends a second message, it then gets an error instead of
+	// hanging.
 	need := length + messagePrefix + 1 - n
 	if !progress && need <= s.recvWindow {
 		return true

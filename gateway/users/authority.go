@@ -97,8 +97,7 @@ func (a *Authority) Current() *auth.State {
 	}
 }
 
-// maybeCache caches st, unless Invalidate has been called since a.invalidations had the given value. It reports whether
-// it cached st.
+// maybeCache caches st if a.invalidations still has the given value. It reports whether it did.
 func (a *Authority) maybeCache(st *auth.State, invalidations uint64) bool {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
@@ -168,16 +167,16 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
-			// The token is newer than this member's users. Like etcd, accept it for writes, but refuse reads with this
-			// misnamed error.
+			// The token comes from a newer auth revision than this member has. etcd then refuses reads, but not writes,
+			// with this misnamed error.
 			err = auth.ErrAuthOldRevision
 		}
 		return err
 	}, fn)
 }
 
-// run implements Write and Read. This member's users may be stale, so run confirms a refusal against the latest ones,
-// unless trustRefusal is set.
+// run implements Write and Read. If the rule refuses the request, run checks again with the latest users and roles.
+// trustRefusal skips this second check.
 func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked member.TableVersion) error) error {
 	for ; ; trustRefusal = true {
 		var err error

@@ -34,8 +34,8 @@ func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.
 // MayRead reports whether CheckRange returns nil.
 func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
 
-// Visible reports whether the caller may read key. It fails if the permission was revoked during the request, so that a
-// partial response does not look complete.
+// Visible reports whether the caller may read key. If the permission was revoked during the request, it returns an
+// error. Just hiding the key would make a partial response look complete.
 func (c Caller) Visible(key []byte) (bool, error) {
 	if !c.MayRead(key, nil) {
 		return false, nil
@@ -213,8 +213,8 @@ func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller
 	return by, err
 }
 
-// RecheckStream checks the caller's permission if this member knew no users at CheckStream, but does now. The member
-// may have been lagging. Call it before each message of a streamed range.
+// RecheckStream repeats the permission check if this member has learned of its first users since CheckStream, as a
+// lagging member may. Call it before each message of a streamed range.
 func (a *Authority) RecheckStream(ctx context.Context, by Caller, r *pb.RangeRequest) error {
 	if !a.PredatesUsers(by) {
 		return nil
