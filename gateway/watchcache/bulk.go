@@ -120,8 +120,8 @@ func (h *Hub) detachWatchersLocked(b *bulk) {
 	}
 }
 
-// resolveBulks handles the bulk deletes that the hub has reached. It loads those that affect a watcher, and releases
-// the rest.
+// resolveBulks handles the bulk deletes that the hub has reached. It loads a delete's events if a watcher needs them,
+// and otherwise releases the pinned view.
 func (h *Hub) resolveBulks() {
 	if !h.hasPendingBulks.Load() {
 		return

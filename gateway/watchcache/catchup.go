@@ -48,8 +48,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// lostPrevious returns the compacted revision if w wants PrevKv, and one of s.events has lost its PrevKv to a
-// compaction. The caller must then end the watch as compacted, as etcd would. Otherwise the result is 0.
+// lostPrevious checks whether a compaction has removed a PrevKv that w needs for s.events. If so, it returns the
+// compacted revision, and the caller must end the watch, as etcd would. Otherwise it returns 0.
 func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	if !w.previous {
 		return 0

@@ -123,8 +123,8 @@ type Hub struct {
 	// already dropped.
 	resources resources
 
-	// fanned is the revision up to which every watcher with new events has been put in its stream's inbox (invariant 4
-	// in doc.go). Writers hold mu.
+	// fanned is the revision up to which the hub has fanned out events: their watchers have been put in the streams'
+	// inboxes (invariant 4 in doc.go). Writers hold mu.
 	fanned atomic.Int64
 	// asleep is set while the hub's goroutine waits for a wake-up.
 	asleep atomic.Bool
@@ -162,8 +162,8 @@ type Hub struct {
 	// appended is the last revision that the hub has distributed from the window to the spans' logs.
 	appended int64
 	index    index
-	// wakePending is set between distributing events and waking their watchers. fanned must not rise meanwhile, or
-	// streams would report progress past these events.
+	// wakePending is set while events are distributed but their watchers are not yet woken. It holds back Hub.fanned,
+	// so that no stream reports progress past these events.
 	wakePending bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
@@ -234,7 +234,7 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	addedSegment := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// Wake the hub for each new segment even without watchers, or its read position would pin old segments.
+	// A new segment wakes the hub even if there are no watchers. Otherwise h.pos would keep old segments alive.
 	//
 	// NB: a concurrent Stream.Add cannot miss this batch. Publish stores the revision and then reads h.watchers. Add
 	// increments h.watchers and then reads the revision. So at least one of them sees the other's write.
@@ -611,8 +611,8 @@ func notify(idle []*Watcher, minRevision int64) {
 	}
 }
 
-// wakeAtRevision wakes s once Hub.fanned reaches revision. Only a stream's lowest revision is remembered, so s must ask
-// again after an earlier wake-up.
+// wakeAtRevision wakes s once Hub.fanned reaches revision. If s asks for several revisions, only the lowest counts.
+// Once woken, s must ask again for the others.
 func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()

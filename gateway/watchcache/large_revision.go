@@ -11,7 +11,7 @@ import (
 // A revision may be too large for memory: deleting ten million keys produces gigabytes of events. The watcher then gets
 // a Delivery without events, and reads them from the store in chunks.
 //
-// If only its previous values make a revision large, the hub delivers it as usual. The caller must notice, and use
+// The hub does not detect a revision that is large only with its PrevKvs. The caller must check for that, and use
 // [Delivery.AsLarge].
 
 // MaxRevisionBytes returns Config.MaxRevisionBytes, or its default.

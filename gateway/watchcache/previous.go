@@ -10,8 +10,7 @@ import (
 // previousValues caches the newest version of recently changed keys, to supply the PrevKv of their next change. Hub.mu
 // guards it. The hub must clear it whenever it skips an event.
 type previousValues struct {
-	// maxBytes limits the size of the cache. Every change counts toward it, although only a key's newest version is
-	// kept.
+	// maxBytes limits the size of the cache. Replaced versions still count toward it.
 	maxBytes int64
 	recent   *recentLimit
 	bytes    int64
@@ -60,8 +59,7 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 type attachments struct {
 	maxBytes int64
 	recent   *recentLimit
-	// bytes is the memory that the attached values use. It includes their events too, because attachments.events keeps
-	// them alive.
+	// bytes is the memory of the attached values, plus that of the events in attachments.events.
 	bytes atomic.Int64
 	// total points to resources.bytes, the memory counter of the whole cache. The attached values count toward it.
 	total *atomic.Int64

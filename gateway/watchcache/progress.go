@@ -3,12 +3,12 @@ package watchcache
 import "cmp"
 
 // A progress notification at revision R tells a client that all watchers of the stream have received every event up to
-// R. So R must be below every undelivered event. The client may resume from R, so R must also be at least the highest
-// revision that it has seen.
+// R. So R must be below every undelivered event. R must also be at least the highest revision already sent, or a client
+// that resumes from R would get duplicates.
 //
 // Under constant load there might never be such an R: watcher A has received revision 15 while B still waits for 11,
-// and by the time B reaches 15, A has moved on. So the stream sets a barrier at 15, where A waits for B. It sets none
-// while a watcher is catching up, because that may take long.
+// and by the time B reaches 15, A has moved on. So the stream sets a barrier at 15, where A waits for B. No barrier is
+// set during a catch-up, which may take long.
 
 // RequestProgress asks for a progress Delivery at or above the current revision. One Delivery may answer several
 // requests, but newer requests never delay the oldest pending one.
@@ -99,7 +99,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// As in etcd, drop this request, or the client could resume a watch from before its start. Try the next one.
+		// Drop this request, as etcd does. Progress below a watch's start could make the client resume from too early a
+		// revision.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached
