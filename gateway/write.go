@@ -92,7 +92,7 @@ func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reus
 	}
 }
 
-// doAs checks the given [Caller] against the [users.Rule], and then runs op, a write, on that Caller's behalf.
+// doAs runs a write on behalf of a [Caller], if the rule permits it.
 func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
 	err = w.users.Write(ctx, by, may, func(checked member.TableVersion) (err error) {
 		res, err = w.do(ctx, op, checked)

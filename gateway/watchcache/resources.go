@@ -24,18 +24,18 @@ type Resources interface {
 const (
 	// maxResources limits the number of cached resources. The rest are read from the store.
 	maxResources = 4096
-	// maxPathBytes limits the length of a cached resource's path. Clients choose the paths, which do not count against
+	// maxPathBytes limits the length of a cached resource's path. Without it, clients could use long paths to bypass
 	// Config.MaxBytes.
 	maxPathBytes = 1024
 	// loadAfter is how many lists must miss the cache before a resource's objects are loaded.
 	loadAfter = 2
 	// retryAfter is how many list requests must miss the cache before a failed load of a resource's objects is retried.
 	retryAfter = 100
-	// objectsShare limits one resource's objects to Config.MaxBytes/objectsShare when loaded, and twice that later.
-	// Caching larger resources would save only a third of a list's CPU time, but more than double a small store's
-	// memory.
+	// A resource's objects are loaded only if they fit into Config.MaxBytes/objectsShare. They may then grow to twice
+	// that. Caching larger resources does not pay: lists take a third less CPU, but a small store's memory more than
+	// doubles.
 	objectsShare = 8
-	// unusedAfter is how many cache hits in a row must go to other resources before a load may evict a resource's
+	// A resource counts as unused once unusedAfter cache hits in a row have gone to others. A load may then evict its
 	// objects.
 	unusedAfter = 100
 )
@@ -125,9 +125,8 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// The lookup and the maxResources check must use the same copy of the map. Otherwise another goroutine could add
-	// this resource in between, and fill the map. The result would be nil, and the resource's buffer would miss an
-	// event.
+	// Use one snapshot of the map for both the lookup and the maxResources check. With two, a resource that has just
+	// taken the last slot could be refused, and its buffer would miss an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -233,8 +232,8 @@ func (rs *resources) shrinkBuffers() {
 		if size <= limit {
 			return
 		}
-		// Skip the small buffers, which together hold at most half of the limit. Halving the rest frees about a quarter
-		// of it, so shrinking is rare.
+		// Halve every buffer that holds more than half of its fair share. This frees about a quarter of the limit at
+		// once, so shrinking is rare.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.buffer.bytes.Load() > limit/2/int64(len(all)) {

@@ -188,7 +188,7 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// The soft limit drops only segments that the hub has read past. NB: at oldestEnd == w.fanned, Hub.pos may still
+	// w.limit() applies only to segments that the hub has left. NB: if oldestEnd equals w.fanned, Hub.pos may still
 	// point into the segment.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// gracePeriod is how long a new connection that has sent data is safe from eviction during its handshake.
+// gracePeriod is how long a pending connection is safe from eviction, provided that it has sent data.
 const gracePeriod = 10 * time.Second
 
 // Config configures a Limiter.
@@ -121,7 +121,7 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 // share returns three quarters of the connection limit n. One client address may use at most that many connections.
 func share(n int) int { return n - n/4 }
 
-// victimLocked returns a pending connection to evict, or nil. If from is set, it considers only that host.
+// victimLocked returns a pending connection to evict, or nil. A non-nil host limits the choice to its connections.
 func (l *Limiter) victimLocked(now time.Time, from *host) *Slot {
 	var oldest *Slot
 	for p := l.pending.Front(); p != nil; p = p.Next() {

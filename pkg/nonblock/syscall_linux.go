@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
-// shortBytes and shortParts limit the size of a syscall.RawSyscall. It must be short, because it keeps the Go
-// scheduler's P and delays the garbage collector.
+// shortBytes and shortParts limit the data in one syscall.RawSyscall. Such a call must return quickly, because it holds
+// a P of Go's scheduler and delays the garbage collector.
 const (
 	shortBytes = 64 << 10
 	shortParts = 16

@@ -62,8 +62,8 @@ func (a *allocator) free() (string, error) {
 	return "", fmt.Errorf("ports: no free port after %d tries: %w", maxTries, err)
 }
 
-// probe returns an error if the port is in use. It blocks forks, or a child could inherit the socket and keep the port
-// bound until exec.
+// probe returns an error if the port is in use. It holds ForkLock so that no child process inherits the socket and
+// keeps the port bound.
 func probe(port int) error {
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()

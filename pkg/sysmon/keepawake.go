@@ -25,9 +25,8 @@ const (
 	holdMillis = 8
 )
 
-// KeepAwake saves CPU time by keeping the Go runtime's monitor thread awake. The monitor sleeps when all of the
-// scheduler's Ps are idle, and polls rapidly after each wake-up. So under moderate load, KeepAwake occupies one P with
-// a blocking system call.
+// KeepAwake saves CPU time by preventing costly wake-ups of the Go runtime's monitor thread. Under moderate load, it
+// holds one P in a system call, so that the monitor never falls asleep (see doc.go).
 //
 // It runs until ctx ends. writeCount returns the number of writes that the server has made so far.
 func KeepAwake(ctx context.Context, c clock.Clock, writeCount func() int64) {
