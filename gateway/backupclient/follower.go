@@ -18,9 +18,8 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is the least number of Intervals from the start of a successful backup to an unscheduled one. A
-	// compaction of changes that are not yet stored forces a backup. Without this limit, that could happen in every
-	// interval.
+	// minSpacing keeps frequent compactions from forcing a backup in every Interval. An unscheduled backup starts at
+	// least this many Intervals after the last successful backup began.
 	minSpacing = 5
 )
 
@@ -196,8 +195,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last one is older than FullEvery. SteadyTime ignores clock jumps, but is known only
-		// up to p. Add one interval for the time since, and half an interval for jitter.
+		// Take a full backup every FullEvery. Use SteadyTime, which ignores clock jumps. The subtraction gives the last
+		// full backup's age when p was taken. Add one interval to reach the present, and half for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)

@@ -75,8 +75,8 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 // askHash asks the member for its HashKV at the backup's revision. It returns nil if the request fails, or if a restore
 // could not reproduce the hash.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
-	// After a compaction at exactly this revision, the member returns the hash from before it. That hash covers
-	// versions that the backup lacks.
+	// Reject a hash that predates the last compaction: it covers versions that the backup lacks. HashKV returns such a
+	// hash at exactly the compacted revision.
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash
 	}

@@ -21,7 +21,7 @@ const (
 	headLimit = 10 * time.Second
 	// lastSegmentLimit is the timeout for each attempt to store the last changes at shutdown.
 	lastSegmentLimit = 5 * time.Second
-	// lastSegmentAttempts is how many times a stopping Follower tries to store the last changes. The first two attempts
+	// lastSegmentAttempts is how many times a stopping Follower tries to store the last changes. Two are too few: both
 	// can go to the same frozen member.
 	lastSegmentAttempts = 3
 	// logInterval is the minimum time between two log lines about failures to fetch or store a [backup.Segment].
@@ -138,8 +138,8 @@ func (s *segmenter) startOverLocked() {
 	}
 }
 
-// checkLine starts over if another writer has pruned all backups of the current line. Segments cannot be restored
-// without one.
+// checkLine requests a new backup if another writer has pruned all backups of the current line. Segments alone cannot
+// be restored.
 func (s *segmenter) checkLine(ctx context.Context) {
 	s.mu.Lock()
 	from, baseID, restorable := s.next, s.baseID, s.restorable

@@ -169,9 +169,8 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the 99th percentile of the observations between two samples of a histogram, or 0 if there are none. The
-// result is the bound of a finite bucket. Up to minOutliers observations may always exceed it, so that one slow
-// observation among few does not decide it.
+// p99 returns the 99th percentile of the observations between two samples of a histogram, or 0 if there are none. It
+// treats at least the slowest minOutliers observations as outliers. The result is the bound of a finite bucket.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]
 	if total == 0 {

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Rerun runs this program again in a new network namespace, and returns the child's exit code. The child must call
-// RaiseLoopback. marker is a NAME=value pair for its environment, by which it knows that it is the child.
+// Rerun runs this program again in a new network namespace, and returns the child's exit code. The child recognizes its
+// role by marker, a NAME=value pair in its environment. It must call RaiseLoopback.
 func Rerun(marker string) (int, error) {
 	self, err := os.Executable()
 	if err != nil {

@@ -20,8 +20,8 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// Stay on this thread, because dieWithParent kills the child when the thread exits. Unlock at the end, or Go
-		// would terminate the thread and so kill its other children.
+		// dieWithParent requires a locked thread. Unlock it at the end. Otherwise Go terminates the thread, which kills
+		// any other process started from it.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

@@ -85,7 +85,7 @@ func (c *Config) args() []string {
 }
 
 func (c *Config) environ() []string {
-	// Read these variables during a test, so that Go's test cache depends on them. It ignores reads in TestMain.
+	// Make Go's test cache depend on these variables. The cache tracks reads during a test, but not in TestMain.
 	_, _ = os.Getenv(TargetVariable), os.Getenv(BinaryVariable)
 	var env []string
 	for _, kv := range os.Environ() {
