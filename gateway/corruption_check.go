@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 )
 
-// maxComparisons limits the attempts to compare the members' data after one compaction. Each attempt reads all keys, so
-// the attempts must end even if a member stays down.
+// maxComparisons limits the attempts to compare the members' data after one compaction. Otherwise a member that stays
+// down would cause endless retries, each reading all keys.
 const maxComparisons = 3
 
 // corruptionMonitor compares the members' data, and raises the CORRUPT alarm for any that differs. It acts only on the

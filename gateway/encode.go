@@ -108,7 +108,7 @@ type alias struct {
 func (w *listWriter) ensureRoom() {
 	if cap(w.b)-len(w.b) < maxVarintFieldBytes {
 		w.flush()
-		// Add maxVarintFieldBytes, or the check above would give the list's last few bytes a chunk of their own.
+		// Allocate maxVarintFieldBytes extra, so that the list's last few bytes do not trigger another flush.
 		w.chunk = w.pool.Get(min(w.bytesLeft+maxVarintFieldBytes, listChunk))
 		w.b = (*w.chunk)[:0]
 	}

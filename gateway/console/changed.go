@@ -115,7 +115,8 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
 	ask.Changed = true
-	// The cost of readByKey grows with the number of keys, and that of readByRevision with the number of changes.
+	// Prefer readByKey for a narrow scope: its cost grows with the number of keys. readByRevision's grows with the
+	// number of changes.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
 	if !isNarrow {

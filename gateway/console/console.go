@@ -207,8 +207,8 @@ func isForeign(r *http.Request) bool {
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
 		return true
 	}
-	// An old browser may send neither Sec-Fetch-Site nor Origin. That is safe, because it does not let another site
-	// read the response.
+	// Allow a request with neither Sec-Fetch-Site nor Origin, as from an old browser. The browser still hides the
+	// response from other sites.
 	return httpaccess.HasForeignOrigin(r)
 }
 

@@ -221,8 +221,8 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// maxSkipped limits the keys that listAt reads in vain inside a subfolder. At the limit, listAt starts a new read past
-// the subfolder.
+// maxSkipped is how many keys of a subfolder listAt skips one by one. After that, it starts a new read past the
+// subfolder.
 const maxSkipped = 20
 
 // listAt lists the keys that existed at the past time or revision t.

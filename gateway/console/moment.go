@@ -96,7 +96,7 @@ func (c *console) parsePageMoment(r *http.Request, action string, query field) (
 // isNow reports whether the page shows the present.
 func (t *pageMoment) isNow() bool { return t.At == "" }
 
-// pin fixes t at the revision of h, so that the page's later reads use the same one.
+// pin sets t to the revision h.From, so that the page's later reads use that revision too.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
 	// Never reset t.Lacks. Only the first read can tell that the requested time predates the history, because later
