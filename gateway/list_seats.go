@@ -26,8 +26,8 @@ type heldVisit struct {
 
 // leave releases the admission seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: a mutex would deadlock here. A request that Leave resumes can flush this list's connection, and so re-enter
-	// this method through [markPool.Put].
+	// NB: a mutex would deadlock, because this method can be re-entered. Visit.Leave resumes other requests. They may
+	// flush this list's connection, which calls [markPool.Put].
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 )
 
-// lockServer serves etcd's Lock service. It uses clientv3's mutex, so its locks also exclude direct users of that
-// mutex.
+// lockServer serves etcd's Lock service. Its locks are compatible with clientv3's concurrency.Mutex, on which it is
+// built.
 type lockServer struct {
 	lockpb.UnsafeLockServer
 	clients loopbackClients

@@ -20,8 +20,8 @@ type loopbackClients struct {
 	lifetime context.Context //nolint:containedctx // It ends when the server stops.
 }
 
-// callAs returns a client that calls this server on behalf of the user in ctx, until cleanup is called. bound is
-// cancelled when ctx ends or the server stops.
+// callAs returns a client that calls this server on behalf of the user in ctx, until cleanup is called. The returned
+// context ends when ctx ends or the server stops.
 func (c loopbackClients) callAs(ctx context.Context) (client *clientv3.Client, bound context.Context, cleanup func(), err error) {
 	conn, err := c.loopback.Trusted()
 	if err != nil {
@@ -57,8 +57,8 @@ func (kv retryingKV) Txn(ctx context.Context) clientv3.Txn {
 // maxJoinTries bounds the attempts to join the queue of a lock or an election.
 const maxJoinTries = 3
 
-// retryingTxn is a Txn that retries after a leader change if it joins the queue of a lock or an election. That is safe,
-// because the caller keeps its place in the queue.
+// retryingTxn is a Txn that retries after a leader change. It retries only a transaction that joins a lock's or
+// election's queue, because joining twice is harmless.
 type retryingTxn struct {
 	clientv3.Txn
 	joinsQueue bool

@@ -46,8 +46,8 @@ func New(cfg Config) *Policy {
 	if p.AllowsOrigin(wildcard) {
 		return p
 	}
-	// CORS headers only stop a page from reading the response. It can still submit a form, so the server itself must
-	// refuse the request.
+	// Refuse requests from other origins. CORS headers alone would hide the response, but still let a page submit a
+	// form.
 	p.protection = http.NewCrossOriginProtection()
 	for _, o := range p.origins {
 		if err := p.protection.AddTrustedOrigin(o); err != nil {

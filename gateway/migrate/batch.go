@@ -26,8 +26,8 @@ const (
 	maxUnacked = 2
 	// lostTTL is the TTL, in seconds, for a lease that is gone from the source but appears in an old version of a key.
 	lostTTL = 3600
-	// spreadRevisions is how far beyond an oversized revision the operator is told to compact the source. The resulting
-	// [gap] has room to spread a huge deletion over several revisions.
+	// spreadRevisions is used in the advice for errTooLarge: compact the source this far past the oversized revision. A
+	// huge deletion can then be spread over the resulting [gap].
 	spreadRevisions = 100
 )
 
@@ -163,8 +163,8 @@ func (b *batch) revoke(id int64) {
 	b.next.Revokes = append(b.next.Revokes, id)
 }
 
-// flushLeases sends the batch once its grants and revocations fill a message. They must all fit into the batch's first
-// message.
+// flushLeases sends the batch once its grants and revocations fill a message. Only a batch's first message can carry
+// them.
 func (b *batch) flushLeases(ctx context.Context) error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil
