@@ -187,7 +187,7 @@ func parse(args []string) (p *plan, name string, err error) {
 	return p, name, nil
 }
 
-// checkModeFlags checks the flags that only some modes use. A mode uses the flags for which it has a default.
+// checkModeFlags checks the mode-specific flags. A flag applies to a mode if the mode has a default for it.
 func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 	for _, f := range []struct {
 		name      string

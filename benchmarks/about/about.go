@@ -84,8 +84,8 @@ func versions(text string) string {
 	return strings.Join(told, ", ")
 }
 
-// Command returns the command line that repeats a measurement. To hide local paths, it replaces each flag in
-// textByFlag, and its value, with the given text.
+// Command returns the command line that repeats a measurement. textByFlag hides local paths: it maps a flag's name to
+// text that replaces the flag and its value.
 func Command(script string, args []string, textByFlag map[string]string) string {
 	words := []string{script}
 	for i := 0; i < len(args); i++ {

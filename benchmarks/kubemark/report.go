@@ -25,7 +25,7 @@ type report struct {
 	results map[string][]*result // by store
 }
 
-// maxRows is how many of the most frequent kinds of request are selected for a table in the report.
+// maxRows shortens the report's tables. They show only the most frequent kinds of request.
 const maxRows = 30
 
 func (r *report) write(w io.Writer) error {

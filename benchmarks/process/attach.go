@@ -7,8 +7,8 @@ import (
 	"os/exec"
 )
 
-// Attach returns a Server that only reads the resource usage of an existing process. The caller stops the process,
-// whose data must be in dir/data.
+// Attach returns a Server that only reads the resource usage of an existing process. The process's data must be in
+// dir/data. The caller stops the process.
 func Attach(pid int, dir string) (*Server, error) {
 	p, err := os.FindProcess(pid)
 	if err != nil {
