@@ -440,7 +440,8 @@ func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.R
 			writes = append(writes, mvcc.RecordWrite{Key: row.Key, Value: append([]byte{}, row.Value...)})
 		}
 	}
-	// The secret that signs tokens is never surplus: the source does not send it, and any login here can create it.
+	// Ignore the token-signing secret when comparing the tables. The source never sends it, but any login here can
+	// create it.
 	isSurplus := func(key string) bool { _, ok := next[key]; return !ok && !auth.IsSecret(key) }
 	if len(writes) == 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(there)), isSurplus) {
 		return nil

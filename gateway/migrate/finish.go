@@ -22,8 +22,8 @@ var ErrSourceWritten = errors.New("clients may still be writing to the source: s
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash of both clusters at the revision in Compared. The final revision can be higher, if a lease has
-	// expired since.
+	// Hash is the hash of both clusters, and Compared is its revision. A later lease expiry can make the final revision
+	// higher.
 	Hash     uint32
 	Compared int64
 	Leases   int

@@ -91,7 +91,8 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.toDelete)
-	// Finish below g.end if possible, so that the final compaction drops the tombstones. The source does not have them.
+	// Try to fit all deletions below g.end. The compaction at g.end then drops their tombstones, which the source
+	// lacks.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 

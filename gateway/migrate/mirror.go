@@ -427,8 +427,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld updates m.head from the watch if changes have been queued for longer than pollInterval. The source
-// is not polled while changes are being sent, so a lagging destination would otherwise seem to be in step.
+// refreshHeadIfOld keeps the reported lag accurate during a backlog, when the source is not polled. It updates m.head
+// from the watch if changes have been queued for longer than pollInterval.
 func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
 	if m.cfg.Clock.Since(queuedAt) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())

@@ -18,7 +18,7 @@ const (
 	// maxMessages limits the number of protobuf messages in an object. An empty message takes two bytes, but decodes to
 	// a struct of several hundred bytes.
 	maxMessages = 200_000
-	// maxPathBytes limits the combined length of an object's field paths, which inflate its YAML and the output of
+	// maxPathBytes limits the combined length of an object's field paths. Long paths enlarge its YAML and the output of
 	// Changes.
 	maxPathBytes = 64 << 20
 	// maxQuantityBytes and maxExponentBytes limit the length of a resource.Quantity and of its exponent. Parsing a

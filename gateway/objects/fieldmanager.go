@@ -35,8 +35,8 @@ func managerOf(e metav1.ManagedFieldsEntry) Manager {
 const (
 	// placeholderManager is not a real writer. Kubernetes assigns it the existing fields on an object's first apply.
 	placeholderManager = "before-first-apply"
-	// maxCreateDelay is how much older than its object a managedFields entry can be. An older entry is assumed to come
-	// from a manifest.
+	// maxCreateDelay is how long a managedFields entry can predate its object's creation. An older entry was presumably
+	// copied from a manifest.
 	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.
@@ -58,7 +58,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// Keep the entries that this write could have made. A write to the scale subresource sets no timestamp.
+	// Keep the entries that this write could have made. Include those without a timestamp: the scale subresource sets
+	// none.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})

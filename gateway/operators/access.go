@@ -64,8 +64,8 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 // AuthenticateRequest implements authenticator.Request.
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// The request claims to come from a kube-apiserver that this member does not trust, or not yet. Its user must
-		// not be mistaken for a user of the store.
+		// Never treat a proxied user as a user of the store. A proxied request gets here if this member does not trust
+		// its kube-apiserver.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)
@@ -100,8 +100,8 @@ func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	})
 }
 
-// mayRead reports whether the caller may see the resource that o describes. It checks only the store's users, because
-// kube-apiserver has authorized the others.
+// mayRead reports whether the caller may see the resource that o describes. A Kubernetes user always passes, because
+// kube-apiserver has already authorized the request.
 func (c *counter) mayRead(ctx context.Context, o object) bool {
 	who, _ := request.UserFrom(ctx)
 	by, ok := who.(*caller)
