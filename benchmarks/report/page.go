@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// section is a part of the page, with one chart per metric. Each chart combines the rows of all its sheets.
+// section is a part of the page, with one chart per metric. Each chart combines the tables named in section.sheets.
 type section struct {
 	title, text string
 	sheets      []string

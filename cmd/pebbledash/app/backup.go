@@ -220,8 +220,8 @@ backup.`
 			return err
 		}
 		if len(ids) == 0 {
-			// Do not prune, because that would delete every file. The manifests may be on an unmounted volume, or not
-			// copied yet.
+			// Without a manifest, pruning would delete every file. The manifests may just be on an unmounted volume, or
+			// not copied yet.
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed; "+
 				"to delete the files of a failed first backup, empty the repository by hand")
 			return err

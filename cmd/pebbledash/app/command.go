@@ -26,8 +26,8 @@ import (
 // Exit codes.
 const (
 	exitFailed = 1
-	// exitUsage tells a service manager that the command line or configuration is invalid, so a restart would fail too.
-	// It is EX_USAGE rather than 2, which is also the code of a Go panic.
+	// exitUsage (EX_USAGE) tells a service manager that the command line or configuration is invalid, so a restart
+	// would fail too. The usual code 2 would look like a Go panic.
 	exitUsage = 64
 )
 

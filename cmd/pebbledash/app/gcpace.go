@@ -12,7 +12,7 @@ import (
 
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// minHeadroom is the least headroom. With a small store, it is a large part of the process's memory.
+	// minHeadroom is the lower limit. It accounts for much of a small member's memory.
 	minHeadroom = 24 << 20
 	// The headroom is at least 1/minShare of the live heap.
 	minShare = 8
@@ -32,8 +32,8 @@ const (
 
 // pacer chooses the heap's headroom. It is not safe for concurrent use.
 //
-// By default, Go lets the heap double between collections. That wastes memory if the heap is large. If it is small, the
-// frequent collections keep shrinking the handlers' stacks, and take a third of the CPU time of a get.
+// By default, Go lets the heap double between collections. A large heap then wastes memory. A small heap is collected
+// too often, which keeps shrinking goroutine stacks and costs a third of a read's CPU time.
 type pacer struct {
 	headroom, live uint64
 	// elapsed is the time since the headroom was last set.
@@ -59,7 +59,7 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
-	// Without minLiveBytes, a tiny heap would get a huge percentage, and keep it while it grows until the next sample.
+	// minLiveBytes avoids a huge percentage for a tiny heap, which may grow large before the next sample.
 	return int(max(p.headroom, p.headroomFloor()) * 100 / max(live, minLiveBytes))
 }
 
