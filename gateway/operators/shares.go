@@ -13,8 +13,8 @@ func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {
 	return all
 }
 
-// Shares sums the last count over the given resources. It returns the namespaces with the most bytes and the field
-// managers with the most writes.
+// Shares returns the namespaces with the most bytes and the field managers with the most writes. It covers the given
+// resources, as last counted.
 //
 // REQUIRES: the caller is permitted to see these resources.
 func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Share) {

@@ -135,8 +135,8 @@ func (s *storage) Watch(ctx context.Context, options *internalversion.ListOption
 	var err error
 	initial := options != nil && options.SendInitialEvents != nil && *options.SendInitialEvents
 	if options == nil || options.ResourceVersion == "" || options.ResourceVersion == "0" || initial {
-		// NB: k8s.io/apiserver sets SendInitialEvents even for a client that allows no bookmarks, and then panics if it
-		// gets one.
+		// NB: k8s.io/apiserver panics on a bookmark that the client has not allowed. It sets SendInitialEvents even for
+		// such clients.
 		first, err = w.begin(ctx, initial && options.AllowWatchBookmarks)
 	} else {
 		version, bad := strconv.ParseUint(options.ResourceVersion, 10, 64)

@@ -37,7 +37,7 @@ func newVersionAuthorizer(prefix route.Prefix, kube authorizer.Authorizer) *vers
 
 // resource returns the resource whose permissions guard a storage path, or allResources if the path is unknown.
 //
-// Checks must start from the path that is read, or a user could name one resource and get the keys of another.
+// Always authorize this resource. The name in the request could resolve to another resource's keys.
 func (a *versionAuthorizer) resource(path string) schema.GroupResource {
 	if known, ok := a.resources[path]; ok {
 		return known

@@ -351,8 +351,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// First finish the key at which the previous page stopped.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// h.Since must hold for the whole result, but this read covers one key. If that key has no history, h.Since
-			// is just the last compaction, which is wrong for a query of all resources.
+			// In a query of all resources, do not let one key without history set the start of the whole result's
+			// history. Its h.Since is merely the last compaction.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

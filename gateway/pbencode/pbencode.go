@@ -60,11 +60,11 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the value size from which [Event] allocates with append() instead of make(), which would first zero the
-// memory.
+// largeValue is the smallest value size for which [Event] lets append allocate the memory. Unlike make, append skips
+// zeroing it.
 const largeValue = 16 << 10
 
-// Event encodes ev without PrevKv, tag and length. It also returns a copy of ev.Kv that shares no memory with ev.
+// Event encodes the fields of ev, except PrevKv. It also returns a copy of ev.Kv that shares no memory with ev.
 func Event(ev *mvccpb.Event) ([]byte, *mvccpb.KeyValue) {
 	size := SizeKV(ev.Kv)
 	room := SizeNum(uint64(ev.Type)) + SizeField(size)

@@ -29,8 +29,8 @@ type matcher struct {
 	namespace string
 	name      []byte
 	selector  labels.Selector
-	// required holds the keys and values of the selector's key=value terms. An object that lacks one need not be
-	// decoded.
+	// required holds the keys and values of the selector's key=value terms. An object is decoded only if it contains
+	// them all.
 	required [][]byte
 	words    []word
 
