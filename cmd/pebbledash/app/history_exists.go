@@ -62,7 +62,8 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 	return nil
 }
 
-// checkObjects writes a note for each named object that the history lacks. It fails if all targets are such objects.
+// checkObjects writes a note for each named object that is missing from the history. It fails if no other target
+// remains.
 func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string

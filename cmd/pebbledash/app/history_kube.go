@@ -137,8 +137,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 	return nil
 }
 
-// resourceOf returns the name of t's resource for a field selector. In widgets.v2.example.com, the server would take
-// "v2" for the API version. So such a name gets an explicit version: widgets.v1.v2.example.com.
+// resourceOf returns the name of t's resource for a field selector. If the server would mistake the start of the API
+// group for a version, resourceOf inserts "v1": widgets.v2.example.com becomes widgets.v1.v2.example.com.
 func (k *kubeHistory) resourceOf(t *target) string {
 	exact, err := objects.PathOfStored(t.resource)
 	parsed, _ := route.PathOf(objects.Resource(t.resource))

@@ -70,7 +70,7 @@ func newDataDirCommand(
 	return cmd
 }
 
-// noteUnapplied prints a note if the state may lack some raft log entries, or part of a change to several groups.
+// noteUnapplied prints a note if raft log entries may be unapplied, or if a change to several groups is incomplete.
 func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	incomplete, stateErr := dir.Incomplete()
 	if len(incomplete) > 0 {

@@ -24,8 +24,7 @@ const whyNoV2Service = "the v2 discovery service no longer exists; use --initial
 
 // DiscoveryConfig configures the discovery of members. It is empty if --initial-cluster names the members.
 type DiscoveryConfig struct {
-	// V2 is the URL of a v2 discovery service, which is not supported. It is an error unless the member already has
-	// data.
+	// V2 is the URL of a v2 discovery service, which is not supported. Setting it is an error for a new member.
 	V2 string
 
 	// SRV is the DNS domain whose SRV records list the members.

@@ -131,8 +131,8 @@ func (f *obsoleteFlag) effect() string {
 	return "has no effect: " + f.reason
 }
 
-// Complete copies each obsolete flag's value to its successor, even if both were given. etcd 3.6 refuses that, but
-// configurations for an earlier Pebbledash release (commit c6eac26) must still start.
+// Complete copies each obsolete flag's value to its successor. Unlike etcd 3.6, it allows both flags to be set, because
+// an earlier Pebbledash release (commit c6eac26) allowed that.
 func (o *ObsoleteOptions) Complete() {
 	if o.fs == nil {
 		return

@@ -172,8 +172,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns a flag's name without o.prefix, for pairs such as --client-crl-file and --peer-crl-file. For clients
-// o.prefix is empty, so the result begins with "client-".
+// flag returns name for peers, and "client-"+name for clients. Adding o.prefix then gives the full flag name, such as
+// peer-crl-file or client-crl-file.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
