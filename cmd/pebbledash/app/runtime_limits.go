@@ -52,8 +52,8 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 		// including heartbeats.
 		return goDefault, "the control group has a CPU quota"
 	case goDefault < manyProcessors:
-		// With extra threads, short tasks wait less behind a list or an LSM compaction. The kernel preempts much sooner
-		// than Go's ten milliseconds.
+		// Extra threads keep short tasks from waiting behind a list or an LSM compaction. Go preempts only after 10 ms,
+		// but the kernel switches threads much sooner.
 		n = 2 * goDefault
 		if n+1 >= minKeepAwakeThreads {
 			n++ // an extra thread for the goroutine that startSysmonKeepAwake starts

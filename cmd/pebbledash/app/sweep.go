@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// sweepInterval is how often the member frees the memory of idle resources. kube-apiserver keeps its resources active
-// by counting their objects about once a minute.
+// sweepInterval is how often the member frees the memory of idle resources. A resource that kube-apiserver serves is
+// never idle: its objects are counted about once a minute.
 const sweepInterval = 30 * time.Minute
 
 // sweep calls the given functions every sweepInterval until ctx is done.

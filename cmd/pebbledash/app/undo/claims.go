@@ -113,8 +113,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 	return p.guardUnselectedClaims(ctx, users)
 }
 
-// guardUnselectedClaims keeps the update of a workload from erasing a disk. It applies [Plan.guardDeletingClaim] to the
-// workload's claims that are being deleted, even if the user did not select them.
+// guardUnselectedClaims applies [Plan.guardDeletingClaim] to terminating claims that the user did not select. Updating
+// a workload that uses such a claim could erase the disk.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
 	atRisk := map[string][]*Step{} // atRisk holds the plan's updates of workloads with volume claims, by namespace.
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
@@ -176,8 +176,8 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 	}
 }
 
-// guardDeletingClaim warns if the pending deletion of a claim will erase its disk. It then refuses to update the
-// workloads that use the claim.
+// guardDeletingClaim checks whether a claim's pending deletion will erase its disk. If so, it warns, and refuses to
+// update the workloads that use the claim.
 func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
 	// An empty name means that there is no volume. An invalid one is unsafe to print in the shell command below.
@@ -199,8 +199,8 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	}
 }
 
-// keepVolumeBinding keeps a claim's update from switching or shrinking its volume, which Kubernetes forbids. isGrowing
-// reports whether an expansion is under way that the step cannot undo.
+// keepVolumeBinding ensures that s does not switch or shrink a claim's volume. Kubernetes forbids both. isGrowing
+// reports whether an irreversible expansion is under way.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.keepsVolume = was == "" || was == is; !s.keepsVolume {

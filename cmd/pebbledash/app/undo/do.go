@@ -111,8 +111,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		}
 		obj := withChanges(is, s.Before, s.After)
 		if s.reserves {
-			// Keep the volume reserved. With this annotation, Kubernetes would free the volume if its claim bound to a
-			// different one.
+			// Remove this annotation to keep the volume reserved. Otherwise Kubernetes frees the volume if the claim
+			// binds elsewhere.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())

@@ -106,7 +106,7 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names returns the comma-separated names of the people's tools if wantTools is set, and otherwise of the controllers.
+// names returns the controllers' names, separated by commas. If wantTools is set, it lists the [tools] instead.
 func (all owners) names(wantTools bool) string {
 	var names []string
 	for _, o := range all {

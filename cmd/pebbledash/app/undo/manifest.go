@@ -65,7 +65,7 @@ func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *uns
 	if kindOf(obj) != kindPod {
 		return obj
 	}
-	// Put the live mounts back. A pod's mounts are immutable, but the manifests omit the service account token's mount.
+	// Keep the pod's live mounts, which are immutable. The manifests lack the mount of the service account token.
 	for _, list := range []string{"containers", "initContainers"} {
 		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
 		for i := range min(len(old), len(now)) {

@@ -65,7 +65,7 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	return element, ok
 }
 
-// choose returns the old field without merging. If only controllers changed the field, it returns the current one.
+// choose picks one version of a field: the current one if only controllers changed it, and otherwise the old one.
 func (m *merger) choose(path string, was, is field) field {
 	// The field was last changed by its current owners. A removed field has no owners, so assume that its former owners
 	// removed it.

@@ -53,8 +53,8 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// ownersByUID holds the owner references of the deleted objects that are left to their controllers. It is used to
-	// trace a PersistentVolumeClaim to its indirect owners.
+	// ownersByUID helps to find a claim's indirect owners. It holds the owner references of each deleted object whose
+	// action is [Follow].
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the undo's target time.
 	releases map[string]bool
@@ -99,7 +99,7 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 	if obj := cmp.Or(s.old, s.newest); obj != nil {
 		s.Resource.Group = obj.GroupVersionKind().Group
 	}
-	// Omit Pods and run-once objects such as Jobs. Their volume claims are meant to be deleted with them.
+	// Remember the owners, for tracing volume claims. Skip pods and run-once objects: their claims are temporary.
 	if s.Action == Follow && c.Deleted && kindOf(s.old) != kindPod && hazardOf(s.old, nil) != &runsOnce {
 		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
@@ -154,8 +154,8 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Two values cannot be compared if their API versions differ, or if decoding drops different fields from them. The
-	// old value then stands in for the newest.
+	// Use the old value as s.newest if the two are not comparable. Comparable values have the same API version, and
+	// lose the same fields in decoding.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -182,8 +182,8 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 	}
 }
 
-// applyRules skips s if a [rule] excludes its object, or if a controller wrote the object. Naming the object overrides
-// most skips. current is nil if the object was deleted.
+// applyRules skips s if a [rule] excludes its object, or if a controller wrote the object. Most skips do not apply if
+// the user named the object. current is nil for a deleted object.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	r := ruleFor(s.old, current)
 	if r == nil && hasRun(s.newest) {
@@ -241,7 +241,7 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 		kept = append(kept, "spec.replicas (managed by an autoscaler)")
 	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
 		// A person has scaled the workload to 0, which disables its autoscaler. Restore the old count, even if the
-		// merge credited the 0 to the autoscaler.
+		// merge kept the 0.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}

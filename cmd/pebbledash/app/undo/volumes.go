@@ -72,8 +72,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if err != nil {
 		return fmt.Errorf("cannot check the claim's volume: %w", err)
 	}
-	// Reserving the volume would break the binding of a claim that another client has just restored. So check that the
-	// claim is still missing. Check after reading the volume, so that any later binding makes our write fail.
+	// Check that no other client has restored the claim, because reserving the volume would break its binding. This
+	// must follow the read of the volume, so that any later binding makes our write fail.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
 		return fmt.Errorf("cannot check whether another client has restored the PersistentVolumeClaim: %w", err)
