@@ -158,8 +158,8 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 
 // waitForProcessor blocks until a wide list has a CPU slot.
 func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
-	// A linearizable list calls ReadIndex before it takes a slot. Otherwise, without a quorum, blocked lists could take
-	// all the slots and starve serializable ones.
+	// A linearizable list confirms the quorum before it takes a slot. Otherwise lists that wait for a quorum could hold
+	// all slots, and starve serializable lists.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}

@@ -67,8 +67,8 @@ func (l *Limiter) classify(method string, req any) call {
 		}
 		return call{class: Mutating}
 	case *pb.LeaseGrantRequest:
-		// kube-apiserver requests a new lease whenever it renews its key under masterleases/. Only the TTL identifies
-		// that request.
+		// kube-apiserver needs a new lease to renew its key under masterleases/. A grant has no key, so recognize it by
+		// its TTL.
 		if r.TTL == masterLeaseTTL {
 			return call{class: Leases}
 		}

@@ -18,8 +18,8 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the assumed duration of a request before any has been measured.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the estimate of a request's duration. After a stall the estimate is far too high, and
-	// would hold back the queue that is charged with it.
+	// maxDurationEstimate caps the estimate of a request's duration. Otherwise a stall would inflate the estimate, and
+	// queues would be overcharged and delayed.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 

@@ -189,8 +189,8 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// For a delete, ?dryRun counts only if the request has no body. The event shows none, but the audit policy may omit
-	// bodies. A recorded response proves that the policy keeps them.
+	// A delete honours ?dryRun only if it has no body. An empty RequestObject is not proof, because the audit policy
+	// may omit bodies. So also require a recorded response body.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 

@@ -183,8 +183,8 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// managedFields names another manager, but that entry could be forged if the change only removes fields.
-		// kube-apiserver adds no entry of its own for such a change.
+		// managedFields names another manager, which normally rules out r. But if a change only removes fields,
+		// kube-apiserver records no manager, so the name could be forged.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
@@ -262,9 +262,10 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// isListedBy reports whether r is a deletecollection that lists the object, and c begins the object's deletion.
+// isListedBy reports whether c begins the object's deletion, and r is a deletecollection whose response lists the
+// object.
 //
-// REQUIRES: selects has matched r's UID with the object.
+// REQUIRES: [change.selects] has matched r's UID with the object.
 func (c *change) isListedBy(r *auditlog.Request) bool {
 	// The audit log stores a UID but no revision for each listed object.
 	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarkedForDeletion()
@@ -280,8 +281,8 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// Without a matching revision, r may have been a dry run, or may have deleted another object of the same name.
-		// An audit event with bodies rules out a dry run. The UID in c.prev rules out another object.
+		// A matching revision is proof. Otherwise we need the event's bodies to rule out a dry run, and the UID in
+		// c.prev to rule out another object of the same name.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

@@ -82,7 +82,7 @@ type creator struct {
 	to *backup.Creation
 	// cancel ends all RPCs of the backup.
 	cancel context.CancelFunc
-	// tip is the mark at which the previous backup's line ends, including its segments. It is zero if there is no line.
+	// tip is the last mark stored in the previous backup's line, counting segments. It is zero if there is no line.
 	tip backup.Mark
 	// acceptsSuspect allows a full backup of a member that has a CORRUPT alarm.
 	acceptsSuspect bool
@@ -168,8 +168,8 @@ func isOfSuspect(m *backup.Manifest) bool {
 	})
 }
 
-// chooseLine returns the line for the full backup m. That is the previous backup's line if the member confirms it, and
-// a new one otherwise. If the member cannot tell, chooseLine sets m.Unconfirmed.
+// chooseLine returns the line for the full backup m. It starts a new line unless the member confirms that it continues
+// the previous one. If the member cannot tell, chooseLine sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
 	// Name a new line deterministically, so that concurrent backups choose the same name.
 	seed := m.ClusterID
