@@ -265,7 +265,7 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 // isListedBy reports whether c begins the object's deletion, and r is a deletecollection whose response lists the
 // object.
 //
-// REQUIRES: [change.selects] has matched r's UID with the object.
+// REQUIRES: [selects] has matched r's UID with the object.
 func (c *change) isListedBy(r *auditlog.Request) bool {
 	// The audit log stores a UID but no revision for each listed object.
 	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarkedForDeletion()
