@@ -89,7 +89,8 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	}
 	c := &client{address: args[1]}
 	c.report.Priority = "normal"
-	// Keep waits for a CPU out of the nodes' latency: give the nodes a high priority, and the other clients a low one.
+	// The nodes' latency should not include waiting for a CPU. So give the nodes a high priority, and the other clients
+	// a low one.
 	if args[0] == Nodes {
 		if err := syscall.Setpriority(syscall.PRIO_PGRP, 0, nodesNice); err == nil {
 			c.report.Priority = "nice " + strconv.Itoa(nodesNice)
