@@ -62,8 +62,8 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 	return nil
 }
 
-// checkObjects writes a note for each named object that is missing from the history. It fails if no other target
-// remains.
+// checkObjects writes a note for each named object that is missing from the history. It fails if every target is a
+// missing object.
 func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string
