@@ -37,7 +37,8 @@ func newVersionAuthorizer(prefix route.Prefix, kube authorizer.Authorizer) *vers
 
 // resource returns the resource whose permissions guard a storage path, or allResources if the path is unknown.
 //
-// Always authorize this resource. The name in the request could resolve to another resource's keys.
+// Check permissions against the result, not against the name in the request. That name could resolve to another
+// resource's keys.
 func (a *versionAuthorizer) resource(path string) schema.GroupResource {
 	if known, ok := a.resources[path]; ok {
 		return known
