@@ -171,7 +171,7 @@ func (c *changes) check() error {
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
 	// Sweep in key order, and track two deletes. farthest has the greatest end so far. runnerUp has the greatest end
-	// among the other owners' deletes.
+	// among the deletes whose owner differs from farthest's.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {

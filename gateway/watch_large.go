@@ -153,8 +153,8 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	}
 	switch {
 	case len(d.Events) > 0 && s.previousBytes.TryAcquire(int64(size)):
-		// Only the PrevKvs make this response large, and a compaction could remove them. That would abort a response
-		// sent in parts, so prefer to assemble it.
+		// Prefer to assemble a response that only its PrevKvs make large. If a compaction removes them, an assembled
+		// response just gets shorter, but one sent in parts is aborted.
 		defer s.previousBytes.Release(int64(size))
 	case transport.CanSendLong(ctx):
 		return ws.sendInParts(ctx, w, d, head, size)

@@ -175,8 +175,8 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 	}, fn)
 }
 
-// run implements Write and Read. If the rule refuses the request, run checks again with the latest users and roles.
-// trustRefusal skips this second check.
+// run implements Write and Read. This member's users and roles may be stale, so run checks a refused request again with
+// the latest ones. trustRefusal skips this second check.
 func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked member.TableVersion) error) error {
 	for ; ; trustRefusal = true {
 		var err error
