@@ -59,7 +59,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 type attachments struct {
 	maxBytes int64
 	recent   *recentLimit
-	// bytes is the memory of the attached values, plus that of the events in attachments.events.
+	// bytes is the memory that the attached values use. It includes their events too, because attachments.events keeps
+	// them alive.
 	bytes atomic.Int64
 	// total points to resources.bytes, the memory counter of the whole cache. The attached values count toward it.
 	total *atomic.Int64
