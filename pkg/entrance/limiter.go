@@ -121,7 +121,8 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 // share returns three quarters of the connection limit n. One client address may use at most that many connections.
 func share(n int) int { return n - n/4 }
 
-// victimLocked returns a pending connection to evict, or nil. A non-nil host limits the choice to its connections.
+// victimLocked returns a pending connection to evict, or nil. If a host is given, only that host's connections are
+// candidates.
 func (l *Limiter) victimLocked(now time.Time, from *host) *Slot {
 	var oldest *Slot
 	for p := l.pending.Front(); p != nil; p = p.Next() {
