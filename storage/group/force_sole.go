@@ -97,10 +97,11 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	return errors.Join(err, bad)
 }
 
-// MakeSole durably removes the other replicas, leaving only member. It commits the log up to index last, and discards
-// the rest.
+// MakeSole durably removes the other replicas, leaving only the given member. It commits the log up to index last, and
+// discards the rest.
 //
-// The new term exceeds aboveTerm. In core, this lets the caller number the next epoch above all earlier ones.
+// The new term exceeds aboveTerm. Epochs are numbered by core's term, so the caller can put the next epoch above all
+// earlier ones.
 //
 // REQUIRES: the group is not open yet. The old cluster committed no entry after last, and the removed members never run
 // again.
