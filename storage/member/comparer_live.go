@@ -12,9 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Full checksums are comparable only between members with the same compacted revision. Members that began with
-// different states may never reach the same one. The fallback is to compare only the live keys, which compaction does
-// not affect.
+// Full checksums are comparable only between members with the same compacted revision. That revision may keep differing
+// if the members began with different states. The fallback is to compare only the live keys, which compaction does not
+// affect.
 
 // liveHashRequest asks methodHash for the checksum of the live keys. Older releases answer with an error. Its JSON is
 // part of the peer protocol.

@@ -123,8 +123,8 @@ const (
 	defaultCatchUp       = 5000
 	// logCacheBytes sizes the block cache for raft logs in Pebble. It is small, because the logs are rarely read.
 	logCacheBytes = 8 << 20
-	// logMemTables is the ratio of the raft logs' memtable size to the state's. With the larger memtable, most entries
-	// are truncated before they reach an sstable.
+	// logMemTables is the ratio of the raft logs' memtable size to the state's. The state's smaller memtable is flushed
+	// first, so most log entries are truncated before they reach an sstable.
 	logMemTables = 2
 )
 
