@@ -135,7 +135,7 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 }
 
 // needsSnapshot reports whether the last snapshot for member id in the given term failed. It is false while a snapshot
-// is being sent. serveAppliedIndexes covers that case.
+// is being sent. During that time, the receiver itself declines to become the sequencer (see serveAppliedIndexes).
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
