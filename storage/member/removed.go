@@ -29,8 +29,8 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	hasNewRefusal := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Make a member's removal durable before refusing it. The refusal stops that member, so no group must need its vote
-	// after a crash.
+	// Make the removal durable before refusing the member, because a refused member stops. Otherwise a group could wait
+	// for its vote after a crash.
 	//
 	// Do not flush earlier. A flush also makes the deletion of the member's address durable, and a group may still need
 	// that address after a restart.
@@ -87,7 +87,7 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 
 // refusesAll reports whether this member refuses connections from all removed members.
 func (ms *membership) refusesAll() bool {
-	// Wait for any running membership.load, so that its result cannot invalidate this answer.
+	// Wait for any running membership.load. It may have read an old configuration, and then the caller must load again.
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
 	ms.mu.Lock()

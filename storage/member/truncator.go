@@ -111,7 +111,7 @@ func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 
 // bytesFor returns the disk space needed to keep the entries after index.
 func bytesFor(log *group.Log, index uint64) int64 {
-	// PinnedBytes counts whole log files, but is 0 for a log in Pebble.
+	// Log files are freed whole, so they can pin more than the entries' size. A log in Pebble reports no pinned bytes.
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }
 
