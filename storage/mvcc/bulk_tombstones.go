@@ -325,7 +325,8 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // begin at seekKey.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
 	// The newest version may belong to a partly written long entry, so check back to the last applied version. The
-	// entry may still revoke the applied version's lease, and needs its lease index row (TestTombstonesAmidLongEntry).
+	// entry may still revoke the applied version's lease, and must then find the key in the lease index
+	// (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

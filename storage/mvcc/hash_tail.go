@@ -33,7 +33,7 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	}
 	var h hasher
 	first := t.From + 1
-	// If no key is left, hash the head now too. It then covers versions that the scrub will delete (see [HashKV]).
+	// If no key is left, the head includes versions that the scrub will delete (see [HashKV]), so hash it now too.
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}
