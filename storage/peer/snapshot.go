@@ -26,7 +26,8 @@ const (
 	snapshotPart = 4
 )
 
-// maxPartsBytes limits a chunk that arrives in parts. A chunk must fit any key's value, which protobuf limits to 2 GiB.
+// maxPartsBytes limits a chunk that arrives in parts. Any key's value must fit in one chunk, and protobuf allows values
+// of up to 2 GiB.
 const maxPartsBytes = 4 << 30
 
 // SendSnapshot sends a snapshot over a separate connection. It returns the result of the receiver's Handler.Snapshot,
