@@ -22,7 +22,7 @@
 //
 // A running request occupies one seat. A list occupies one seat for each 256 KiB that it is expected to return, up to
 // a quarter of its class's seats. The estimate comes from earlier lists of the same kind. A transaction occupies the
-// seats of all its lists, up to the same bound. Nested operations count like any others, for seats and for the class.
+// seats of all its lists, up to the same bound. Its seats and class also depend on its nested transactions.
 //
 // A request that finds no free seat waits in a fair queue, as in kube-apiserver. A flow consists of the requests of one
 // client for one resource. Shuffle sharding gives each flow a few of the many queues, so that a flood fills only its

@@ -9,9 +9,9 @@
 //  1. A client may send events only if its certificate is verified and has an allowed common name.
 //  2. An event may contain request and response bodies. Only an object's name, UID and resource version
 //     are kept from them. No part of a body is logged or sent back.
-//  3. If a request matches a change's key and time, its sender counts as an author, unless other evidence
-//     rules the request out. So if two requests fit equally well, both senders are shown. If relevant requests
-//     cannot be read, only proven authors are shown.
+//  3. A request's sender counts as an author if the key and time match, and nothing rules the request out. So if two
+//     requests fit equally well, both senders are shown. If relevant requests cannot be read, only proven authors are
+//     shown.
 //  4. Author.Exact marks a strong match. It is set only if the response to the request identifies the new version or
 //     the deleted object.
 //  5. A patch that changes nothing returns the existing version, which another request wrote. So a patch needs more

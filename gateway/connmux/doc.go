@@ -14,8 +14,8 @@
 // # Invariants
 //
 //  1. The first bytes after any TLS handshake decide the protocol. The Mux only peeks at these bytes,
-//     so the server that gets the connection still reads them. The exception is a client that offers both
-//     protocols to grpc-go (Config.OnlyGRPC): the handshake alone sends it to the HTTP server.
+//     so the server that gets the connection still reads them. With grpc-go (Config.OnlyGRPC), a client that offers
+//     both protocols goes straight to the HTTP server.
 //  2. A connection counts against the limits until it is closed, whichever server has it.
 //
 // All methods of a Mux may be called concurrently.

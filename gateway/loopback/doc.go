@@ -4,9 +4,9 @@
 //
 // # Invariants
 //
-//  1. A call on the [Loopback.Trusted] connection can impersonate a client, by naming it with an ID in the metadata.
-//     The ID is valid only while that client's own call is running. Locks, for example, use this connection.
-//     Logins over HTTP use it too, but take only the client's address ([Loopback.FromAddress]).
+//  1. A call on the [Loopback.Trusted] connection can act for a client, as locks do. An ID in the metadata names the
+//     client, and is valid only while the client's own call runs. Logins over HTTP also use this connection, but pass
+//     on only the client's address ([Loopback.FromAddress]).
 //  2. The [Loopback.Untrusted] connection ignores such IDs. It carries JSON calls, whose metadata a client can forge.
 //  3. A connection is made at its first use, and never after [Loopback.Shutdown].
 //

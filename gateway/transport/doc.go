@@ -65,18 +65,17 @@
 //  3. Incomplete messages: 128 MiB, plus 8 MiB for messages that fit into one frame. A call that would exceed
 //     this limit is reset. Messages that exceed a stream's flow-control window take turns: at most 64 are
 //     received at a time, with at most 96 MiB in total. A message above 96 MiB is received alone.
-//  4. Unread answers: unary answers have three budgets of 64 MiB each (budget.go). Two are for the large answers of
-//     read-only calls. If such an answer finds its budget full, it is dropped, and the call runs again later. The
-//     third budget is for all other answers. If it is full, new calls wait, but running calls still add their answers.
-//     From 256 MiB on, an error replaces each large answer. Streams have no budget, and queue one message each. When
-//     the stalled streams together queue more than 64 MiB, they are reset. Each counts for at most 8 MiB.
+//  4. Unread answers: unary calls have three budgets of 64 MiB each (budget.go). Two hold the large answers of
+//     read-only calls. An answer that does not fit is dropped, and its call reruns later. The third holds the rest.
+//     While it is full, new calls wait, but running calls still add their answers. Once it holds 256 MiB, an error
+//     replaces each large answer. Streams have no budget, and queue one message each. Stalled streams are reset when
+//     they queue more than 64 MiB in total, counting at most 8 MiB per stream.
 //  5. Unwritten output: 1 MiB. Above this limit, the server stops reading from the connection. If the client
 //     reads nothing for Config.WriteTimeout, the connection is closed. A client that reads slowly stays
 //     connected, because the server sees the client's progress in the socket's send queue (keepalive.go).
-//  6. Frames that make no progress: 1,000 in a row within a minute. A frame that cancels a call does not count.
-//     Neither do window updates, pings and acknowledgements.
-//     The server tolerates at most two early pings. A ping is early if it follows the previous ping within
-//     Config.KeepaliveMinTime, and the server has sent nothing in between.
+//  6. Frames that make no progress: 1,000 in a row within a minute. Window updates, pings, call cancellations and
+//     acknowledgements do not count. The server tolerates at most two early pings. A ping is early if it follows the
+//     previous ping within Config.KeepaliveMinTime, and the server has sent nothing in between.
 //
 // A slow reader delays only its own connection. Goroutines that answer other clients never wait for it.
 //
@@ -90,8 +89,8 @@
 // timeout is a twelfth of that. A tick is a step of the server's coarse clock, and lasts at most a second. The reader
 // and the writer are the goroutines that read and write the connection.
 //
-//  1. A new call waits while the budget for answers that cannot be dropped (keptAnswers) is full.
-//     dischargeLocked starts the call. If the client never reads, see wait 3. TestPostponedCallsResume.
+//  1. A new call waits while the third budget (keptAnswers) is full. dischargeLocked starts the call. If the client
+//     never reads, see wait 3. TestPostponedCallsResume.
 //  2. A read-only call whose answer was dropped waits for room in its budget. dischargeLocked starts the call
 //     again. If the client never reads, see wait 3. TestBurstOfReads.
 //  3. A queued answer waits for the flow-control windows and for its turn to send. It resumes on WINDOW_UPDATE,

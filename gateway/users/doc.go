@@ -8,10 +8,10 @@
 //
 // # Invariants
 //
-//  1. Once a revocation of access is acknowledged, every member enforces it on each write or linearizable
-//     read of keys that begins later. This holds even for a member that does not know yet that
-//     authentication is on. Snapshots, backups, history and search check the permission again before they send
-//     data ([Caller.Recheck]). So they never send data that was written after the revocation.
+//  1. Every member enforces an acknowledged revocation of access on all later writes and linearizable reads of keys.
+//     This holds even for a member that does not know yet that authentication is on. Snapshots, backups, history and
+//     search check the permission again before they send data ([Caller.Recheck]). So they never send data that was
+//     written after the revocation.
 //  2. A revocation does not stop a write that has already passed its check. As in etcd, a revocation does
 //     not end watches either.
 //  3. If users and roles cannot be read, no caller has any permission. Requests that need only an identity

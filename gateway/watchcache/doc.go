@@ -16,7 +16,7 @@
 //	                       the window, a buffer or the store, tried in this order
 //
 // A span is a watched key or range. Events are not copied per watcher: a watcher is a cursor into the log of its span,
-// and all watchers share each [Event]. So a slow client pins only the last result of Next in the server's memory.
+// and all watchers share each [Event]. So a slow client pins no memory except the last result of Next.
 //
 // A watcher is in one of three states:
 //
@@ -63,11 +63,9 @@
 //  2. A span's log has no gaps: after its oldest event, it holds every event of the span
 //     up to revision Hub.appended. It grows by whole revisions.
 //  3. A watcher joins a span at the end of its log, under Hub.mu, and only if its next revision is
-//     above Hub.appended. So it misses no event. If the log later receives an event that the watcher
-//     has already read, that event is below the watcher's next revision and is skipped.
+//     above Hub.appended. So it misses no event. It gets none twice, because it skips events below its next revision.
 //  4. Hub.fanned is raised to R only after all watchers with events at or below R are queued.
-//     So a stream can load Hub.fanned and then check a watcher. If the watcher is neither queued
-//     nor behind, it has received everything up to the loaded revision.
+//     So once a stream has loaded R, each of its idle watchers has received everything up to R.
 //  5. Next returns a progress notification with revision R only after it has delivered all events at or
 //     below R to the watchers concerned. R is at least as high as every revision that the stream has shown.
 //  6. Publish waits only for short look-ups in the window or in a buffer, for updates of

@@ -7,8 +7,8 @@
 // # Terms
 //
 //   - A full backup is a Pebble checkpoint. Its files are named by their content, so backups share them.
-//   - A change set holds the changes between two revisions. An incremental backup is the previous backup plus an
-//     increment, which is the change set from that backup to this one.
+//   - A change set holds the changes between two revisions. An incremental backup is the previous backup plus one
+//     change set, called an increment.
 //   - A segment is the change set of a few seconds. Segments cover the moments between backups.
 //   - A line is one unbroken sequence of a cluster's revisions. Restoring or replacing the cluster begins a new line.
 //     Backups and segments combine only within a line. A member checks a [Mark] to confirm that its revisions continue
@@ -60,9 +60,9 @@
 //     unused. In a bucket, the lock of a frozen Prune can expire, and a backup can then start. Prune spares that
 //     backup's files too: see [Repository.Prune].
 //  4. Segments need no lock. The segments of two writers overlap, and a restore skips duplicate changes.
-//  5. Retention does not read the clock: see nextSteadyTime in retention.go.
-//  6. A location without a REPOSITORY file becomes a repository only if each object in it has a name that a writer
-//     creates. So Clean and Prune delete no unrelated file that was there before.
+//  5. Retention does not read the clock, so a clock jump cannot expire all backups (nextSteadyTime).
+//  6. A location that holds objects with unrelated names cannot become a repository, because Clean and Prune could
+//     delete them.
 //
 // A Repository is safe for concurrent use. A Creation or a Restore is not.
 package backup

@@ -53,11 +53,11 @@
 //
 //  1. An entry's effects are applied to the state that they were evaluated against. Only the sequencer
 //     evaluates requests, and only after it has applied its fence in this group. Each entry carries its epoch
-//     and its number within that epoch. A replica drops an entry unless it is the next entry of the latest
-//     fence's epoch.
+//     and its number within that epoch. A replica accepts only the next entry of the latest fence's epoch, and drops
+//     others.
 //  2. A caller is answered after this replica has applied the caller's entry. A request that changed nothing
-//     has no entry. Its answer waits until every entry that its evaluation saw is applied. The answer also waits
-//     until a quorum confirms, after the evaluation, that this member is still the sequencer.
+//     has no entry. Its answer waits for two things. The entries that its evaluation saw must be applied. And a quorum
+//     must confirm, after the evaluation, that this member is still the sequencer.
 //  3. Entries are applied only when they are stable in this replica's log. The log is truncated
 //     only up to the last entry that is durable in the state.
 //

@@ -41,15 +41,14 @@
 // slot in which it was written. Rows are sorted by slot, so expiry drops whole tables. A slot is deleted as a whole,
 // unless it takes up a large share of the size limit (cut.go).
 //
-// A class is a set of keys with the same limits. Its 'd' row holds the time up to which versions may be missing
-// (trim.go). An 's' row counts what one round of a scrub has added. The row's suffix holds the round's last revision
-// and the group, in place of main and sub. The layout is part of the file format, and should not be changed.
+// A class is a set of keys with the same limits. Its versions may be missing up to the time in its 'd' row (trim.go).
+// An 's' row counts what one round of a scrub has added. The row's suffix holds the round's last revision and the
+// group, in place of main and sub. The layout is part of the file format, and should not be changed.
 //
 // # Invariants
 //
-//  1. If the history is turned on for a key, each version of the key is durable in the history before a scrub deletes
-//     it. The exception is a version that the history fails to store. If revision 9 overwrote that version,
-//     Store.Covered then omits revision 9.
+//  1. A version is durable in the history before a scrub deletes it, unless the history is off for its key. If the
+//     history fails to store a version, Store.Covered omits the revision that replaced it.
 //  2. Let t be the time that Store.Since returns. Every version that was current at t or later is in the
 //     history or in the state, unless Store.Covered omits the revision that replaced it.
 //  3. If scrubs pass the same version to the history twice, it may be stored in two slots. A read may thus return

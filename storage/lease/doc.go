@@ -13,12 +13,12 @@
 //
 //  1. A lease lives for at least its TTL after its grant or its last acknowledged renewal, across
 //     any changes of leader. A new primary gives every lease the time left at its last checkpoint,
-//     or else its full TTL. It adds a grace period, which is the argument of Promote.
+//     or else its full TTL. It adds the grace period passed to Promote.
 //  2. Once [Lessor.Expired] has returned a lease, its revocation may be in the log, so renewals wait for the
 //     outcome. The lease becomes renewable again only at Promote, when no earlier revocation can commit.
 //  3. A checkpoint cannot undo a later renewal. If "10 s left" stayed stored after a renewal, the next primary
-//     would cut the lease short. So [Lessor.Renew] waits for any checkpoint in flight, and then has its caller
-//     clear the stored time.
+//     would cut the lease short. So [Lessor.Renew] waits for any checkpoint in flight. Its caller must then clear the
+//     stored time.
 //  4. Leases expire only on the primary.
 //
 // # Time

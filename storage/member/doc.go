@@ -73,15 +73,14 @@
 //  1. A data directory belongs to one member of one cluster forever. Only the process that holds its lock
 //     may use it.
 //  2. A log is truncated only up to the last entry that the state has on disk. If there are other replicas,
-//     the log keeps Config.CatchUpEntries more entries, unless they take too much disk space. If
-//     Config.SnapshotCount entries are kept only because the state is not on disk, a periodic check flushes it.
+//     the log keeps Config.CatchUpEntries more entries, unless they take too much disk space. A periodic check flushes
+//     the state if that would free Config.SnapshotCount entries.
 //  3. A read is answered at one revision. On this member, the groups that the read touches have applied
 //     everything up to that revision. A linearizable read sees every write that was acknowledged before the
 //     read arrived.
 //  4. A forwarded write is answered once this member's closed revision has reached the answer's revision.
-//  5. A compaction takes effect in all groups at once, when its revision is closed and published (its
-//     events have been passed on for the watchers). The member starts to refuse reads of old versions before
-//     it deletes those versions, and before it installs a snapshot that lacks them.
+//  5. A compaction takes effect in all groups at once, when its revision is closed and published to the watchers. The
+//     member refuses reads of old versions before a scrub or a snapshot removes them.
 //  6. Only the sequencer changes the members of a running cluster, one change at a time. It answers once
 //     every group has the same replicas as core. A member makes a removal durable in its own state before it
 //     refuses connections from the removed member.

@@ -50,8 +50,8 @@
 //
 //  1. A Pebble batch holds whole raft entries together with the applied index, so a crash leaves the state
 //     at some applied index. The exception is a long entry, which takes several batches. A partly applied
-//     entry is applied again after a crash (long_entry.go). Its rows have revisions above the store's
-//     revision, so only reads that take no revision, such as LeaseKeys, can see them.
+//     entry is applied again after a crash (long_entry.go). Its rows are above the store's revision. Only reads without
+//     a revision, such as LeaseKeys, can see them.
 //  2. An 'r' row and its 'k' row are written and deleted together. The rows for a bulk delete are
 //     written later; until then readers derive them from the 'b' row (bulk.go).
 //  3. Among a key's versions with main <= Compacted, only the newest can be read. The store starts to

@@ -21,7 +21,7 @@
 //	  'f'    number (8): the oldest segment that is needed; group is 0
 //	  's'    index (8), term (8), last index (8), last term (8), length (2), hard state:
 //	         the state of a log, which begins after index and ends at last index.
-//	         Each segment begins with an 'f' item, and then one such item per group
+//	         Each segment begins with an 'f' item, and then one 's' item per group
 //	  'r'    index (8), term (8): all entries are dropped, the log begins after index
 //	  't'    index (8), term (8): the entries up to index are dropped
 //	  'e'    index (8), term (8), type (1), length (4), checksum (4), data: an entry. It

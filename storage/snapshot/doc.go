@@ -28,8 +28,7 @@
 //
 //  1. A written file contains the store at one revision, with its history from the compacted
 //     revision on.
-//  2. If a file is restored and a new file is written from the result, both files have the same rows in the
-//     buckets "key" and "lease".
+//  2. Restoring a file and writing it again preserves the rows of the buckets "key" and "lease".
 //  3. Writing and reading need memory only for a few pages, for the leases and for the small buckets. Writing also
 //     holds two batches of versions (storage/mvcc/view_readahead.go). ReadStatus and File.HashKV are
 //     exceptions: they hold all live keys.

@@ -58,9 +58,8 @@
 //
 // # The faults
 //
-// The tests make rare states common. In some sessions (runs of a cluster under one fault), members keep so little of
-// their raft logs that a member needs a snapshot after even a short absence. With -short-logs, all sessions have such
-// short logs.
+// The tests make rare states common. A session is one run of a cluster under one fault. Some sessions keep the raft
+// logs so short that a member needs a snapshot after a brief absence. With -short-logs, all sessions do.
 //
 // A stage is a rare operation: a restore, start, stop, membership change, compaction, snapshot or backup. The faults
 // whose names begin with "in a" start a stage and then interrupt it.
@@ -75,7 +74,7 @@
 // serializable reads may be answered. Soon after a majority is up, writes must be answered too.
 //
 // These three faults also test that an idle member saves its commit index. A busy member saves it with each new entry
-// anyway, so the faults pause the load during most membership changes. Such a session passes only if it has exercised
-// the critical case: at least one member was killed while the last membership change was in its log, but not yet in its
-// state on disk. This condition does not apply to etcd, or with -short-logs.
+// anyway, so the faults pause the load during most membership changes. Such a session passes only if it kills a member
+// that has the last membership change in its log, but not yet in its state on disk. This condition does not apply to
+// etcd, or with -short-logs.
 package faults

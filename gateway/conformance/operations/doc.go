@@ -5,7 +5,6 @@
 // languages are not run. An HTML comment that begins with "run" is part of the script too; it holds checks that readers
 // need not see.
 //
-// The pages' machines m1, m2 and m3 are all this machine. Addresses and folders are replaced (see [machines]), ssh runs
-// its command locally, and systemctl starts the command of the unit in manifests/systemd with the variables of its env
-// file.
+// The pages' machines m1, m2 and m3 are all this machine. Addresses and folders are replaced (see [machines]). ssh runs
+// its command locally. systemctl runs the unit in manifests/systemd, with the unit's env file.
 package operations
