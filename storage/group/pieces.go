@@ -23,8 +23,8 @@ const (
 	maxFedBytes = 4 << 20
 	// maxChangeBytes limits one request's changes. Several copies of them stay in memory until they are applied.
 	maxChangeBytes = 1 << 30
-	// maxWholeBytes limits one request's changes until the format level reaches PieceFormats. An unsplit entry must fit
-	// in one message.
+	// maxWholeBytes limits one request's changes while some members are too old to read pieces. The whole entry must
+	// then fit in one message.
 	maxWholeBytes = 48 << 20
 )
 

@@ -106,11 +106,11 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names returns the controllers' names, separated by commas. If wantTools is set, it lists the [tools] instead.
-func (all owners) names(wantTools bool) string {
+// names lists either the field managers that act for a person, or the controllers.
+func (all owners) names(forPerson bool) string {
 	var names []string
 	for _, o := range all {
-		if o.person == wantTools && !slices.Contains(names, o.manager) {
+		if o.person == forPerson && !slices.Contains(names, o.manager) {
 			names = append(names, o.manager)
 		}
 	}
