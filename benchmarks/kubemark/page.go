@@ -49,9 +49,9 @@ func (r *report) page(w io.Writer, report string) error {
 		fmt.Fprintf(w, `<span class="key" style="background:%s"></span>%s`, svg.ColorOf(store), store)
 	}
 	fmt.Fprint(w, `</p><h2>p99 beside what Kubernetes promises</h2><div class="plots">`)
-	for _, promise := range promises {
-		if promise.name != podStartup {
-			fmt.Fprint(w, r.promisePlot(promise.name, promise.bound))
+	for _, slo := range slos {
+		if slo.name != podStartup {
+			fmt.Fprint(w, r.sloPlot(slo.name, slo.bound))
 		}
 	}
 	fmt.Fprint(w, `</div><h2>Pods' start, watch lag</h2><div class="plots">`)
@@ -97,15 +97,15 @@ func (r *report) distribution(title string, bound float64, of func(*result) []ti
 	return lines(title+" (share of all that took no longer)", curves, svg.Log, bound)
 }
 
-// promisePlot plots each store's p99 latency for the frequent kinds of request that the named SLO covers.
-func (r *report) promisePlot(promise string, bound float64) string {
+// sloPlot plots each store's p99 latency for the frequent kinds of request that the named SLO covers.
+func (r *report) sloPlot(slo string, bound float64) string {
 	const most = 10
 	rows := map[string]map[string]float64{}
 	var order []string
 	for _, store := range r.plan.stores {
 		n := 0
 		for _, l := range r.latencies(store, requestsOf) {
-			if l.Request.promise() != promise || l.Count < minCount || n >= most {
+			if l.Request.slo() != slo || l.Count < minCount || n >= most {
 				continue
 			}
 			n++
@@ -117,5 +117,5 @@ func (r *report) promisePlot(promise string, bound float64) string {
 			rows[name][store] = l.P99
 		}
 	}
-	return dots(promise+": p99, seconds", r.plan.stores, order, rows, bound)
+	return dots(slo+": p99, seconds", r.plan.stores, order, rows, bound)
 }

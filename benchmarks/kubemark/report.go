@@ -30,7 +30,7 @@ const maxRows = 30
 
 func (r *report) write(w io.Writer) error {
 	parts := []func(io.Writer) error{
-		r.about.Write, r.writeFigures, r.writePromises, r.writeRequests, r.writeOwn, r.writeStorage, r.writeGroups,
+		r.about.Write, r.writeFigures, r.writeSLOs, r.writeRequests, r.writeOwn, r.writeStorage, r.writeGroups,
 		r.writeSteps, r.writeFailures, r.writeSparks,
 	}
 	for _, part := range parts {
@@ -103,7 +103,7 @@ func (r *report) merged(store string, of func(*result) map[string]exposition.His
 }
 
 func requestsOf(t *result) map[string]exposition.Histogram { return t.requests }
-func promisedOf(t *result) map[string]exposition.Histogram { return t.promised }
+func sliOf(t *result) map[string]exposition.Histogram      { return t.sli }
 func storageIn(t *result) map[string]exposition.Histogram  { return t.storage }
 
 // latencies returns kube-apiserver's latencies by kind of request, merged over all repetitions. The most frequent kind
@@ -119,14 +119,14 @@ func (r *report) latencies(store string, of func(*result) map[string]exposition.
 	return all
 }
 
-func (r *report) writePromises(w io.Writer) error {
+func (r *report) writeSLOs(w io.Writer) error {
 	head := r.perStore([]string{"", "promised p99"}, "p99", "", "worst")
 	var rows [][]string
-	for _, promise := range promises {
-		row := []string{promise.name, fmt.Sprintf("%g s", promise.bound)}
+	for _, slo := range slos {
+		row := []string{slo.name, fmt.Sprintf("%g s", slo.bound)}
 		for _, store := range r.plan.stores {
-			p99, of := r.decidingP99(store, promise.name)
-			row = append(row, secondsText(p99), verdict(p99, promise.bound), of)
+			p99, of := r.decidingP99(store, slo.name)
+			row = append(row, secondsText(p99), verdict(p99, slo.bound), of)
 		}
 		rows = append(rows, row)
 	}
@@ -134,14 +134,14 @@ func (r *report) writePromises(w io.Writer) error {
 }
 
 // decidingP99 returns the p99 latency that decides whether an SLO is met, and its label in the report.
-func (r *report) decidingP99(store, promise string) (p99 float64, kind string) {
-	if promise == podStartup {
+func (r *report) decidingP99(store, slo string) (p99 float64, kind string) {
+	if slo == podStartup {
 		if all := r.durations(store, func(t *result) []time.Duration { return t.startup }); len(all) > 0 {
 			return seconds(all, 0.99), fmt.Sprintf("of %d pods", len(all))
 		}
 		return math.NaN(), "-"
 	}
-	l, ok := worst(r.latencies(store, promisedOf), promise)
+	l, ok := worst(r.latencies(store, sliOf), slo)
 	if !ok {
 		return math.NaN(), "-"
 	}

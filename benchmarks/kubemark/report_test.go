@@ -24,7 +24,7 @@ func aResult(scale float64) *result {
 	requests := map[string]exposition.Histogram{"POST\tpods\tresource": h}
 	return &result{
 		took: time.Second, storeUsed: process.Usage{CPU: time.Duration(10 * scale * float64(time.Second))},
-		requests: requests, promised: requests,
+		requests: requests, sli: requests,
 		storage: map[string]exposition.Histogram{"create pods": h},
 		own:     map[string][]time.Duration{"create pods": {time.Second, 2 * time.Second}},
 		startup: []time.Duration{time.Second, 7 * time.Second}, lag: []time.Duration{time.Millisecond},

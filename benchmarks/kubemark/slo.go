@@ -45,8 +45,8 @@ func parseRequest(key string) request {
 	return request{parts[0], parts[1], parts[2]}
 }
 
-// promise returns the name of the Kubernetes SLO that covers r, or "" if there is none.
-func (r request) promise() string {
+// slo returns the name of the Kubernetes SLO that covers r, or "" if there is none.
+func (r request) slo() string {
 	switch {
 	case r.verb == deleteMany:
 		return ""
@@ -61,8 +61,8 @@ func (r request) promise() string {
 	}
 }
 
-// promises is the list of SLOs, in the order of the report's table, with their bounds in seconds.
-var promises = []struct {
+// slos lists the SLOs in the order of the report's table, with their bounds in seconds.
+var slos = []struct {
 	name  string
 	bound float64
 }{
@@ -86,9 +86,9 @@ type latency struct {
 const minCount = 20
 
 // worst returns the kind of request with the highest p99 under the given SLO. It ignores rare kinds.
-func worst(all []latency, promise string) (latency, bool) {
+func worst(all []latency, slo string) (latency, bool) {
 	of := slices.DeleteFunc(slices.Clone(all), func(l latency) bool {
-		return l.Request.promise() != promise || l.Count < minCount
+		return l.Request.slo() != slo || l.Count < minCount
 	})
 	if len(of) == 0 {
 		return latency{P99: math.NaN()}, false

@@ -16,9 +16,9 @@ func TestRequestOf(t *testing.T) {
 	require.Empty(t, requestOf(map[string]string{"verb": "GET"}), "no resource")
 }
 
-func TestPromises(t *testing.T) {
+func TestSLOs(t *testing.T) {
 	bounds := map[string]float64{}
-	for _, p := range promises {
+	for _, p := range slos {
 		bounds[p.name] = p.bound
 	}
 	for of, want := range map[request]float64{
@@ -29,11 +29,11 @@ func TestPromises(t *testing.T) {
 		{"LIST", "pods", "cluster"}:    30,
 		{"DELETE", "pods", "resource"}: 1,
 	} {
-		require.InDelta(t, want, bounds[of.promise()], 0, of)
+		require.InDelta(t, want, bounds[of.slo()], 0, of)
 	}
 	many := parseRequest(requestOf(map[string]string{"verb": "DELETE", "resource": "pods", "scope": "namespace"}))
 	require.Equal(t, "DELETECOLLECTION pods", many.String())
-	require.Empty(t, many.promise())
+	require.Empty(t, many.slo())
 }
 
 func TestWorst(t *testing.T) {

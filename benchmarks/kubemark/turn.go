@@ -35,8 +35,8 @@ type result struct {
 	answered, failed     int           // counts of the load's calls, by outcome
 	// requests holds kube-apiserver's request durations, by kind.
 	requests map[string]exposition.Histogram
-	// promised holds the request durations from sliHistogram, by kind.
-	promised map[string]exposition.Histogram
+	// sli holds the request durations from sliHistogram, by kind.
+	sli map[string]exposition.Histogram
 	// storage holds the durations of requests to the store, by operation and resource.
 	storage              map[string]exposition.Histogram
 	own                  map[string][]time.Duration // sorted latencies of the load's calls, by kind
@@ -211,7 +211,7 @@ func (t *turn) note(before, after reading) error {
 	r.answered = after.answered - before.answered
 	_, r.failed = t.ledger.counts()
 	r.requests = delta(before.samples, after.samples, requestHistogram, requestOf)
-	r.promised = delta(before.samples, after.samples, sliHistogram, requestOf)
+	r.sli = delta(before.samples, after.samples, sliHistogram, requestOf)
 	r.storage = delta(before.samples, after.samples, storeHistogram, storageOf)
 	r.own, r.failures = t.ledger.latencies(), t.ledger.failures
 	r.startup, r.lag = t.load.watch.startups(), t.load.lag.lags
