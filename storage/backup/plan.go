@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Latest, in place of a backup ID, selects the newest state. All backups must be from the same cluster.
+// Latest is a special backup ID that selects the newest state. All backups must be from the same cluster.
 const Latest = "latest"
 
 // Plan lists the backup and the [Segment] files that restore a cluster to a given [Point].
