@@ -120,34 +120,22 @@ func open(cfg Config) (*Log, error) {
 			"change", "dir", cfg.Dir, "error", err)
 		return fmt.Errorf("auditlog: %w", err)
 	})
-	closed := make(chan struct{})
-	err := l.do(func() (err error) {
-		l.db, err = engine.Open(engine.Config{
-			Dir: cfg.Dir, FS: cfg.FS, Log: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
-			Logger: cfg.Logger, Fatal: l.fuse.Fatal, Clock: cfg.Clock,
-		})
-		if err != nil {
+	err := l.fuse.Open(engine.Config{
+		Dir: cfg.Dir, FS: cfg.FS, Log: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
+		Logger: cfg.Logger, Clock: cfg.Clock,
+	}, func(db *engine.DB) (err error) {
+		l.db = db
+		if l.sequence, err = l.lastSequence(); err != nil {
 			return err
 		}
-		if l.sequence, err = l.lastSequence(); err == nil {
-			var floor []byte
-			floor, err = l.readNumber(numberKey(tableFloor, 0))
-			l.floor.Store(int64(binary.BigEndian.Uint64(floor)))
-		}
-		if err = errors.Join(err, l.fuse.Err()); err != nil {
-			err = errors.Join(err, l.db.Close())
-			close(closed)
-		}
+		floor, err := l.readNumber(numberKey(tableFloor, 0))
+		l.floor.Store(int64(binary.BigEndian.Uint64(floor)))
 		return err
 	})
-	if err == nil {
-		return l, nil
+	if err != nil {
+		return nil, err
 	}
-	if engine.IsBroken(l.fuse.Err()) {
-		// The failure made l.do return early. The caller can replace the database only after it has closed.
-		err = errors.Join(err, engine.AwaitClose(cfg.Clock, closed))
-	}
-	return nil, err
+	return l, nil
 }
 
 // Close writes the queued requests and closes the log. Later calls of other methods fail.

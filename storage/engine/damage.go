@@ -5,8 +5,6 @@ import (
 	"io/fs"
 	"strings"
 	"time"
-
-	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // closeTimeout limits the wait for a damaged database to close. Closing a failed database can block forever.
@@ -23,15 +21,35 @@ func IsBroken(err error) bool {
 		err != nil && strings.Contains(err.Error(), "object size mismatch")
 }
 
-// AwaitClose waits until the channel reports that a damaged database has closed. It returns ErrStillOpen after
-// closeTimeout.
-func AwaitClose(c clock.Clock, closed <-chan struct{}) error {
-	timer := c.NewTimer(closeTimeout)
+// Open opens a database that the Fuse protects, and passes it to load. If load fails, Open closes the database.
+// cfg.Clock must be set.
+//
+// If the database is damaged, Open waits for it to close, so that the caller can replace its directory. If closing
+// takes too long, the error matches ErrStillOpen.
+func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
+	cfg.Fatal = f.Fatal
+	closed := make(chan struct{})
+	err := f.Do(func() error {
+		db, err := Open(cfg)
+		if err != nil {
+			return err
+		}
+		if err = errors.Join(load(db), f.Err()); err != nil {
+			err = errors.Join(err, db.Close())
+			close(closed)
+		}
+		return err
+	})
+	if err == nil || !IsBroken(f.Err()) {
+		return err
+	}
+	// Do returns as soon as the database fails, so the function above may still be running.
+	timer := cfg.Clock.NewTimer(closeTimeout)
 	defer timer.Stop()
 	select {
 	case <-closed:
-		return nil
+		return err
 	case <-timer.C():
-		return ErrStillOpen
+		return errors.Join(err, ErrStillOpen)
 	}
 }

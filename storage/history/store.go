@@ -145,32 +145,20 @@ func open(cfg Config) (*Store, error) {
 	if err := cfg.FS.RemoveAll(st.incoming()); err != nil {
 		return nil, fmt.Errorf("history: %w", err)
 	}
-	closed := make(chan struct{})
-	err := st.do(func() (err error) {
-		st.db, err = engine.Open(engine.Config{
-			Dir: cfg.Dir, FS: cfg.FS, Log: true, Packed: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
-			Logger: cfg.Logger, Fatal: st.fuse.Fatal, Clock: cfg.Clock,
-		})
-		if err != nil {
+	err := st.fuse.Open(engine.Config{
+		Dir: cfg.Dir, FS: cfg.FS, Log: true, Packed: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
+		Logger: cfg.Logger, Clock: cfg.Clock,
+	}, func(db *engine.DB) error {
+		st.db = db
+		if err := st.load(); err != nil {
 			return err
 		}
-		if err = st.load(); err == nil {
-			err = errors.Join(st.updateForgotten(), cfg.FS.MkdirAll(st.incoming(), 0o700), st.Err())
-		}
-		if err != nil {
-			err = errors.Join(err, st.db.Close())
-			close(closed)
-		}
-		return err
+		return errors.Join(st.updateForgotten(), cfg.FS.MkdirAll(st.incoming(), 0o700))
 	})
-	if err == nil {
-		return st, nil
+	if err != nil {
+		return nil, err
 	}
-	if engine.IsBroken(st.Err()) {
-		// The failure made st.do return early. The caller can replace the database only after it has closed.
-		err = errors.Join(err, engine.AwaitClose(cfg.Clock, closed))
-	}
-	return nil, err
+	return st, nil
 }
 
 // incoming returns the directory in which tables are written before they are ingested.
