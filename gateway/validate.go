@@ -6,11 +6,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pebbledash/pebbledash/gateway/admission"
 )
 
 const (
-	// maxTxnDepth limits the nesting of transactions, even if MaxTxnOps has been raised.
-	maxTxnDepth = 128
 	// A transaction may have totalOpsFactor * Config.MaxTxnOps operations in total, including nested ones. In etcd,
 	// only the request size limits this total.
 	totalOpsFactor = 64
@@ -76,7 +76,7 @@ func checkDelete(r *pb.DeleteRangeRequest) error {
 // checkTxn checks a transaction, including nested transactions. It refuses a transaction that could change a key twice.
 func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	total := totalOpsFactor * maxOps
-	if err := checkTxnOps(r, maxOps, maxTxnDepth, &total); err != nil {
+	if err := checkTxnOps(r, maxOps, admission.MaxTxnDepth, &total); err != nil {
 		return err
 	}
 	if err := checkOverlaps(r.GetSuccess()); err != nil {

@@ -87,9 +87,8 @@ func (l *Limiter) classify(method string, req any) call {
 // masterLeaseTTL is the TTL, in seconds, of kube-apiserver's entry in masterleases.
 const masterLeaseTTL = 15
 
-// maxTxnDepth bounds the recursion into a transaction that has not been validated yet. It matches maxTxnDepth in
-// gateway/validate.go.
-const maxTxnDepth = 128
+// MaxTxnDepth limits the nesting of transactions. The gateway refuses a transaction that is nested more deeply.
+const MaxTxnDepth = 128
 
 // txnSummary describes the operations of a transaction, including nested ones.
 type txnSummary struct {
@@ -140,7 +139,7 @@ func (s *txnSummary) add(r *pb.TxnRequest, maxDepth int) {
 // classifyTxn classifies a transaction by all of its operations, including nested ones.
 func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	var s txnSummary
-	s.add(r, maxTxnDepth)
+	s.add(r, MaxTxnDepth)
 	c := call{key: s.key}
 	if s.hasList {
 		c.txn = r

@@ -93,7 +93,7 @@ func (l *Limiter) widthOf(c *call, r *resource) int {
 	case c.list != nil:
 		width = l.estimateOf(c.key, r).width(c.list)
 	case c.txn != nil:
-		width = l.txnWidth(c.txn, maxTxnDepth)
+		width = l.txnWidth(c.txn, MaxTxnDepth)
 	}
 	return max(1, min(width, l.maxWidth))
 }
