@@ -69,7 +69,8 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		c.all = append(c.all, class{name, own[name]})
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
-	// Keys outside any Kubernetes resource have the limits that are set for [Other], or else the defaults (class 0).
+	// Keys outside root use the limits configured under the name [Other]. If there are none, the lookup returns 0, the
+	// index of the default limits.
 	other := c.byName[Other]
 	c.ranges = []keyRange{{"", other}, {root, 0}, {prefixEnd(root), other}}
 	for name, i := range c.byName {

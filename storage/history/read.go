@@ -16,8 +16,8 @@ import (
 // Latest is a time in the far future. As an upper bound, it means no limit.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
-// NotKept returns the resources in span for which the history is off, except [route.EphemeralResources]. The name "*"
-// stands for all resources without a setting of their own.
+// NotKept lists the resources in span whose history is turned off. The list includes "*" if the history is off by
+// default. It omits short-lived resources, such as events and leases.
 func (st *Store) NotKept(span mvcc.Span) (names []string) {
 	for _, i := range st.classes.inSpan(span) {
 		if c := st.classes.all[i]; !c.keeps() && !slices.Contains(route.EphemeralResources(), c.name) {
@@ -27,8 +27,8 @@ func (st *Store) NotKept(span mvcc.Span) (names []string) {
 	return names
 }
 
-// Since returns the earliest time that the history of span still covers, or zero if it was never trimmed. ok is false
-// if the history is off for a part of span.
+// Since returns how far back in time the history of span reaches. It returns the zero time if no old versions have been
+// deleted yet. ok is false if the history is turned off for some keys in span.
 func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := st.cfg.Clock.Now()
 	later := func(forgotten time.Time, l Limits) {
@@ -53,7 +53,8 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		}
 		later(st.forgotten[c.name], c.Limits)
 	}
-	// Resources that once had their own limits still lack the versions deleted under those limits.
+	// An earlier configuration may have given a resource stricter limits. The versions deleted back then are gone, so
+	// take those deletions into account.
 	for name, t := range st.forgotten {
 		if _, own := st.classes.byName[name]; !own && name != "" && st.cfg.Limits.keeps() && st.classes.touches(name, span) {
 			later(t, st.cfg.Limits)
@@ -67,7 +68,8 @@ func (st *Store) KeepsAny(span mvcc.Span) bool {
 	return slices.ContainsFunc(st.classes.inSpan(span), func(i int) bool { return st.classes.all[i].keeps() })
 }
 
-// Horizon returns the time from which the history keeps the changes of key, or [Latest] if it keeps none.
+// Horizon returns how far back in time the history of key reaches. If the history is turned off for key, it returns
+// [Latest], a time in the far future.
 func (st *Store) Horizon(key []byte) time.Time {
 	c := st.classes.all[st.classes.ranges[st.classes.rangeOf(key)].class]
 	if !c.keeps() {
@@ -97,18 +99,21 @@ func (st *Store) ShortestRetention() time.Duration {
 // slotSpan).
 var ErrNextSlot = errors.New("history: the caller asked to skip to the next ten-minute period")
 
-// Read calls fn for each version in span that was replaced in the period [from, to], widened to whole ten-minute slots.
-// Versions arrive ordered by slot, then by key, then newest first. A version may arrive twice. fn must not retain its
-// argument.
+// Read calls fn for each version in span that was overwritten or deleted during [from, to]. fn must not retain its
+// argument, and may see a version twice.
+//
+// Versions are stored in ten-minute periods, and Read reads every period that overlaps [from, to] in full. Versions
+// arrive ordered by period, then by key, then newest first.
 func (st *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {
 	return st.do(func() error { return st.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is how much further back a search by time starts, in case a sequencer's clock was behind.
+// slack is a safety margin that ReadSince subtracts from its start time. It is needed because a sequencer with a slow
+// clock gives versions timestamps that are too early.
 const slack = time.Hour + slotSpan
 
-// ReadSince is like Read without an upper bound. It may also pass older versions to fn. The zero time selects the whole
-// history.
+// ReadSince is like [Store.Read], but reads from the given time to the present. It starts somewhat earlier to allow for
+// clock skew, so fn may see older versions. Pass the zero time to read the whole history.
 func (st *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
 	if !since.IsZero() {
 		since = since.Add(-slack)

@@ -22,7 +22,7 @@ const (
 // slotSpan is the length of a [slot]. It is part of the file format.
 const slotSpan = 10 * time.Minute
 
-// slot identifies one of the periods by which rows are grouped. Slots are numbered from the Unix epoch.
+// slot is the number of a ten-minute period, counted from the Unix epoch. The history groups its rows by these periods.
 type slot uint32
 
 func slotOf(t time.Time) slot { return slot(max(t.UnixMilli(), 0) / slotSpan.Milliseconds()) }
@@ -42,7 +42,7 @@ func (s slot) bounds() (lower, upper []byte) {
 	return engine.AppendPrefix(s.table(nil, tableVersions)), engine.AppendPrefix((s + 1).table(nil, tableVersions))
 }
 
-// versionsKey returns the position in the database just before key's versions in slot s.
+// versionsKey returns the Pebble key to seek to in order to read key's versions from the ten-minute period s.
 func (s slot) versionsKey(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
 }

@@ -18,15 +18,15 @@ type run struct {
 	usage map[usageKey]*Usage
 }
 
-// runWriter writes the non-overlapping sstables of a [run]. Each holds only one [slot] and one [class], so that expired
-// versions can be deleted as whole files.
+// runWriter writes versions to a set of non-overlapping sstables. It starts a new sstable whenever the ten-minute
+// period or the retention limits change. So the versions in a file expire together, and the file can be deleted whole.
 type runWriter struct {
 	history *Store
 	run
-	table *engine.TableWriter // nil if none is open
-	// class is the [class] of the keys in the open sstable, as an index into classes.all.
+	table *engine.TableWriter // the sstable being written, or nil
+	// class identifies the retention limits that all keys in the current sstable share.
 	class int
-	// rangeHint speeds up classes.classOf, by remembering the key range of the last added key.
+	// rangeHint caches where the previous key's retention limits were found, to speed up the lookup for the next key.
 	rangeHint int
 	// resource is the Kubernetes resource of the last added key.
 	resource []byte
@@ -104,7 +104,8 @@ func (st *Store) drop(r *run) {
 	}
 }
 
-// add ingests r's sstables, and then records the given interval of group g as covered.
+// add ingests r's sstables into the database. Then it records that the history is complete for the given interval of
+// group g's revisions.
 func (st *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	st.writeMu.Lock()
 	defer st.writeMu.Unlock()

@@ -24,8 +24,7 @@ type Config struct {
 	FS engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Limits applies to every resource that is not in Resources. Its MaxBytes, unless 0, also limits the total size of
-	// the history.
+	// Limits holds the default age and size limits. A nonzero Limits.MaxBytes also caps the size of the whole history.
 	Limits Limits
 	// Resources overrides Limits for individual resources. It is keyed by the resource's path below Prefix
 	// (route.PathOf).
@@ -54,7 +53,7 @@ func (c *Config) setDefaults() {
 const (
 	cacheBytes    = 16 << 20
 	memTableBytes = 1 << 20
-	// leastSpace is the disk space that the history leaves free for the member, by deleting versions if necessary.
+	// leastSpace is the minimum free disk space, in bytes. If less is free, the history deletes its oldest versions.
 	leastSpace = 512 << 20
 )
 
@@ -75,10 +74,11 @@ type Store struct {
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// covered holds the result of [Store.Covered] for each group. Trimming does not change it, but updates
-	// Store.forgotten.
+	// covered holds, for each group, the revision intervals that were fully copied to the history. An interval stays
+	// listed after its versions expire.
 	covered intervals
-	// forgotten holds, for each current or former [class], the time before which versions may be missing.
+	// forgotten maps a resource name to the time at which its history starts. Older versions may have been deleted. The
+	// entry for "" stands for the resources with default limits.
 	forgotten map[string]time.Time
 	// present is the list of the ten-minute time slots that may hold versions, oldest first. It is copied on write.
 	present []slot
@@ -195,8 +195,8 @@ func (st *Store) Run(ctx context.Context) {
 	}
 }
 
-// errBehind means that trimming must wait for the replay of the raft log. After a crash, the state can lack the
-// timestamps that a [cut] needs.
+// errBehind means that old versions cannot be deleted yet. Deleting them needs the timestamps of their revisions, which
+// may be missing after a crash until the raft log is replayed.
 var errBehind = errors.New("history: cannot delete old versions until the member has replayed its raft log")
 
 // behindRetryDelay is how long Run waits to retry after Trim has returned [errBehind].
@@ -253,8 +253,8 @@ func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error)
 	return it.Error()
 }
 
-// Covered returns, in order, the intervals of group g's revisions in which the history missed nothing. Some of their
-// versions may have been trimmed since.
+// Covered returns the intervals of group g's revisions that were fully copied to the history, oldest first. An interval
+// stays listed after its versions expire.
 func (st *Store) Covered(g mvcc.GroupID) []Interval {
 	st.mu.Lock()
 	defer st.mu.Unlock()

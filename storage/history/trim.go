@@ -11,10 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// tableForgotten records, for each [class], the time before which versions may be missing. The time is 0 if none are
-// missing, and [Latest] if the history is off for the class.
+// tableForgotten records how far back the history reaches. It has one row for each resource with its own limits, and
+// one row for all other keys. A row holds the time before which versions may be missing: 0 if none are missing, or
+// [Latest] if the history is turned off.
 //
-// A resource's row stays when its own limits are removed. Otherwise its trimmed history would look complete.
+// A resource keeps its row when it returns to the default limits, because its deleted versions remain missing.
 
 // retentionMargin extends the retention period, to allow for clock skew between sequencers and for the one-second
 // precision of revision times.
@@ -43,15 +44,16 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// updateForgotten adapts tableForgotten to the current configuration. For example, a resource whose history has just
-// been turned on is complete only from now on.
+// updateForgotten updates the stored start time of each resource's history to match the configuration. For example, if
+// the history of pods has just been turned on, it starts now.
 func (st *Store) updateForgotten() error {
 	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
 		t, known := st.forgotten[class]
 		if !known {
-			// A new class inherits the time of the default class, to which its keys belonged.
+			// This resource had the default limits until now. So its history starts at the default start time, which is
+			// stored under "".
 			t = st.forgotten[""]
 		}
 		if !does {
@@ -111,18 +113,20 @@ func (st *Store) Trim(ctx context.Context) error {
 	}
 }
 
-// trim enforces the age and size limits by deleting whole slots. If only part of a large [slot] has to go, trim stops
-// and returns a [cut] for the caller to carry out. With skipCut, it deletes the first such slot whole instead.
+// trim enforces the age and size limits by deleting the oldest versions, one ten-minute period at a time.
+//
+// If a period holds too much data to be deleted whole, trim stops and returns a partial deletion for the caller to
+// carry out. If that fails, the caller calls trim again with skipCut set, to delete the whole period.
 func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := st.slots()
 	if err != nil || len(slots) == 0 {
 		return nil, err
 	}
 	now := st.cfg.Clock.Now()
-	// firstKept holds the oldest slot to keep for each class.
+	// For each set of retention limits, find the oldest ten-minute period to keep.
 	firstKept := make([]slot, len(st.classes.all))
 	for i, c := range st.classes.all {
-		// By default, keep nothing: point past the newest time slot.
+		// If the history is off for these keys, all their versions must go. So start past the newest period.
 		firstKept[i] = slots[len(slots)-1] + 1
 		if c.keeps() {
 			firstKept[i] = min(firstKept[i], slotOf(now.Add(-c.Retention-retentionMargin)))
@@ -173,8 +177,9 @@ func (st *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten advances firstKept[class] until the class fits in maxBytes. If only part of a large slot has to go, it
-// returns a [cut]. It deletes nothing.
+// shorten plans which old versions to delete so that one resource's history fits in maxBytes. class is the resource's
+// index. shorten sets firstKept[class] to the oldest ten-minute period to keep. If only a part of that period can stay,
+// it also returns a plan for deleting the rest.
 func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
@@ -202,7 +207,8 @@ func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int
 	return nil, nil
 }
 
-// rangeBounds returns the Pebble bounds of the versions in time slot s whose user keys lie in st.classes.ranges[at].
+// rangeBounds returns the Pebble bounds of one key range within the ten-minute period s. The last argument is the index
+// of the key range.
 func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
 	lower = s.versionsKey(nil, []byte(st.classes.ranges[at].start))
 	if at+1 < len(st.classes.ranges) {
@@ -212,7 +218,8 @@ func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// forget deletes the versions of each class from the slots before firstKept[class].
+// forget deletes old versions from the given ten-minute periods. firstKept holds the oldest period to keep for each set
+// of retention limits.
 func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
@@ -238,7 +245,8 @@ func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	return nil
 }
 
-// excise deletes the rows in [lower, upper), if there are any. The range lies within the time [slot] s.
+// excise deletes the versions in [lower, upper), and records that they are missing. They must all belong to the
+// ten-minute period s.
 func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upper []byte) error {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -258,8 +266,9 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	return err
 }
 
-// noteMissing records a deletion from slot s. It marks the matching classes as incomplete until the given time, and
-// drops their usage rows up to revision rev.
+// noteMissing updates the bookkeeping for a deletion of versions from the ten-minute period s. The match function
+// selects the affected resources. noteMissing records that their history is incomplete before the given time. It also
+// deletes their size statistics for s, up to revision rev.
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -268,7 +277,7 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	noted := map[string]time.Time{}
 	st.mu.Lock()
 	for name, t := range st.forgotten {
-		// A resource that no longer has its own limits maps to class 0, the default.
+		// If name is no longer configured, the lookup returns 0, the index of the default limits.
 		if match(st.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}
@@ -294,7 +303,8 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	return nil
 }
 
-// forgetUsage deletes the [Usage] rows of the matching classes in slot s, up to revision rev.
+// forgetUsage deletes the size statistics of the ten-minute period s, up to revision rev. The match function selects
+// the affected resources.
 func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -343,7 +353,7 @@ func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut b
 				return &cut{s, -1, keep}, nil
 			}
 		}
-		// skipCut applies to one slot only. Later slots may still be cut.
+		// Delete the whole ten-minute period s. For the following periods, allow partial deletion again.
 		skipCut = false
 		for i := range firstKept {
 			firstKept[i] = max(firstKept[i], s+1)

@@ -24,8 +24,8 @@ func (u *Usage) add(more Usage) {
 	u.Bytes += more.Bytes
 }
 
-// usageKey identifies the [Usage] of one resource in one [slot]. Each round of a scrub writes its own row, and readers
-// add up the rows.
+// usageKey identifies the size statistics of one resource in one ten-minute period. The database has a separate row for
+// each batch of added versions, so readers must sum the rows.
 type usageKey struct {
 	slot     slot
 	resource string
@@ -61,8 +61,8 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }
 
-// addWritten adds the counts already stored at key, if any, to u. After a snapshot, two rounds of a scrub can end at
-// the same revision and so share a key.
+// addWritten adds the counts already stored at key to u, so that the caller can overwrite the row without losing them.
+// Such a row exists only in rare cases, after a raft snapshot.
 func (st *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := st.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
@@ -94,8 +94,8 @@ func (st *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, 
 	return all, disk, nil
 }
 
-// UsageOverTime calls fn with the usage of each resource in each period [begin, begin+Step). A version counts in the
-// period in which it was replaced. fn may get several calls for the same resource and period.
+// UsageOverTime reports to fn the number and size of the stored versions, by resource and by the ten-minute period in
+// which they were replaced. fn may be called several times for the same resource and period, and should sum the values.
 func (st *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, resource string, u Usage)) error {
 	return st.do(func() error {
 		return each(st.db, tableUsage, func(key, row []byte) error {

@@ -104,8 +104,8 @@ func (d *Dir) Close() error {
 	if d.history != nil {
 		_ = d.history.Close() // Nothing was written, so the error does not matter.
 	}
-	// Pebble's Close reports leaked iterators if a read has found damaged data. Ignore all errors of Close, because
-	// nothing was written.
+	// Ignore errors from closing the databases, because nothing was written. Such errors are expected after a read of
+	// damaged data.
 	if d.state != nil {
 		_ = d.guard(d.state.Close)
 	}
@@ -223,10 +223,11 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	return nil
 }
 
-// Incomplete returns the names of the groups that lag in a partly applied multi-group change. Even their logs may lack
-// the change.
+// Incomplete checks whether the member stopped halfway through applying a change to several groups. It returns the
+// names of the groups that have not applied their part. Replaying their logs might not help, because the entry may
+// never have reached this member.
 //
-// NB: core stores only its latest decision, so Incomplete cannot check earlier ones.
+// NB: only the latest such change is checked, because core keeps no record of earlier ones.
 func (d *Dir) Incomplete() (names []string, err error) {
 	err = d.guard(func() error {
 		space, err := d.space()
@@ -328,7 +329,8 @@ func (d *Dir) History(ctx context.Context, key []byte, fn func(*mvcc.Version) er
 	if d.historyErr != nil {
 		return fmt.Errorf("the history cannot be read: %w", d.historyErr)
 	}
-	// The versions arrive in no order, so each pass selects the oldest remaining ones that fit in d.historyBytes.
+	// The versions must be sorted, but might not all fit in memory. So scan them repeatedly, and collect the next
+	// oldest batch in each pass.
 	for after := (mvcc.Revision{}); ; {
 		w := versionWindow{after: after, limit: d.historyBytes}
 		if err := d.eachVersion(ctx, key, w.add); err != nil {

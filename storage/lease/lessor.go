@@ -31,8 +31,8 @@ var (
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// defaultMaxExpiriesPerSecond spreads out expiries after a leader change. As in etcd, it is three quarters of
-	// etcd's revocation rate, which leaves room for newer leases.
+	// defaultMaxExpiriesPerSecond limits the rate at which existing leases expire after a leader change. The value is
+	// the same as in etcd.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the lease checkpoints that [Lessor.Promote] schedules after a leader
 	// change.
@@ -104,8 +104,8 @@ type lease struct {
 	ttl int64 // seconds
 	// remaining is the time left at the last checkpoint, in seconds, or 0 if there is no checkpoint.
 	remaining int64
-	// due holds the times of the lease's expiry and next checkpoint. due[byExpiry] stays valid even after the lease
-	// leaves that queue.
+	// due holds two times: when the lease expires, and when its next checkpoint is due. The expiry time remains set
+	// after the lease has expired.
 	due [numQueues]time.Duration
 	// pos is the lease's index in each queue.
 	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
@@ -195,8 +195,8 @@ func (le *Lessor) Revoked(id int64) {
 	delete(le.leases, id)
 }
 
-// Checkpointed applies a checkpoint from the log. A remaining time of 0 clears the checkpoint. The lease's expiry does
-// not change until its countdown is restarted.
+// Checkpointed records how many seconds a lease has left, according to a checkpoint in the log. A value of 0 clears the
+// checkpoint. The value is saved for later, such as a leader change; the current expiry time is unaffected.
 func (le *Lessor) Checkpointed(id, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -206,10 +206,11 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Promote makes this member the primary, on which leases expire. It restarts each countdown from the last checkpoint or
-// the full TTL, plus extension. Some leases get more time, to respect MaxExpiriesPerSecond.
+// Promote makes this member the primary: the member that expires leases. Each lease gets the time left at its last
+// checkpoint, or its full TTL if it has no checkpoint. The extension is added to that time. If too many leases would
+// expire at once, some are delayed.
 //
-// REQUIRES: all entries of earlier leaders are applied, since they may revoke leases.
+// REQUIRES: all log entries of earlier leaders are applied, because those entries may revoke leases.
 func (le *Lessor) Promote(extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -220,8 +221,8 @@ func (le *Lessor) Promote(extension time.Duration) {
 	le.restartLocked(extension)
 }
 
-// Pause suspends or resumes the expiry of all leases. Any member may call it. When expiry resumes, the primary restarts
-// the countdowns as [Lessor.Promote] does. A lease that [Lessor.Expired] has returned stays expired.
+// Pause suspends (on is true) or resumes the expiry of all leases. It may be called on any member. Resuming restarts
+// the leases' countdowns, as after a leader change, but does not save leases that are already being revoked.
 func (le *Lessor) Pause(on bool, extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -234,8 +235,8 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 	}
 }
 
-// restartLocked restarts the countdown of every lease that is not being revoked, and plans the checkpoints anew. It
-// keeps the leases' flags, because a revocation or checkpoint in flight may still commit.
+// restartLocked gives each lease a new expiry time and checkpoint time. It leaves revocations and checkpoints in
+// progress alone, because raft may yet commit them.
 func (le *Lessor) restartLocked(extension time.Duration) {
 	now := le.now()
 	all := make([]entry, 0, len(le.leases))
@@ -243,7 +244,8 @@ func (le *Lessor) restartLocked(extension time.Duration) {
 	for id, l := range le.leases {
 		due, queued := after(now, seconds(l.effectiveTTL()), extension), l.pos[byExpiry] >= 0
 		if queued {
-			// Never shorten a countdown. The lease may just have been renewed, and still have its old checkpoint.
+			// Never move the expiry earlier. Right after a renewal, effectiveTTL can be too short, because it uses a
+			// checkpoint from before the renewal.
 			due = max(due, l.due[byExpiry])
 		}
 		if !l.revoking {
@@ -383,7 +385,8 @@ func (le *Lessor) stopLocked() {
 	le.wakeAllRenewalsLocked()
 }
 
-// dropLocked removes l from the queues and wakes its renewals. It leaves l in le.leases.
+// dropLocked cancels l's scheduled expiry and checkpoint, and wakes the Renew calls that wait on l. It does not delete
+// l from le.leases.
 func (le *Lessor) dropLocked(l *lease) {
 	for q := range le.queues {
 		le.queues[q].remove(l)

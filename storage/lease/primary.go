@@ -8,14 +8,14 @@ import (
 // Remaining is the checkpoint of one lease: its ID, and the number of seconds that it has left.
 type Remaining struct{ ID, Seconds int64 }
 
-// Renew gives a lease its full TTL again, and returns that TTL. Before it acknowledges the renewal, the caller must
-// make sure that a new primary will honor it:
+// Renew gives a lease its full TTL again, and returns that TTL. This happens only in memory. So that the renewal
+// survives a leader change, the caller must do one more thing before it answers the client:
 //
-//   - If reset is true, it must apply a checkpoint of 0, to clear the stored remaining time.
-//   - Otherwise it must confirm that this member still leads core, with heartbeats sent after Renew returns.
+//   - If reset is true, an outdated remaining time may be stored. Clear it by applying a checkpoint of 0.
+//   - Otherwise, confirm with a new round of heartbeats that this member still leads core.
 //
-// An overdue lease can be renewed until [Lessor.Expired] returns it. After that, Renew waits for the revocation and
-// returns ErrNotFound, or ErrNotPrimary if this member is demoted first.
+// If the lease is already being revoked, Renew waits for the revocation and returns ErrNotFound. It returns
+// ErrNotPrimary if this member loses the leadership meanwhile.
 func (le *Lessor) Renew(ctx context.Context, id int64) (ttl int64, reset bool, err error) {
 	for {
 		ttl, reset, wait, err := le.renew(id)
@@ -46,7 +46,8 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	now := le.now()
 	le.expireAtLocked(l, after(now, seconds(l.ttl)))
 	if l.checkpointing {
-		// Wait for the checkpoint in flight, or it could write the old remaining time back after the renewal.
+		// A checkpoint with the old remaining time is being written. Wait for it to finish, so that it cannot undo this
+		// renewal.
 		return 0, false, le.waitingLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
@@ -82,7 +83,7 @@ func (le *Lessor) Wait(ctx context.Context) error {
 	}
 }
 
-// sleep waits until d has passed, ctx is done, or earlier work is scheduled.
+// sleep waits for d, or until ctx is done. It returns early if a lease's expiry or checkpoint becomes due sooner.
 func (le *Lessor) sleep(ctx context.Context, d time.Duration) error {
 	timer := le.clock.NewTimer(d)
 	defer timer.Stop()
@@ -151,7 +152,8 @@ func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
 		case left <= 0:
 			// Do nothing: the lease is about to be revoked. If a renewal saves it, le.renew schedules a checkpoint.
 		case left >= l.effectiveTTL():
-			// Postpone the checkpoint: it would not lower the TTL that a new primary gives the lease.
+			// A checkpoint serves to reduce the time that the lease gets after a leader change. There is nothing to
+			// reduce yet, so try again later.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

@@ -13,10 +13,9 @@ import (
 // amnesiaGuard keeps a member that has lost its data out of raft. Such a member could help to elect a leader that lacks
 // acknowledged writes.
 //
-// An initial member with an empty log cannot tell whether it is new or has lost its data. So it drops all raft messages
-// until its peers confirm that it has never served (see [hasServed]).
-//
-// checkNew and checkRestored make a similar check, but they let the member start if no peer answers.
+// A member that bootstraps with an empty log cannot tell whether it is new or its disk was wiped. So it drops all raft
+// messages until its peers confirm that it has never served clients. A check at startup is not enough, because all
+// peers may be down at that time.
 type amnesiaGuard struct {
 	*env
 	backend *backend
@@ -28,7 +27,7 @@ type amnesiaGuard struct {
 	warnedOf sync.Map
 
 	mu sync.Mutex // guards confirmedBy; no other lock is taken while it is held
-	// confirmedBy holds the IDs of the peers that have confirmed that this member has never served clients.
+	// confirmedBy is the set of peers that have confirmed that this member is new.
 	confirmedBy map[uint64]bool
 }
 
@@ -37,13 +36,15 @@ func (g *amnesiaGuard) looksNew() bool {
 	return !g.id.Joined && len(g.id.Voters) > 1 && g.backend.core.log.IsUnused()
 }
 
-// arm makes this member drop raft messages if it may have lost its data.
+// arm turns the guard on if the raft log is empty, which may mean data loss. The member then drops raft messages until
+// its peers confirm that it is new.
 //
-// REQUIRES: forceNewCluster has run.
+// Call it after handling --force-new-cluster, which writes to the log.
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 
-// awaitUsedLog blocks while this member looks new. Call it before publishing the client URLs: after a restart,
-// published URLs and an empty log would look like data loss.
+// awaitUsedLog waits until a newly bootstrapped member has written to its raft log. Call it before publishing the
+// client URLs, because peers take those URLs as proof that the member has data. A later restart with an empty log is
+// then treated as data loss.
 func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
 		err = g.await(ctx, nil, g.cfg.TickInterval)
@@ -51,8 +52,8 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	return err
 }
 
-// confirm asks a peer whether this member is new, and stops the member if it has lost its data. After an error, the
-// caller must try again.
+// confirm asks a peer whether this member, whose raft log is empty, has run before. If so, this member has lost its
+// data, and confirm stops it. An error means that the question is still open, and the caller must try again.
 func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil
@@ -73,7 +74,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
 		g.fail(mismatch)
 	case mismatch != nil:
-		// The cluster has not served yet, so we cannot tell whose flags are wrong. Keep running, and ask again.
+		// Our flags and the peer's disagree. The cluster is new, so either side may be wrong. Keep running and retry,
+		// in case the operator fixes the peer.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
 			g.cfg.Logger.Warn("cannot form a cluster with a peer that assigns keys to raft groups differently",
 				"peer", FormatID(other), "error", mismatch)
@@ -82,8 +84,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer says that we are new, but it may have lost its own data. One peer is enough if it remembers any
-		// member serving. Otherwise we need a quorum, including ourselves.
+		// The peer says that we are new, but its own disk may have been wiped. If it knows that some member has served
+		// clients, it evidently has its data, so trust it. Otherwise wait until a quorum agrees, counting ourselves.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil
@@ -91,9 +93,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 		return errors.New("the raft log is empty; waiting for more peers to confirm " +
 			"that this member is new, to rule out data loss")
 	case g.unconfirmed.Load():
-		// We have served before, yet our log is empty.
-		//
-		// NB: g.unconfirmed is checked again, because we may have been confirmed and begun to serve during the call.
+		// The peer says that we have served clients. That cannot have been in this run, because we are still waiting
+		// for confirmation. So we ran before, and our empty log means that we lost our data.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))
 	}

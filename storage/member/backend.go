@@ -51,7 +51,8 @@ type replica struct {
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
-	// completed is the ID of the last multi-group change that this group had applied when its current epoch began.
+	// completed is the ID of the last multi-group transaction that this group has applied. It is updated only at the
+	// start of each epoch.
 	completed atomic.Uint64
 }
 

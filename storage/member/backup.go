@@ -112,7 +112,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.dir, err = bk.backend.linkState(); err != nil {
 			return nil, err
 		}
-		// Read the compacted revision after linking the files, or the backup could claim versions that it lacks.
+		// A compaction may run while the files are being linked. Read the compacted revision afterwards, so that it
+		// accounts for all versions missing from the files.
 		c.Compacted = bk.backend.maxCompacted()
 		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.IngestCount(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
@@ -125,8 +126,9 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	}
 }
 
-// maxBulkTries limits the attempts at a checkpoint while bulk deletes interfere. An unfinished bulk delete harms only a
-// restore by an older release, which would also delete keys written later.
+// maxBulkTries limits the attempts to take a backup checkpoint with no bulk delete in progress. After that, the
+// checkpoint is used anyway. This release restores such a checkpoint correctly, but older releases may delete too many
+// keys.
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrDiverged means that a [backup.Mark] does not match this cluster's revisions, for example after a restore, or is
-// too old to be compared.
+// ErrDiverged means that a backup cannot be continued from this cluster. Either their revisions differ, for example
+// after a restore, or the backup is too old to check.
 var ErrDiverged = errors.New("pebbledash: the cluster's revisions have diverged from those in the backup")
 
 // lineage identifies the cluster, and the sequence of revisions, that a backup was taken from. Its JSON is stored in
@@ -26,22 +26,23 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment detects revision numbers that a restore or rollback has reused, even after a compaction. It holds the
-	// newest timestamped revision up to the Mark, and its time in Unix milliseconds.
+	// Moment holds the backup's newest revision that has a timestamp, and that timestamp in Unix milliseconds. If the
+	// cluster is rolled back and reuses the revision number, the timestamps differ and reveal the rollback.
 	Moment [2]int64 `json:"moment"`
-	// Voters lists the cluster's voters when the [backup.Mark] was made. It lets checkMark detect a later use of
-	// --force-new-cluster.
+	// Voters lists the cluster's voters at the time of the backup. If most of them are removed later, the cluster was
+	// probably restarted with --force-new-cluster.
 	Voters []uint64 `json:"voters,omitempty"`
-	// Leases is the position in the [leaseJournal] at which the next change set continues. checkMark ignores it.
+	// Leases records how far the backup has read the journal of lease changes. The next change set continues there.
 	Leases leaseCursor `json:"leases"`
 }
 
-// mark returns the [backup.Mark] of rev. If rev is compacted, it returns mvcc.ErrCompacted and a Mark without a
-// checksum.
+// mark returns the fingerprint by which a backup identifies revision rev. If rev is compacted, the fingerprint lacks
+// its checksum, and the error is mvcc.ErrCompacted.
 //
-// REQUIRES: journalPos was read before rev was chosen, or the next change set could miss lease changes.
+// journalPos is where the next backup starts reading lease changes. The caller must get it before choosing rev, so that
+// no lease change is skipped.
 //
-// REQUIRES: rev is closed, and the caller has called [env.hold].
+// REQUIRES: rev is closed, and the caller keeps the databases open with [env.hold].
 func (bk *backups) mark(ctx context.Context, rev int64, journalPos leaseCursor) (backup.Mark, error) {
 	mark := backup.Mark{Revision: rev}
 	l := lineage{
@@ -97,8 +98,8 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, currentRev
 		bk.backend.origin.admit(string(b.Origin)) != nil {
 		return ErrDiverged
 	}
-	// If most of the Mark's voters have been removed, assume that --force-new-cluster was used. It may have lost
-	// changes that the backup has.
+	// A restart with --force-new-cluster can lose writes that are already in the backup. Assume such a restart if most
+	// voters have been removed since the backup was taken.
 	if left := slices.DeleteFunc(slices.Clone(b.Voters), bk.membership.isRemoved); 2*len(left) < len(b.Voters) {
 		return ErrDiverged
 	}
@@ -128,11 +129,11 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	return m.withDatabases(ctx, func(ctx context.Context) error { return m.backups.checkMark(ctx, mark, head) })
 }
 
-// WriteChanges writes the changes since the given mark to out, including every write acknowledged before the call. If
-// it returns ErrDiverged or mvcc.ErrCompacted, it has written nothing.
+// WriteChanges writes an incremental backup to out. It covers all changes after the given mark, including every write
+// acknowledged before the call.
 //
-// With allowGap, a compaction is no error: WriteChanges writes the surviving versions and sets
-// [backup.ChangesHead.Gap].
+// If some of these changes are compacted, it returns mvcc.ErrCompacted. With allowGap, it instead writes the remaining
+// versions and sets [backup.ChangesHead.Gap]. On mvcc.ErrCompacted or ErrDiverged, nothing has been written.
 func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
 		leases := m.backups.leases.journal.cursor()
@@ -178,13 +179,14 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	if head.Compacted = compacted; compacted > to || !head.Gap && from < compacted {
 		return errCompactedMeanwhile
 	}
-	// Read the timestamps of compacted revisions too. A key's current version may have been written at a compacted
-	// revision.
+	// Read the timestamps of all revisions since the previous backup. Include compacted revisions, because the keys
+	// written at those revisions may still exist.
 	moments, err := bk.moments(after+1, to)
 	if err != nil {
 		return err
 	}
-	// Leases have no revisions, so some lease changes may be newer than head.To. The next set harmlessly repeats them.
+	// This reads the leases as they are now, because they cannot be read at a revision. So the next change set may
+	// repeat some lease changes, which is harmless.
 	state, err := bk.backupState(&head)
 	if err != nil {
 		return err

@@ -12,12 +12,12 @@ import (
 // maxJournaledLeases bounds a leaseJournal. A full journal drops its older half.
 const maxJournaledLeases = 1 << 17
 
-// leaseJournal keeps recent lease changes in memory. Leases have no revisions, so every change set would otherwise have
-// to list all leases.
+// leaseJournal keeps recent lease changes in memory, so that an incremental backup can include just the leases that
+// have changed. The store cannot find those leases, because leases have no revisions.
 type leaseJournal struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// id is random, so that cursors of other journals are rejected. It is "" until the first call to cursor starts the
-	// recording.
+	// id is a random name for this journal. It serves to detect a position that came from another member, or from
+	// before a restart. It is "" until the first backup turns the journal on.
 	id string
 	// first is the position of changes[0] in the journal: the number of older changes that have been dropped.
 	first   int

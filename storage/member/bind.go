@@ -31,7 +31,8 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 				"remedy", "to apply the flag, stop this member and delete its data directory; "+
 					"do so only if the member has never served clients")
 		}
-		// As in etcd, later starts ignore the bootstrap flags. Only the routes must match.
+		// This is a restart, so ignore the bootstrap flags, as etcd does. Check only that keys are assigned to the same
+		// raft groups as before.
 		_, _, err := dir.Bind(Identity{Routes: cfg.Routes.String()}, cfg.Version)
 		if err != nil {
 			return Identity{}, fmt.Errorf("member: %w", err)
@@ -79,12 +80,13 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// checkNewTimeout is how long a new member looks for an existing cluster. It is short, as in etcd, because peers that
-// are still starting accept connections but do not answer.
+// checkNewTimeout is how long a new member waits for its peers to report an existing cluster. It is short because
+// members that start together cannot answer each other yet, and so wait for the full timeout.
 const checkNewTimeout = time.Second
 
-// checkNew asks the other initial members whether the cluster already runs. It fails if that cluster has different
-// routes, if this member has already served in it, or if this member should join it instead.
+// checkNew asks the other initial members whether it is safe to bootstrap this member. It catches three problems: this
+// member has run before and lost its data; the operator forgot --initial-cluster-state=existing; or the peers assign
+// keys to raft groups differently.
 func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) error {
 	others := othersOf(initial, self)
 	if len(others) == 0 {
@@ -123,8 +125,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			// Assume that a new cluster is replacing the running one. If we were joining, our peer URL would not belong
-			// to a member that has served.
+			// An established member of the running cluster has our peer URL. So the operator is probably replacing that
+			// cluster with a new one at the same addresses. Allow the start.
 			return nil
 		}
 		for _, u := range m.PeerURLs {
@@ -136,8 +138,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 			cluster, strings.Join(pairs, ","))
 	}
 	if slices.ContainsFunc(others, func(u string) bool { return !running.has([]string{u}) }) {
-		// Another initial member is also outside the running cluster, so ours may really be new. One misconfigured peer
-		// must not keep us from starting.
+		// Only some of our peers belong to the running cluster. Those peers may be misconfigured, and the operator may
+		// really want a new cluster. Allow the start.
 		return nil
 	}
 	return fmt.Errorf("the other members in --initial-cluster belong to the running cluster %s, but the flags describe a new cluster: add this member (etcdctl member add %s --peer-urls=%s), and start it with --initial-cluster-state=existing",
@@ -154,8 +156,8 @@ func sameRoutes(cfg Config, answer joinResponse) error {
 	return nil
 }
 
-// hasServed reports whether a member has ever served clients, and so once held data. A member publishes its client URLs
-// before it serves.
+// hasServed reports whether a member has ever served clients. The client URLs show this, because a member publishes
+// them just before it first serves.
 func hasServed(m Info) bool { return len(m.ClientURLs) > 0 }
 
 func errBootstrapped(m Info) error {

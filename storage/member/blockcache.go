@@ -25,7 +25,8 @@ const (
 func fitCache(ctx context.Context, cache *engine.Cache, memTableBytes uint64, storeSize func() int64) {
 	least := func() int64 { return leastCacheBytes + 2*int64(memTableBytes) + storeSize()/cachedShare }
 	cache.Fit(0, least())
-	// Use the real clock: cache misses cost real time, and tests count the timers of the member's clock.
+	// Cache sizing depends on real elapsed time, so use the real clock. That also keeps this ticker from disturbing
+	// tests that use a fake clock.
 	c := clock.Real{}
 	ticker := c.NewTicker(fitInterval)
 	defer ticker.Stop()

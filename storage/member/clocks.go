@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// clocks tracks the offsets of the other members' clocks. An auth token's expiry is checked against its issuer's clock.
-// The clocks are monotonic, so adjusting a wall clock does not change the offsets.
+// clocks tracks how far the other members' clocks differ from ours. This is needed because an auth token expires by the
+// clock of the member that issued it. The clocks are monotonic, so setting the system time has no effect.
 type clocks struct {
 	*env
 	network *network

@@ -18,7 +18,8 @@ const (
 func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 	m.stop()
 	released := startTask(func() error {
-		// Keep the directory locked until opening has returned, because it may still write there.
+		// The goroutine that opens the member may still be writing to the data directory. Wait for it before m.close
+		// unlocks the directory.
 		<-opened.done
 		return m.close()
 	})
@@ -28,7 +29,7 @@ func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 	switch err := m.Err(); {
 	case err != nil:
 		return err
-	case !opened.finished() || opened.err == nil: // opened.err is nil if opening succeeded just after Open gave up.
+	case !opened.finished() || opened.err == nil: // The caller stopped waiting before the member was open.
 		return fmt.Errorf("member: startup was interrupted while opening the data directory: %w", context.Cause(ctx))
 	case released.finished():
 		return errors.Join(opened.err, released.err)
@@ -60,8 +61,8 @@ func (m *Member) awaitClosed(closed *task) error {
 	defer limit.Stop()
 	failed := m.failed
 	if errors.Is(m.Err(), ErrRemoved) {
-		// Removal from the cluster leaves the member's databases working, so allow the full closeLimit for closing
-		// them.
+		// A failed member normally gets less time to close, because its disk may hang. This member was only removed
+		// from the cluster, so give it the full time.
 		failed = nil
 	}
 	select {

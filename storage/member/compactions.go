@@ -13,8 +13,8 @@ import (
 // maxPending bounds the number of compactions that wait to take effect.
 const maxPending = 64
 
-// compactions tracks the compactions that core has applied, until they take effect in this member's stores
-// (docs/protocol.md, 5).
+// compactions holds back each committed compaction until all groups on this member have reached its revision
+// (docs/protocol.md, section 5).
 type compactions struct {
 	*env
 	backend *backend
@@ -32,7 +32,7 @@ type compactions struct {
 	pending keyspace.PendingCompactions
 }
 
-// decide queues a compaction that core has applied. It is idempotent.
+// decide queues a committed compaction at rev. Repeating the call has no effect.
 func (c *compactions) decide(rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -43,7 +43,8 @@ func (c *compactions) decide(rev int64) {
 
 // advance puts pending compactions into effect once their revisions have been published to watchers.
 func (c *compactions) advance() {
-	// Being applied is not enough: publishing a bulk delete reads versions that the compaction would free.
+	// Compact only up to the published revision. The watch events of a bulk delete are built from the deleted versions,
+	// so those versions must stay until the events are published.
 	published := c.backend.line.Published()
 	if next := c.next.Load(); next == 0 || next > published {
 		return
@@ -53,8 +54,7 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// Raise each store's compacted revision, even if a raft snapshot has already raised the key space's floor.
-		// Because c.mu is held, lastEffective sees the new revision in all stores or in none.
+		// Compact all stores while holding c.mu, so that other holders of c.mu never see only some of them compacted.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

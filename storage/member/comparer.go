@@ -60,14 +60,14 @@ func (cp *comparer) compare(ctx context.Context) (Comparison, error) {
 	return cp.compareLive(ctx, c, slices.Concat(again.otherCompaction, again.compactedPast), again.limit)
 }
 
-// CompareSelf is like Compare, but returns as soon as a majority agrees with this member. If this member lags or has no
-// quorum, it compares at its own closed revision.
+// CompareSelf checks this member's data against the other members' checksums. It returns as soon as a majority agrees
+// with this member. It tries to catch up first; if that fails, it compares at this member's closed revision.
 func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
 
-// maxOvertaken limits how often compareSelf retries because the other members have already compacted the revision to
-// compare.
+// maxOvertaken limits the retries of compareSelf. A retry is needed when this member picks a revision that the other
+// members have already compacted.
 const maxOvertaken = 2
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
@@ -97,8 +97,9 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 		if err != nil || len(again.otherCompaction) == 0 {
 			return c, again, err
 		}
-		// compareAt assumed that the members with another compacted revision agree. Check their live keys. If there is
-		// no majority after all, compare again and wait for every member.
+		// Some members have compacted at a different revision, so their checksums cannot be compared with ours. For
+		// them, compare only the keys that exist at rev. If that yields no agreeing majority, start over and wait for
+		// every member's answer.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, again, err
@@ -144,13 +145,15 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Allow the others twice our hashing time in total, plus the request timeout.
+	// Allow the other members to hash half as fast as we did. They started when we did, so the timer needs to run for
+	// only one more hashing time, plus the request timeout.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
-	// Count the members with another compacted revision as agreeing. The caller checks them afterwards.
+	// Collect answers until enough members agree with us. A member that has compacted at a different revision cannot be
+	// compared here. Count it as agreeing for now, because the caller checks it separately.
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < minAgreeing; {
 		select {
 		case <-limit.C():

@@ -12,12 +12,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Full checksums are comparable only between members with the same compacted revision. That revision may keep differing
-// if the members began with different states. The fallback is to compare only the live keys, which compaction does not
-// affect.
+// The normal checksum includes old versions of keys. So it cannot compare two members that have compacted at different
+// revisions. This file has the fallback for such members: a checksum of only the live keys, that is, the keys and
+// values that a read at the compared revision returns.
 
-// liveHashRequest asks methodHash for the checksum of the live keys. Older releases answer with an error. Its JSON is
-// part of the peer protocol.
+// liveHashRequest asks another member for a checksum of the keys that exist at Revision, without their older versions.
+// Older releases reject the request. Its JSON is part of the peer protocol.
 type liveHashRequest struct {
 	Revision int64 `json:"live_at"`
 }
@@ -42,8 +42,9 @@ func (r *recheck) note(a hashAnswer) {
 	}
 }
 
-// compareLive adds the given members to c, by comparing the keys that exist at c.Revision. It does nothing if c already
-// shows that a member differs from the majority.
+// compareLive checks the members in ids, which the comparison c had to skip, and returns the combined result. It hashes
+// only the keys that exist at c.Revision, so differences in compaction do not matter. If c has already identified a
+// corrupt member, c is returned unchanged.
 func (cp *comparer) compareLive(
 	ctx context.Context, c Comparison, ids []uint64, timeout time.Duration,
 ) (Comparison, error) {
@@ -51,7 +52,8 @@ func (cp *comparer) compareLive(
 		return c, nil
 	}
 	agreeing := c.Compared
-	// The members in ids can break a tie only if everyone is compared by live keys.
+	// If the first comparison found no majority, ask its members again along with the skipped ones. All members then
+	// vote with the same kind of checksum, which may break the tie.
 	if c.IsTie() {
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
@@ -79,7 +81,8 @@ func (cp *comparer) compareLive(
 	different := outvoted(hashes)
 	wasTied := func(id uint64) bool { return slices.Contains(c.Compared, id) }
 	if c.IsTie() && (len(hashes) <= len(ids) || !slices.ContainsFunc(different, wasTied)) {
-		// The live keys did not break the tie: a member did not answer, or no tied member was outvoted.
+		// The first comparison found no majority, and this second one does not settle which side is wrong. Keep the
+		// first result.
 		return c, nil
 	}
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), different

@@ -93,10 +93,11 @@ type Config struct {
 	Formats group.Formats
 	// Events receives all changes. May be nil.
 	Events revline.Sink
-	// Through, if set, wraps the Reader for client reads, for example in a cache. It must not change the results.
+	// Through lets the caller put a cache in front of client reads. The returned Reader must give the same results as
+	// the original. May be nil.
 	Through func(evaluate.Reader) evaluate.Reader
-	// RecordsChanged is called after a change to a table of records is applied. It must not wait for the
-	// member. May be nil.
+	// RecordsChanged is called after a table of cluster data, such as users or alarms, has changed. It runs while the
+	// log is being applied, so it must not wait for a request to this member. May be nil.
 	RecordsChanged func(table string)
 	// ProgressWanted handles another member's [Member.RequestProgress]. It must not block or retain the key. May be
 	// nil.
@@ -123,8 +124,8 @@ const (
 	defaultCatchUp       = 5000
 	// logCacheBytes sizes the block cache for raft logs in Pebble. It is small, because the logs are rarely read.
 	logCacheBytes = 8 << 20
-	// logMemTables is the ratio of the raft logs' memtable size to the state's. The state's smaller memtable is flushed
-	// first, so most log entries are truncated before they reach an sstable.
+	// logMemTables makes the raft logs' memtable twice as large as the state's. So the state is flushed first, which
+	// allows the logs to be truncated. Most log entries are thus deleted before Pebble has to write them to an sstable.
 	logMemTables = 2
 )
 

@@ -26,18 +26,18 @@ import (
 //	<dir>/LOCK          empty; locked while a process has the directory open
 //	<dir>/LOCK.pid      the process that has the lock, for error messages
 //	<dir>/PEERS         the peer URLs of the cluster that this member has joined (peersfile.go)
-//	<dir>/ORIGIN        the state that the cluster began with (origin.go)
-//	<dir>/STARTED       exists once the member has had a state (started.go)
-//	<dir>/raft/         the raft logs (storage/raftlog); raft.tmp/ is an incomplete copy
-//	<dir>/log/          the raft logs in Pebble, in formats before group.LogFileFormats
+//	<dir>/ORIGIN        identifies the data that the cluster started from (origin.go)
+//	<dir>/STARTED       empty; shows that state/ has held data, to detect its loss (started.go)
+//	<dir>/raft/         the raft logs (storage/raftlog); named raft.tmp/ during conversion from log/
+//	<dir>/log/          the raft logs in their old format, a Pebble database
 //	<dir>/state/        the state, in Pebble
-//	<dir>/history/      the history, in Pebble, if it is kept; history.damaged/ is an unreadable one
+//	<dir>/history/      the history, in Pebble, if enabled; renamed to history.damaged/ if unreadable
 //	<dir>/checkpoints/  hard links for backups in progress
 //	<dir>/fixtures/     certificates of --auto-tls and --peer-auto-tls
 //	<dir>/member/snap   an empty file that keeps etcd from starting here (see blockEtcd)
 //
-// VERSION is created last. At that point state/ and the logs exist, but hold no data yet. So a directory
-// without VERSION has no data, and the next start can initialize it again.
+// Initialization ends by writing VERSION, and data is stored only after that. So a directory without VERSION
+// can safely be initialized again.
 //
 // The names are part of the file format, and should not be changed.
 const (
@@ -67,8 +67,8 @@ const (
 	FixturesName = "fixtures"
 )
 
-// maxForeignFiles limits the unrelated files in a new data directory, to catch mistakes such as /etc. RKE2, OpenShift
-// and the Bitnami images keep a few files there.
+// maxForeignFiles is how many unrelated files a new data directory may contain. More files suggest that --data-dir is
+// wrong. A few are allowed because RKE2, OpenShift and Bitnami put their own files in the data directory.
 const maxForeignFiles = 10
 
 // dirMode is the mode that etcd uses. It keeps other users from reading keys and values.
@@ -105,8 +105,8 @@ type DataDir struct {
 	others []string
 }
 
-// HoldsMember reports whether dir contains a VERSION file. It returns an error if the file is missing and dir is unfit
-// for a new member. The directory need not exist.
+// HoldsMember reports whether dir is an initialized data directory. If it is not, HoldsMember checks that a new member
+// could use it, and returns any problem as an error. A missing directory is fine.
 func HoldsMember(dir string) (bool, error) {
 	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
 		return err == nil, err
@@ -196,9 +196,10 @@ func (d *DataDir) CreatedBy() string {
 	return d.version.createdBy
 }
 
-// Bind durably stores an identity in a new directory, or checks the identity of an existing one.
+// Bind ties the data directory to one member.
 //
-// For a new directory, want must be complete. For an existing one, Bind checks only the name, IDs and routes, if set.
+// In a new directory, it durably stores the given identity, which must be complete. In an existing directory, it checks
+// the given name, IDs and routes against the stored ones, and skips those that are unset.
 func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
 	if d.version != nil {
 		if err := d.check(want); err != nil {
@@ -214,8 +215,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // decodeVersion returns nil for an empty list, so use nil here too.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// A joining member adopts its cluster's format level (see bindDir), so that it can be downgraded to the other
-	// members' release.
+	// Start at the newer format level only in a new cluster. A joining member gets its level from the cluster later, so
+	// that it can be downgraded to the release that the other members run.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -227,8 +228,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	return want, true, nil
 }
 
-// blockEtcd keeps etcd from starting here by mistake, for example after "kubeadm upgrade" without --patches. etcd would
-// serve an empty store. blockEtcd creates a file where etcd needs a directory.
+// blockEtcd makes etcd fail to start in this data directory, by creating a file where etcd needs a directory. This
+// matters because "kubeadm upgrade" can bring etcd back by mistake, and etcd would serve an empty store.
 //
 // Errors are only logged, because a member must be able to start on a full disk.
 func (d *DataDir) blockEtcd() {
@@ -237,8 +238,8 @@ func (d *DataDir) blockEtcd() {
 	}
 	err := d.fs.MkdirAll(d.path(etcdName), dirMode)
 	if err == nil {
-		// member/snap must become a file, so remove any empty directory at that path. Remove fails if the directory is
-		// not empty.
+		// An empty directory may be in the way of the file. Removing it is safe, because Remove never deletes a
+		// directory with contents.
 		err = d.fs.Remove(d.path(etcdSnapName))
 	}
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
@@ -257,8 +258,8 @@ func (d *DataDir) blocksEtcd() bool {
 // LogDir returns the old location of the raft logs, a Pebble database.
 func (d *DataDir) LogDir() string { return d.path(logName) }
 
-// LogFiles returns the directory for the raft log files, and reports whether the logs are there rather than in
-// [DataDir.LogDir].
+// LogFiles returns the directory for the raft log files. The boolean is false if the logs are still in the old Pebble
+// database, [DataDir.LogDir].
 func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	dir = d.path(logFilesName)
 	switch _, err := d.fs.Stat(dir); {
@@ -271,7 +272,8 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
-	// An empty raft/ may be just a mount point. Use the old location, log/, if it has data, and raft/ otherwise.
+	// The directory for log files exists but is empty, perhaps because it is a fresh mount point. So check whether the
+	// logs are still in the old Pebble database.
 	rows, err := d.listContents(logName)
 	return dir, err == nil && len(rows) == 0, err
 }
@@ -334,8 +336,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// raft/ may be missing if the logs are still in log/. An empty log/ may be just a mount point. It counts only
-		// if state/ is empty too, as on a joining member.
+		// Find out whether the raft logs are in their old location, log/. They are if log/ has files. A member that is
+		// just joining has no data yet, so also accept an empty log/ together with an empty state/.
 		hasPebbleLog := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -439,7 +441,8 @@ func (d *DataDir) listContents(sub string) ([]string, error) {
 	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
 }
 
-// checkRemoved returns err, the error from removing sub, unless sub is gone or empty.
+// checkRemoved filters the error from removing the subdirectory sub. It returns nil if sub is now gone or empty, and
+// err otherwise.
 func (d *DataDir) checkRemoved(sub string, err error) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -506,7 +509,7 @@ func (d *DataDir) create(v *versionFile) error {
 	if v.format >= group.LogFileFormats {
 		logDir, unusedLogDir = unusedLogDir, logDir
 	}
-	// An earlier start may have left an empty log directory of the other format.
+	// Remove the log directory that this format does not use. An interrupted first start may have created it.
 	if err := d.checkRemoved(unusedLogDir, d.fs.Remove(d.path(unusedLogDir))); err != nil {
 		return err
 	}

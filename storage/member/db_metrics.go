@@ -100,8 +100,8 @@ type dbSample struct {
 	historyBytes uint64
 }
 
-// sample returns fresh statistics, or the previous ones after sampleWait. A scrape must succeed while the disk hangs,
-// so that the other metrics can reveal the hang.
+// sample returns the databases' statistics. If collecting them takes longer than sampleWait, it returns the previous
+// statistics. This keeps /metrics working while the disk hangs.
 func (d *dbCollector) sample() *dbSample {
 	timer := d.m.cfg.Clock.NewTimer(sampleWait)
 	defer timer.Stop()

@@ -1,6 +1,6 @@
-// Package member runs one member of a cluster. It opens the data directory with the logs and the state,
-// starts the groups, and connects them to the shared parts: the sequencer, the leases, compaction, and
-// the changes for watchers. The gateway uses the storage through this package.
+// Package member runs one member of a cluster. It opens the data directory, starts the raft groups, and does
+// the work that spans groups, such as expiring leases and compacting. The gateway uses the storage through
+// this package.
 //
 // The state is the database to which the raft logs are applied. The sequencer is the member that evaluates
 // requests and assigns revisions; it leads the raft group named core. A revision is closed on a member once
@@ -11,9 +11,9 @@
 //
 // # Parts
 //
-// A Member consists of parts, each with its own state and locks. A part's fields name the parts that it
-// uses, and newMember connects them. An exported method of Member is in the file of the part that
-// implements it. The remaining methods are in status.go, scan.go, progress.go and report.go.
+// A Member is built from the structs below, called parts. Each part has its own data and locks, and pointers
+// to the other parts that it needs. newMember wires them together. Most exported methods of Member are next
+// to the part that does the work. The rest are in status.go, scan.go, progress.go and report.go.
 //
 //	part             task                                           files
 //	env              configuration, workers, failure                env.go, config.go
@@ -72,9 +72,9 @@
 //
 //  1. A data directory belongs to one member of one cluster forever. Only the process that holds its lock
 //     may use it.
-//  2. A log is truncated only up to the last entry that the state has on disk. If there are other replicas,
-//     the log keeps Config.CatchUpEntries more entries, unless they take too much disk space. A periodic check flushes
-//     the state if that would free Config.SnapshotCount entries.
+//  2. A log entry is deleted only after its effects are flushed to the state on disk. The member forces a flush
+//     once Config.SnapshotCount entries are waiting to be deleted. For slow followers, the log keeps
+//     Config.CatchUpEntries extra entries, unless they take too much disk space.
 //  3. A read is answered at one revision. On this member, the groups that the read touches have applied
 //     everything up to that revision. A linearizable read sees every write that was acknowledged before the
 //     read arrived.

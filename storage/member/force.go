@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
-// forceNewCluster implements --force-new-cluster. It removes the other members by appending entries to every group's
-// log. It keeps every uncommitted entry that may have been acknowledged.
+// forceNewCluster implements --force-new-cluster. It appends entries to every group's log that remove all other
+// members. Entries past the local commit index are kept if the old cluster may have acknowledged them to a client.
 func (be *backend) forceNewCluster(ctx context.Context) error {
 	if !be.cfg.ForceNewCluster {
 		return nil
@@ -40,8 +40,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// A completion without its decision would leave half a transaction. Refuse before modifying any log, so that the
-	// member can still rejoin its old cluster.
+	// This member has only part of a multi-group transaction: core's entry is missing. Fail before modifying any log,
+	// so that the member can still rejoin its old cluster.
 	if found.MissingDecision > 0 {
 		return errHalfRestored
 	}
@@ -50,8 +50,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		be.cfg.Logger.Warn("cannot verify that this member has all parts of the last multi-group transaction: " +
 			"the transaction's revision has been compacted")
 	}
-	// Core's next term becomes the next epoch, so it must exceed all earlier epochs. The term can be too low if this
-	// member missed an election in core.
+	// Epoch numbers must increase, and they are taken from core's raft term. If this member missed an election in core,
+	// its term may be below an epoch that another group has seen. Raise the term in that case.
 	hard, _, _ := be.core.log.InitialState()
 	mustRaiseTerm := hard.GetTerm() < newestEpoch
 	if alone && !mustRaiseTerm {
@@ -79,23 +79,23 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	return nil
 }
 
-// mightBeInOldCluster reports whether a peer might still be in the cluster from before --force-new-cluster. Such a peer
-// must be refused, because its messages refer to different logs.
+// mightBeInOldCluster reports whether a peer may belong to the cluster that this member left with --force-new-cluster.
+// The caller must refuse such a peer, because the two clusters' raft logs have diverged.
 func (m *Member) mightBeInOldCluster(id uint64) bool {
 	if !m.readiness.wasSequencer.Load() {
-		// Until this member becomes the sequencer, the member list may still be the old one.
+		// Suspect every peer for now, because the removal of the old members might not be applied yet.
 		return true
 	}
-	// Refuse unknown peers, because the old cluster may have added them while this member was down. ID 0 is an
-	// anonymous caller.
+	// A peer that we have never heard of may have joined the old cluster while we were down. ID 0 is exempt, because it
+	// marks a caller that is not a member of any cluster yet.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }
 
-// checkNotHalfRestored returns errHalfRestored if this member is the only voter and its groups are inconsistent. After
-// --force-new-cluster, their logs may end at different points, and no other member can supply the rest.
+// checkNotHalfRestored returns errHalfRestored if the groups of a single-voter cluster are inconsistent with each
+// other. For example, --force-new-cluster can leave a transaction applied in only some groups.
 //
-// Call it when an epoch begins, because the logs must have been applied.
+// REQUIRES: all raft logs are fully applied, as they are at the start of an epoch.
 func (be *backend) checkNotHalfRestored() error {
 	if len(be.core.Replicas().Voters) > 1 {
 		return nil
@@ -118,15 +118,16 @@ func (be *backend) checkNotHalfRestored() error {
 	return nil
 }
 
-// warnIfGroupLagged warns if --force-new-cluster has left a group further behind than the sequencer can repair. The
-// member serves anyway, because it may have the only copy of the data.
+// warnIfGroupLagged logs a warning if a group is missing changes after --force-new-cluster. This is not treated as an
+// error, because this member may have the only copy of the data.
 //
-// REQUIRES: an epoch is beginning, and no request has been evaluated in it.
+// Call it at the start of an epoch, before any request is evaluated.
 func (m *Member) warnIfGroupLagged() error {
 	if !m.cfg.ForceNewCluster {
 		return nil
 	}
-	// The signs of lag are a compaction above the current revision, and keys of a revoked lease.
+	// Look for two signs that a group has missed changes. First, core has compacted at a revision that no group has
+	// reached. Second, a group has keys that should have been deleted with their lease.
 	lagged := m.compactions.decided.Load() > m.backend.line.Present()
 	for _, r := range m.backend.replicas[1:] {
 		err := r.store.AttachedLeases(func(id int64) error {

@@ -59,7 +59,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// The data directory's level can be too low if this member joined through a lagging peer.
+	// Raise the data directory's format level to the cluster's. When this member joined, a lagging peer may have told
+	// it an outdated level.
 	if err := fm.bind(level); err != nil {
 		return err
 	}

@@ -72,7 +72,8 @@ func (wp *writePath) forward(fs []*forwarded) {
 	buf := make([]byte, 0, size)
 	calls := make([]*peer.AsyncCall, 0, len(fs))
 	for _, f := range fs {
-		// Do not forward a write whose caller has already given up, because nothing would cancel it at the sequencer.
+		// Skip a write that is already cancelled. The sequencer would not learn of the cancellation, and would execute
+		// it.
 		err := f.proposal.Context().Err()
 		if err == nil {
 			start := len(buf)
@@ -171,8 +172,8 @@ type pendingAnswers struct {
 
 func isAbandoned(f *forwarded) bool { return f.abandoned }
 
-// abandon lets f be dropped early, because its caller has stopped waiting. Writes would otherwise pile up while the
-// disk stalls.
+// abandon marks the write f for removal from the list, because its caller has stopped waiting. This keeps the list from
+// growing without bound while the disk stalls.
 func (pa *pendingAnswers) abandon(f *forwarded) {
 	pa.mu.Lock()
 	defer pa.mu.Unlock()
@@ -215,8 +216,8 @@ func (pa *pendingAnswers) takeUpTo(revision int64) []*group.Proposal {
 	return ready
 }
 
-// serveBatch serves the calls of one frame. It submits the short writes as one batch, and runs each other call on its
-// own goroutine.
+// serveBatch serves calls that arrived together from another member. Small, simple writes are submitted as one batch.
+// Every other call gets its own goroutine.
 func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 	b := wp.newBatch()
 	for _, c := range calls {

@@ -41,8 +41,8 @@ func (h handler) Notice(from uint64, payload []byte) {
 	}
 	h.m.promises.note(&p)
 	h.m.backend.line.AddPromise(p)
-	// This member must catch up to the sequencer's first promise to become ready. Ignore former sequencers, whose
-	// promises may be stale.
+	// Remember the first closed revision that the current sequencer announces. This member must reach that revision
+	// before it reports itself ready.
 	if h.m.readiness.firstPromise.Load() == 0 && from == h.m.Leader() {
 		h.m.readiness.firstPromise.CompareAndSwap(0, p.Closed)
 	}

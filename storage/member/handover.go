@@ -11,7 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// handOverLimit is how long a stopping member may take to transfer its leadership. It allows for a busy successor.
+// handOverLimit is how long a stopping member may take to transfer its leadership. It is generous, because the new
+// leader may be busy.
 const handOverLimit = 5 * time.Second
 
 // handover transfers the leadership of this member's groups to a successor.
@@ -44,7 +45,7 @@ func (ho *handover) beforeStop() {
 // resignSequencer pauses the sequencer for good, and transfers core's leadership to another member.
 func (ho *handover) resignSequencer(ctx context.Context) {
 	to := ho.successor(ctx)
-	// NB: pause the sequencer and never resume it, because the shutdown would interrupt any new write.
+	// Stop accepting writes. There is no need to resume later, because this member is shutting down.
 	_, _ = ho.seq.local.Pause(ctx)
 	for to != 0 {
 		err := ho.transferCoreLeadership(ctx, to)
@@ -54,7 +55,8 @@ func (ho *handover) resignSequencer(ctx context.Context) {
 			to = ho.successor(ctx)
 			continue
 		case err != nil && !errors.Is(err, group.ErrTimeout):
-			// ErrTimeout needs no warning: it means that a third member has become the leader.
+			// ErrTimeout is excluded because it is harmless here: leadership has moved, just to a different member than
+			// we chose.
 			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
 		}
 		return
@@ -160,8 +162,8 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	told.Wait()
 }
 
-// serveLeaving handles the announcement that member id is stopping. It returns once that member no longer leads core
-// and has answered our calls to the sequencer.
+// serveLeaving handles a peer's announcement that it is about to stop. It delays the reply until we no longer depend on
+// that peer: the peer must have given up leading core, and answered all requests that we forwarded to it.
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {
@@ -175,8 +177,8 @@ func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	}
 }
 
-// successor picks a voter that is ready to be the sequencer, preferring the longest log in core. It returns 0 if there
-// is none, or no quorum.
+// successor picks another voter to take over as the sequencer. It prefers the voter that has replicated the most of
+// core's log. It returns 0 if no voter is ready, or if too few are reachable to hold an election.
 func (ho *handover) successor(ctx context.Context) uint64 {
 	if !ho.network.canElect() {
 		return 0

@@ -9,11 +9,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// A new sequencer must catch up in every group while all requests wait (docs/protocol.md, 3). So a member that lags or
-// is receiving a snapshot is not handed core's leadership, and delays its own campaigns.
+// This file keeps a lagging member from becoming the sequencer, because all requests would have to wait until it has
+// caught up (docs/protocol.md, section 3). Other members do not transfer core's leadership to such a member, and the
+// member itself waits longer before it starts an election.
 
-// serveAppliedIndexes returns the groups' applied indexes in ID order, or nil if this member cannot be the sequencer.
-// The encoding is part of the peer protocol.
+// serveAppliedIndexes tells a peer how far this member has caught up. It returns each group's applied index, ordered by
+// group ID, or nil if this member is unfit to become the sequencer. The encoding is part of the peer protocol.
 func (ho *handover) serveAppliedIndexes() []byte {
 	if !ho.backend.hasAllReplicas() || ho.backend.isRestoring() {
 		return nil

@@ -29,7 +29,8 @@ type HashResult struct {
 
 // HashKV returns a checksum of this member's key versions up to rev. A rev of 0 means the newest revision.
 //
-// As in etcd, compacting at rev does not change the result for rev, until the member restarts.
+// If the last compaction was at exactly rev, HashKV returns the checksum from before that compaction, as etcd does.
+// This relies on data in memory, so the result differs after a restart.
 func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	began := m.cfg.Clock.Now()
 	res, err := m.hasher.hashAt(ctx, rev, m.hasher.rememberedHash)
@@ -37,12 +38,14 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow hashes the uncompacted versions up to rev. Unlike [Member.HashKV], it gives the same result after a restart.
+// hashNow returns a checksum of the key versions up to rev. Unlike [Member.HashKV], it never includes versions that a
+// compaction has freed.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
 
-// hashCopy is like Space.HashKV, but reads a copy of the state, so that it evicts nothing from the block cache.
+// hashCopy returns a checksum of the key versions up to rev. It scans a copy of the state, so that the scan does not
+// evict hot blocks from the cache.
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
 		// Read the compacted revision after copying the stores. An earlier value could miss a compaction that is
@@ -58,7 +61,8 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
-			// The checksum must cover the freed versions. The scrubber hashes them before it deletes them.
+			// The last compaction was at rev. In this case etcd's checksum includes the versions that the compaction
+			// freed. The scrubber hashes those versions as it deletes them, so wait for it to finish.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}
@@ -74,7 +78,7 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 		if compacted != rev || last == rev || err != nil {
 			return hash, compacted, err
 		}
-		// A compaction at rev took effect meanwhile. Retry, to use the scrubber's hash.
+		// The store was compacted at rev while we were hashing. Retry, so that the rev == last case above handles it.
 	}
 }
 
@@ -138,8 +142,8 @@ func (hs *hasher) hashLive(ctx context.Context, rev int64) (HashResult, error) {
 	})
 }
 
-// sharedHashes lets concurrent callers share one scan. After a power cut, all members ask for the same checksum at
-// once.
+// sharedHashes computes a checksum only once for concurrent callers. This helps when the whole cluster restarts,
+// because all members then ask each other for the same checksum.
 type sharedHashes struct {
 	mu      sync.Mutex // guards sharedHashes.running and the sharedHash.callers counters
 	running map[hashSpan]*sharedHash

@@ -25,7 +25,7 @@ type health struct {
 	*env
 	backend *backend
 
-	// applying and committing count each replica's stalled ticks.
+	// applying and committing measure, for each group, how long it has been stuck applying or committing log entries.
 	applying, committing []stallCounter
 	// closing counts the ticks for which the closed revision has been stalled.
 	closing stallCounter
@@ -38,7 +38,8 @@ type Check struct {
 	Run func(context.Context) error
 }
 
-// Alive reads a key from this member's possibly stale state. It succeeds even without a quorum or during a snapshot.
+// Alive is a liveness probe: it checks that key can be read from the local state. It needs no quorum, and works while a
+// raft snapshot is being installed.
 func (m *Member) Alive(key []byte) error {
 	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.CompleteRevision(m.backend.groups))
 	if errors.Is(err, mvcc.ErrCompacted) {

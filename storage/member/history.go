@@ -36,7 +36,7 @@ type keyHistory struct {
 	auditLog atomic.Pointer[auditlog.Log]
 }
 
-// removeIfOff deletes the history, and any damaged one that was moved aside, if none is configured.
+// removeIfOff deletes the history's directories if the history is turned off.
 func (kh *keyHistory) removeIfOff() error {
 	if kh.cfg.History != nil {
 		return nil
@@ -114,9 +114,9 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	case at.Time.IsZero():
 		return fallback, nil
 	}
-	rev, known := head, head <= 1 // A store that was never written has the same revision at any time.
+	rev, known := head, head <= 1 // A store without writes needs no timestamps: the answer is head.
 	for _, r := range kh.backend.replicas {
-		// The result lies below every group's first revision after at.Time.
+		// Find this group's first write after at.Time. The revision that we want must be older than that write.
 		after, later, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
@@ -138,8 +138,9 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime raises h.Since if the requested start time t is older than this member's timestamps. Such a read
-// starts at the oldest timestamp, and misses the versions replaced before then.
+// noteUnknownTime handles a request for the history since time t, where t is too old to be translated into a revision.
+// The answer then begins at the oldest revision whose time is known. noteUnknownTime sets h.Since to that revision, to
+// tell the client that earlier versions may be missing.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil
@@ -151,10 +152,9 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// The group's first timestamp, m, is after t. That is harmless if the group was idle. But there are two signs
-		// of missing timestamps:
-		//   - The read starts right before m, at a revision that has no timestamp.
-		//   - m is so old that earlier timestamps may have expired.
+		// This group's oldest timestamp is later than t. Either the group had no earlier writes, or their timestamps
+		// are missing. Report the history as incomplete if they seem to be missing: the preceding revision has no
+		// timestamp, or earlier timestamps would have expired by now.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -186,14 +186,15 @@ func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// extent describes how far back the history reaches. If it changes during a read, versions may have been dropped.
+// extent describes how far back the history reaches. A reader compares the extents before and after a read, to detect
+// that versions were deleted meanwhile.
 type extent struct {
 	// sinceRev is the revision from which this member has every change, either in the MVCC store or in the history
 	// store.
 	sinceRev int64
 	// sinceTime is the approximate time of sinceRev, or zero if unknown.
 	sinceTime time.Time
-	// droppedSlots counts how often the history store has dropped all or part of a ten-minute slot of versions.
+	// droppedSlots increases each time the history store deletes old versions.
 	droppedSlots int64
 }
 
@@ -210,8 +211,9 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	return e
 }
 
-// completeFrom returns the revision from which this member has every change of group g, and its time if known. afterGap
-// reports whether rev follows a gap in the history. historyStore may be nil.
+// completeFrom returns the revision since which this member has every change of group g. revTime is the time of that
+// revision, or zero if unknown. afterGap is true if the member also recorded older changes, but missed some just before
+// rev. historyStore may be nil.
 func completeFrom(
 	historyStore *history.Store, g mvcc.GroupID, store *mvcc.Store,
 ) (rev int64, revTime time.Time, afterGap bool) {
@@ -226,8 +228,8 @@ func completeFrom(
 	return rev, revTime, len(all) > 0
 }
 
-// checkNotDropped returns ErrVersionsDropped if versions that the header h promised were dropped during the read.
-// oldExtent is the [extent] from before the read.
+// checkNotDropped returns ErrVersionsDropped if some of the requested versions were deleted during a read of span. h is
+// the header already sent to the client. oldExtent is how far back the history reached before the read.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
@@ -246,8 +248,8 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept returns the value of [VersionsHead.NotKept] for a read of span. Without a history store it returns nil,
-// because [VersionsHead.Since] then applies to all resources.
+// notKept lists the resources in span that lack versions since the given revision, because their history is turned off.
+// It returns nil if there is no history store at all, because no resource then lacks more than the others.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil
@@ -286,16 +288,17 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// Trimming may have dropped versions up to rev. Check both the revision and the time, because timestamps are
-	// coarse.
+	// The history has deleted its old versions up to rev, so move the reported start forward to that point. Timestamps
+	// are coarse, so the revision may advance without the time, or the reverse.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}
 	return err
 }
 
-// EachReplacedSize is like [history.Store.UsageOverTime], but passes fn only the bytes of keys and values. ok is false
-// if the member has no usable history.
+// EachReplacedSize reports to fn how many bytes of keys and values were overwritten or deleted, by resource and
+// ten-minute period. fn should sum repeated calls for the same resource and period. ok is false if the member has no
+// usable history.
 func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.withDatabases(ctx, func(ctx context.Context) error {
 		a := m.history.usable()

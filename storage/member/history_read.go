@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Moment is a revision, or a time that stands for the revision that was current then. As a bound, the zero Moment means
-// no limit.
+// Moment is a point in the history, given as either a revision or a time. The zero Moment leaves that end of an
+// interval open.
 type Moment struct {
 	Revision int64
 	Time     time.Time
@@ -83,8 +83,11 @@ const (
 	fewBytes      = 64 << 10
 )
 
-// Versions calls onHead once, and then onVersion for each requested version, including deletions after r.From and
-// compacted versions in the history. The order is by key, then oldest first. onVersion may retain its argument.
+// Versions streams the key versions that r selects, from both the state and the history. Deletions after r.From count
+// as versions.
+//
+// It first calls onHead with the header. Then it calls onVersion for each version, sorted by key and then oldest first.
+// onVersion may retain its argument.
 func (m *Member) Versions(
 	ctx context.Context, r *VersionsRequest, onHead func(*VersionsHead) error, onVersion func(*PastVersion) error,
 ) error {
@@ -98,8 +101,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// For a single key, send the header after reading the first page. If versions are dropped during that read, the
-	// header reflects their loss, and the request need not fail.
+	// The header tells the client how far back the history reaches. If versions expire after it is sent, the header is
+	// wrong and the request must fail. For a single key, lower that risk by reading the first page before sending the
+	// header.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -197,7 +201,8 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 				}
 				return nil
 			})
-			// Retry if a raft snapshot has brought an unfinished bulk delete since finishDeletes.
+			// ErrNoTombstones means that a bulk delete is unfinished. A raft snapshot can bring one in at any time, so
+			// go back and finish it.
 			if !errors.Is(err, mvcc.ErrNoTombstones) {
 				return err
 			}
@@ -205,7 +210,8 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 	})
 }
 
-// namespace returns the spans that hold a Kubernetes namespace and its objects. allKeys is the span of --etcd-prefix.
+// namespace returns the key ranges of the named Kubernetes namespace and of all objects in it. allKeys must be the
+// range of all keys under kube-apiserver's --etcd-prefix.
 func (kh *keyHistory) namespace(ctx context.Context, allKeys mvcc.Span, name string) ([]mvcc.Span, error) {
 	prefix := route.Prefix(strings.TrimSuffix(string(allKeys.Key), "/"))
 	if prefix == "" {
@@ -264,7 +270,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	if span.Empty() {
 		return nil
 	}
-	// Read the state before the history, so that a version that the scrub moves meanwhile is still found.
+	// The scrub concurrently moves versions from the state to the history. Read the state first, so that a moving
+	// version is seen at least once.
 	for _, r := range kh.backend.replicas {
 		if err := kh.versionsOf(ctx, r, span, w); err != nil && !errors.Is(err, history.ErrNextSlot) {
 			return err
@@ -293,8 +300,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes from w the versions that wrongly seem current at From. This happens if a gap in the history hides a
-// key's deletion.
+// hideStale removes a version from the page w if its key was deleted before the requested interval began. Normally the
+// key's tombstone hides such a version, but the tombstone may be lost in a gap of the history.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -302,9 +309,9 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// Check whether the key was deleted in the gap between v and From. Some change has replaced v, so look
-				// for the key's first version after From. The key was deleted if there is none, or if it is a put with
-				// another create revision.
+				// The history has a gap after v, which may hide a deletion of the key. To find out, read the key's next
+				// version. If that version belongs to a re-created key, the key was deleted. The same holds if there is
+				// no next version, because v is known to be no longer current.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},
@@ -330,8 +337,8 @@ func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		// Store.Versions finished a bulk delete, and found that this replica has diverged. Retrying is safe, because no
-		// version has been read yet.
+		// Before reading, Store.Versions completes any pending bulk delete. This error reports that the delete found
+		// unexpected keys. The delete is now done and nothing was read yet, so log the error and retry.
 		_ = kh.backend.logMismatch(r, err)
 	}
 }

@@ -41,7 +41,8 @@ type window struct {
 
 	// lastKey is the key of the previous call of [window.wants]. The next two fields describe this key.
 	lastKey []byte
-	// sawNewer is set if lastKey has a version in (head.From, head.To], and sawOlder if it has an older one.
+	// sawNewer is set once a version of lastKey inside the requested revision interval has been seen. sawOlder is set
+	// once a version at or before the interval's start has been seen.
 	sawNewer, sawOlder bool
 }
 
@@ -60,8 +61,10 @@ func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.visible(key)
 }
 
-// wants reports whether this page needs a version, so that a scan can skip the values of the others.
-// REQUIRES: for each key, the calls go from the newest version to the oldest.
+// wants reports whether the version of key at rev belongs in this page. A scan calls it first, to avoid loading
+// unneeded values.
+//
+// REQUIRES: the versions of each key are passed newest first.
 func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	if !bytes.Equal(key, w.lastKey) {
 		w.lastKey, w.sawNewer, w.sawOlder = append(w.lastKey[:0], key...), false, false
@@ -89,7 +92,8 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	// If the key continues on the next page, we cannot tell yet whether it has changed. Show v to be safe.
+	// The caller wants only keys that changed after v, and v is last on this page. If the next page starts with the
+	// same key, it may hold such a change, so show v.
 	return w.hasHi && bytes.Equal(w.hi.key, v.Key)
 }
 
@@ -113,7 +117,8 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts the versions and drops the redundant ones. If the rest exceed w.limit, it ends the page earlier.
+// shrink sorts the page, and drops duplicates and versions that were replaced before the requested interval. It then
+// cuts the page to w.limit bytes, and leaves the rest for the next page.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -129,8 +134,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// Move the whole key to the next page. Only its newest version up to head.From is needed, and that one
-				// might not have arrived yet.
+				// Start the next page at the beginning of this key. Versions arrive in any order, so splitting the key
+				// here could leave an outdated version on this page.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

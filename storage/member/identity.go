@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Identity names the member that owns a data directory, and holds the settings that are fixed at its creation. The raft
-// logs are bootstrapped from it, so a restart with different flags cannot change these settings.
+// Identity describes the member that owns a data directory. It is stored when the directory is created, and stays the
+// same if the flags change later.
 type Identity struct {
 	Name                string
 	ClusterID, MemberID uint64
@@ -74,8 +74,8 @@ func (id Identity) check() error {
 // All numbers are big-endian. A member that is added later uses the time, in decimal seconds, in place of the token.
 // The IDs are part of the file format, and should not be changed.
 
-// addedMemberID returns the ID of a member that is added to an existing cluster at now. peerURLs must come
-// from ParseURLs.
+// addedMemberID returns the ID for a member that is being added to an existing cluster. The ID is a hash of its peer
+// URLs and the current time. peerURLs must be normalized by ParseURLs.
 func addedMemberID(peerURLs []string, now time.Time) uint64 {
 	return memberID(peerURLs, strconv.FormatInt(now.Unix(), 10))
 }

@@ -61,7 +61,7 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 
 	ids := make([]uint64, len(c.Members))
 	for i, m := range c.Members {
-		// IDs can collide, because different lists of URLs can concatenate to the same string. Raft reserves ID 0.
+		// An ID is a hash of the member's URLs, so it could be a duplicate, or be 0, which raft reserves.
 		if j := slices.Index(ids[:i], m.ID); j >= 0 || m.ID == 0 {
 			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: cannot use ID %s for member %q: IDs "+
 				"must be unique and not zero; change the member's peer URLs to get a different ID", FormatID(m.ID), m.Name)

@@ -24,10 +24,10 @@ type joinResponse struct {
 	Origin  origin        `json:"origin,omitzero"`
 }
 
-// joinRequest selects whose member list a joinResponse contains. It is part of the protocol between members.
+// joinRequest asks a peer for the list of cluster members. Its values are part of the peer protocol.
 //
-// On the wire, it is followed by a uvarint: the newest format level that the caller can read. A missing uvarint means
-// group.FirstFormats.
+// On the wire, this byte is followed by the newest format level that the caller can read, as a uvarint. The level
+// defaults to group.FirstFormats if it is absent.
 type joinRequest byte
 
 const (
@@ -65,8 +65,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 	return json.Marshal(answer)
 }
 
-// awaitReplay waits until core's log is replayed, and reloads the member list. [hasServed] needs the replayed list to
-// keep a member that has lost its data from rejoining as new.
+// awaitReplay waits until core's log is replayed, and reloads the member list. Call it before sending the list to a
+// starting peer. With an outdated list, a peer that has lost its data could mistake itself for a new member.
 func (ms *membership) awaitReplay(ctx context.Context) error {
 	stored, _, _ := ms.backend.core.log.InitialState()
 	for ms.backend.core.AppliedIndex() < stored.GetCommit() {
@@ -197,8 +197,8 @@ func countURLs(members []Info) int {
 	return n
 }
 
-// askFirst asks all urls for their member lists, and returns the first answer. If selfURLs is set, it prefers an answer
-// that lists one of them.
+// askFirst asks the peers at urls for their member lists, and returns the first answer. If selfURLs holds this member's
+// peer URLs, askFirst prefers an answer that includes this member.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()
@@ -228,7 +228,7 @@ func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest,
 			if len(selfURLs) == 0 || answer.has(selfURLs) {
 				return answer, nil
 			}
-			// This peer's list may be stale. Use it only if no other peer knows of us.
+			// This list does not include us, so it may be stale. Keep it as a fallback, and wait for a better answer.
 			other = &answer
 		case err := <-failures:
 			errs = append(errs, err)

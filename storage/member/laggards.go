@@ -63,7 +63,8 @@ const (
 	laggardFailed
 )
 
-// begin starts keeping log entries for the receiver of the snapshot in m.
+// begin records that the snapshot message m is being sent to a follower. The leader then keeps the log entries after
+// the snapshot, so that the follower can catch up.
 func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -107,7 +108,7 @@ func (ls *laggards) isKept(l *laggard) bool {
 	return ls.all[l.to] == l && l.state == laggardSent
 }
 
-// isLast reports whether l belongs to raft's latest request to send a snapshot to l.to.
+// isLast reports whether the snapshot that l tracks is the most recent one sent to that follower.
 func (ls *laggards) isLast(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -121,7 +122,8 @@ func (ls *laggards) isEmpty() bool {
 	return len(ls.all) == 0
 }
 
-// maxTruncateIndex returns the highest log index that no laggard needs, or math.MaxUint64 if none needs any entries.
+// maxTruncateIndex returns how far the log can be truncated while followers catch up from snapshots. It returns
+// math.MaxUint64 if no follower is catching up.
 func (ls *laggards) maxTruncateIndex() uint64 {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -134,8 +136,8 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 	return behind
 }
 
-// needsSnapshot reports whether the last snapshot for member id in the given term failed. It is false while a snapshot
-// is being sent. During that time, the receiver itself declines to become the sequencer (see serveAppliedIndexes).
+// needsSnapshot reports whether sending a snapshot to member id has failed in the given term, and the next attempt has
+// yet to start.
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -143,8 +145,8 @@ func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// updateProgress records each laggard's progress, and forgets those that are gone or have caught up. caughtUpIndex is
-// where the log would be truncated without laggards.
+// updateProgress records how far each follower has caught up since its snapshot. It stops tracking a follower that is
+// gone or has reached caughtUpIndex, because the entries after that index are kept anyway.
 func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -154,7 +156,8 @@ func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpI
 		case !ok:
 			delete(ls.all, id)
 		case l.state == laggardSent:
-			// Keep even a silent replica. The snapshot may be delaying its raft messages.
+			// The snapshot is still being sent. Skip the isGone check, because the transfer can delay the follower's
+			// raft messages and make it look dead.
 		case pr.Match >= max(caughtUpIndex, l.keepAfter) || isGone(id):
 			delete(ls.all, id)
 		default:

@@ -105,7 +105,8 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == p.id.MemberID:
 	case leaderless:
-		// Campaign, and then back off, so that another member can win if this one's log is outdated.
+		// Start an election, but wait a long time before the next try. If our log is too old to win, the pause gives
+		// another member a chance.
 		p.ticksSinceMove[i] = -2 * p.cfg.ElectionTicks
 		if !p.promises.lagsIn(i) {
 			r.RequestLeadership(true)
@@ -159,8 +160,8 @@ func (p *leaderPlacer) checkDisk() {
 	}
 }
 
-// checkSequencer gives up the leadership of core if this member stays unable to act as the sequencer. That happens if
-// its replica of some group is missing or far behind.
+// checkSequencer hands core's leadership to another member if this member has led core for three election timeouts
+// without becoming a working sequencer. That can happen if one of its replicas is missing or far behind.
 func (p *leaderPlacer) checkSequencer() {
 	if p.backend.core.Status().Leader != p.id.MemberID || p.seq.isLocal.Load() && p.backend.hasAllReplicas() {
 		p.waitTicks = 0
@@ -215,8 +216,8 @@ func (p *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 		case s.Leader != 0 && s.Leader != lostLeader:
 			return
 		case s.Term != term:
-			// An election is under way, and a new campaign would abort it. Allow one tick for the candidate's disk
-			// sync, and one for the voters'.
+			// An election is under way, so wait rather than disrupt it. It needs about two ticks, because first the
+			// candidate and then the voters must sync their disks.
 			term, wait = s.Term, time.Duration(2+rank)*p.cfg.TickInterval
 		default:
 			p.backend.core.ReportMemberDown(lostLeader, true)
@@ -233,9 +234,9 @@ func (p *leaderPlacer) abandonDeposed() {
 		p.leader[0], p.electedAt = leader, now
 	}
 	for _, id := range p.backend.core.Replicas().Voters {
-		// Give up only on a member that fell silent well before the election. A live former sequencer falls silent
-		// after it, because followers exchange no raft messages. Wait for its answers, which tell which writes had no
-		// effect.
+		// Abort calls only to a member that went silent well before the election, because it is probably dead. Silence
+		// since the election is normal, because followers send each other no raft messages. A former sequencer that is
+		// alive will answer the calls itself.
 		wasOverdue := p.network.silentTicks(id)-int(now-p.electedAt) > p.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && p.network.isSilent(id) {
 			p.network.peers.Abandon(id, isForSequencer)

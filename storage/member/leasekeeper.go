@@ -68,8 +68,8 @@ func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, 
 	}
 	ttl, reset, err := lk.leases.Renew(ctx, id)
 	if errors.Is(err, lease.ErrNotFound) {
-		// Confirm that this member is still the sequencer. A successor may have granted the lease, and "not found"
-		// would make the client stop renewing it.
+		// A client gives up its lease on "not found", so this answer must be certain. Confirm that we are still the
+		// sequencer, because a newer sequencer may have granted the lease.
 		if _, err := lk.seq.localPoint(ctx, mvcc.OnlyCore); err != nil {
 			return nil, err
 		}
@@ -146,10 +146,10 @@ func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
 	return m.backend.space.LeaseKeys(id)
 }
 
-// Leases returns the IDs of all leases. The sequencer sorts them by expiry, and other members by ID.
+// Leases returns the IDs of all leases. They are sorted by expiry on the sequencer, and by ID on other members.
 //
-// Leases first catches up with the leader. If there is no leader for two election timeouts, it returns a list that may
-// be stale, as etcd always does.
+// The read is normally linearizable. If no leader appears within two election timeouts, Leases falls back to the local
+// list, which may be stale.
 func (m *Member) Leases(ctx context.Context) ([]int64, error) {
 	election, cancel := context.WithTimeout(ctx, 2*m.cfg.electionTimeout())
 	defer cancel()
@@ -222,7 +222,8 @@ func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.C
 	wg.Wait()
 }
 
-// demote stops expiring leases. It also cancels pending revocations, because the next sequencer extends every lease.
+// demote stops expiring leases when this member ceases to be the sequencer. It cancels the revocations in progress,
+// because the next sequencer gives those leases more time.
 func (lk *leaseKeeper) demote() {
 	lk.leases.Demote()
 	if cancel := lk.cancelRevocations.Load(); cancel != nil {
@@ -238,8 +239,8 @@ func (m *Member) ReleaseLeases(ctx context.Context) error {
 	return m.withDatabases(ctx, func(context.Context) error { return m.maybePauseLeases() })
 }
 
-// maybePauseLeases pauses or resumes the expiry of leases. Expiry pauses during a migration, when clients renew their
-// leases at the source cluster, and during a CORRUPT alarm, which forbids writes.
+// maybePauseLeases pauses or resumes the expiry of leases as needed. A migration pauses expiry because clients send
+// their renewals to the old cluster. A CORRUPT alarm pauses expiry because it forbids writes.
 func (m *Member) maybePauseLeases() error {
 	m.leases.pauseMu.Lock()
 	defer m.leases.pauseMu.Unlock()

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leases tracks the applied leases. For each lease it also records which groups have keys attached to it
-// (docs/protocol.md, 7). It implements evaluate.Leases.
+// leases is this member's in-memory view of all leases. It also tracks which groups hold keys of each lease
+// (docs/protocol.md, section 7). It implements evaluate.Leases.
 type leases struct {
 	*env
 	backend *backend

@@ -42,7 +42,8 @@ var (
 	errMountPoint     = errors.New("cannot replace the target directory, which might be a mount point")
 )
 
-// openLogs opens the raft logs. If they are still in a database, it tries to move them to files.
+// openLogs opens the raft logs. If they are in the old format, a Pebble database, it tries to convert them to log
+// files.
 func (be *backend) openLogs() (logStore, error) {
 	dir, there, err := be.dir.LogFiles()
 	if err != nil {
@@ -124,8 +125,8 @@ func (be *backend) moveLogs(from group.Logs) error {
 		}
 	}
 	if err == nil && to.Size() == 0 {
-		// Create a file even for empty logs, or the next start would read the old database, which may be partly
-		// removed.
+		// The logs are empty, but write one file anyway. The next start looks for a file to tell that the logs have
+		// moved out of Pebble.
 		err = to.Write(nil, true)
 	}
 	if err := errors.Join(err, to.Close()); err != nil {

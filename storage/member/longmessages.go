@@ -15,9 +15,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A long message is a raft message that exceeds the transport's size limit. Such messages exist because the first
-// release logged entries of any length. Each is sent on its own connection, so that it does not delay other messages.
-// Members that run the first release refuse these connections.
+// This file sends "long messages": raft messages that exceed the transport's size limit. They occur only with log
+// entries written by Pebbledash's first release, which did not split large entries.
+//
+// Each long message gets its own connection, so that it does not delay other messages. A member that runs the first
+// release cannot receive long messages.
 
 // maxLongMessage is the maximum size of a protobuf message.
 const maxLongMessage = math.MaxInt32
@@ -28,7 +30,8 @@ type longMessages struct {
 	to map[longMessage]bool
 }
 
-// longMessage identifies a long message by its group and receiver, so that sendLong can skip raft's resends.
+// longMessage identifies an oversized raft message that is being sent. It serves to skip duplicates if raft resends the
+// message meanwhile.
 type longMessage struct {
 	group mvcc.GroupID
 	to    uint64

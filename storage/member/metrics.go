@@ -39,7 +39,8 @@ type metrics struct {
 // diskBuckets returns etcd's buckets, from 1 to 8,192 milliseconds.
 func diskBuckets() []float64 { return prometheus.ExponentialBuckets(0.001, 2, 14) }
 
-// newMetrics creates the member's metrics. reg may be nil. The atomic fields are exported later, by Member.register.
+// newMetrics creates the member's metrics and registers them with reg, which may be nil. Metrics that are plain atomic
+// counters are registered later, by Member.register.
 func newMetrics(reg prometheus.Registerer) *metrics {
 	auto := promauto.With(reg)
 	histogram := func(namespace, subsystem, name, help string, buckets []float64) prometheus.Histogram {
@@ -98,7 +99,8 @@ func (m *metrics) promotion(err error) {
 	m.notPromoted.WithLabelValues("other").Inc()
 }
 
-// confirmation counts a failed attempt to get the revision for a linearizable read, unless the client gave up.
+// confirmation updates the failure counters after the ReadIndex step of a linearizable read. A read that the client
+// cancelled is not a failure.
 func (m *metrics) confirmation(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):

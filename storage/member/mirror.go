@@ -5,15 +5,15 @@ import (
 	"fmt"
 )
 
-// MirrorTable is the table of records that identifies the source cluster of a migration. While it has a row with the
-// key MirrorOn, only evaluate.Mirror may change keys, and no lease expires.
+// MirrorTable names the table that describes a migration from another cluster. The row MirrorOn exists while the
+// migration runs. During that time, client writes are refused and no lease expires.
 const (
 	MirrorTable = "mirror"
 	MirrorOn    = "on"
 )
 
-// loadMirroring reads from [MirrorTable] whether a migration is running. It runs before a change to the table is
-// acknowledged, so later requests see the change. Writes already under way are safe: [evaluate.Mirror] waits for them.
+// loadMirroring reads from [MirrorTable] whether a migration is running, and caches the answer in m.mirroring. It must
+// run before the start of a migration is acknowledged, so that all later client writes are refused.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {
@@ -24,8 +24,8 @@ func (m *Member) loadMirroring() error {
 	return m.maybePauseLeases()
 }
 
-// mirrorBase returns the revision from which a migration has copied every version, or 0. The source may have compacted
-// earlier versions.
+// mirrorBase returns the revision at which the history of a migrated cluster starts. Older versions may be missing,
+// because the source cluster had compacted them. It returns 0 if there was no migration.
 func (rs *records) mirrorBase() (base int64, err error) {
 	_, rows, err := rs.read(MirrorTable)
 	for _, row := range rows {

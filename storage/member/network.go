@@ -90,8 +90,8 @@ func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) ||
 // heardFrom records that a raft message has arrived from a member.
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
-// expectAll starts counting [network.silentTicks] for connected peers that have sent no raft message yet. A new
-// sequencer needs this: as a follower, it heard only from leaders.
+// expectAll starts measuring the silence of connected peers that have never sent us a raft message. A new sequencer
+// calls it, so that it can detect a peer that hangs from the start.
 func (nw *network) expectAll() {
 	for _, id := range nw.connectedMembers() {
 		nw.lastHeard.LoadOrStore(id, nw.ticks.Load())
@@ -140,8 +140,8 @@ func (nw *network) connectedMembers() (ids []uint64) {
 	return ids
 }
 
-// countHealthy counts the members that are not silent and have been connected for atLeast. This member is always
-// healthy.
+// countHealthy returns how many of the given members are healthy. A peer is healthy if it is responsive and has been
+// connected for the given duration or longer. This member always counts as healthy.
 func (nw *network) countHealthy(members []Info, atLeast time.Duration) int {
 	now := nw.cfg.Clock.Now()
 	nw.mu.Lock()
