@@ -84,8 +84,8 @@ func (o observer) Changed() { o.m.seq.changed.notify() }
 // Configured implements group.Observer.
 func (o observer) Configured() { o.m.membership.changed.notify() }
 
-// loadMembers updates the member list after a configuration change. It must run before waiting reads are woken, or a
-// restarted member could become ready with a stale list (see awaitRecords).
+// loadMembers reloads the member list after a raft configuration change. Call it before waking the reads that wait for
+// the change. A restarted member becomes ready after such a read, and must have the current list by then.
 func (o observer) loadMembers() {
 	if o.isCore() || !o.m.membership.refusesAll() {
 		if err := o.m.membership.load(); err != nil {

@@ -167,7 +167,8 @@ func (m *Member) openLine() error {
 	m.seq.local = sequencer.New(sequencer.Config{
 		Line: m.backend.line, Core: m.backend.core.store, MultiGroup: evaluate.NewMultiGroup(m.backend.space, cfg), Logger: m.cfg.Logger,
 		Begun: m.onEpochBegin, Ended: m.onEpochEnd, Fatal: m.fail, Traced: m.cfg.Traced, Clock: m.cfg.Clock,
-		Evaluate: m.workers.Go, // Evaluations read the state, so run them as workers, which Close waits for.
+		// Run evaluations on worker goroutines, so that Member.Close waits for them before it closes the database.
+		Evaluate: m.workers.Go,
 	})
 	return nil
 }
@@ -278,8 +279,7 @@ func (m *Member) openPeers() error {
 		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Dial: m.cfg.dialConfig(),
 		FirstState: string(m.backend.origin.encode()), AdmitFirstState: m.backend.origin.admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
-		// Tolerate a silent member for as long as a raft follower may wait for its leader, which is two election
-		// timeouts.
+		// Use the same limit as raft, where a follower waits up to two election timeouts to hear from its leader.
 		MaxSilence: 2 * m.cfg.electionTimeout(),
 	})
 	return nil

@@ -10,16 +10,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// originName names the file that stores the [origin]. Its name and JSON are part of the file format and of the protocol
-// between members, and should not be changed.
+// originName is the name of the file that describes the cluster's initial state (see [origin]). The name and the JSON
+// content are part of the file format and of the protocol between members, and should not be changed.
 //
-// The origin needs its own file: older releases refuse unknown fields in VERSION, and the cluster ID must match etcd's.
+// The file is separate from the VERSION file, because older releases refuse unknown fields there.
 const originName = "ORIGIN"
 
-// An origin describes the initial state of a cluster. Raft assumes that all members begin with the same state, so they
-// compare their origins when they connect. A joining member adopts the cluster's origin.
+// An origin identifies the data with which a cluster began, such as a restored backup. Raft requires all members to
+// begin with the same data, so members compare their origins when they connect. A member that joins later copies the
+// cluster's origin.
 //
-// A member that first ran under an older release has the zero origin, which matches any other.
+// The zero value matches every origin. It is used by members that were first started with an older release.
 type origin struct {
 	Revision  int64 `json:"revision,omitempty"`
 	Compacted int64 `json:"compacted,omitempty"`
@@ -94,14 +95,16 @@ func (be *backend) loadOrigin(core *replica) (err error) {
 	if be.origin, found, err = be.dir.readOrigin(); found || core.log.Bootstrapped() || be.id.Joined {
 		return err
 	}
-	// An older release restored this member and wrote no ORIGIN. The member has never run, so core is still in its
-	// initial state.
+	// The ORIGIN file is missing, because an older release restored this member. The member has not run since the
+	// restore, so the origin can be taken from core's current state.
 	be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.DecidedCompaction()}
 	return be.dir.writeOrigin(be.origin)
 }
 
-// checkRestored refuses to start a member that was restored again while its cluster kept running, for example by an
-// init container. Such a member has forgotten its votes and acknowledged writes.
+// checkRestored returns an error if this member was reset to a backup while the rest of its cluster kept running. For
+// example, an init container may repeat the restore at every start. Such a member must not start, because it has lost
+// its raft votes and the writes that it acknowledged.
+//
 // REQUIRES: loadOrigin has been called.
 func (be *backend) checkRestored(ctx context.Context, core *replica) error {
 	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() {

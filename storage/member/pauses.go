@@ -13,7 +13,8 @@ type pauses struct {
 
 	// lastTick is the time of the last call of pauses.tick, as a duration since env.began.
 	lastTick atomic.Int64
-	// doubtUntil is one election timeout after the last detected pause, as a duration since env.began.
+	// doubtUntil is the time until which this member suspects that it missed an election while its process was
+	// suspended. Like lastTick, it is a duration since env.began.
 	doubtUntil atomic.Int64
 }
 
@@ -31,8 +32,9 @@ func (p *pauses) isTickOverdue(now time.Duration) bool {
 	return last > 0 && now-last > p.cfg.electionTimeout()/2
 }
 
-// mayBeDeposed reports whether this member is the sequencer, but may have been replaced during a recent pause. Safety
-// does not depend on it.
+// mayBeDeposed reports whether this member acts as the sequencer and its process was recently suspended. If so, the
+// other members may have elected a new sequencer meanwhile. The result is only a hint, which helps to avoid failed
+// writes.
 func (p *pauses) mayBeDeposed() bool {
 	if !p.seq.isLocal.Load() || p.backend.core.IsSoleVoter() {
 		return false

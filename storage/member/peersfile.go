@@ -6,9 +6,10 @@ import (
 	"strings"
 )
 
-// peersName names the file that lists the other members' peer URLs, one per line. A joining member needs it if it
-// restarts with other flags before it has the member list. The name and layout are part of the file format, and should
-// not be changed.
+// peersName is the name of the file that lists the other members' peer URLs, one per line. A new member uses the file
+// to find the cluster again if it restarts in the middle of joining.
+//
+// The name and layout are part of the file format, and should not be changed.
 const peersName = "PEERS"
 
 // rememberPeers writes urls to the file PEERS. The file becomes durable later, when [DataDir.Bind] syncs the directory.

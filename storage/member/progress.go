@@ -3,8 +3,8 @@ package member
 import "encoding/binary"
 
 const (
-	// progressGroup is the group number under which [Member.RequestProgress] sends its messages. No raft group has it,
-	// so older releases ignore them. It is part of the protocol between members.
+	// progressGroup is a dummy raft group ID that marks the messages of [Member.RequestProgress]. Older releases see an
+	// unknown group, and ignore these messages. The value is part of the protocol between members.
 	progressGroup = 0
 	// maxProgressKey bounds the length of RequestProgress's key. The key of a Kubernetes resource has at most about 320
 	// bytes.

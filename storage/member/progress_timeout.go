@@ -35,8 +35,8 @@ func (wp *writePath) withProgressTimeout(ctx context.Context, fn func(context.Co
 	return err
 }
 
-// waitForIdle polls progress until its result stops changing, a poll fails, or ctx ends. Only the first poll is retried
-// if it fails.
+// waitForIdle calls progress periodically, and returns when two calls in a row give the same value. It also returns
+// when ctx ends or a call fails, but it ignores a failure of the first call.
 func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval time.Duration, progress func(context.Context) (int64, error)) {
 	timer := clk.NewTimer(initialDelay)
 	defer timer.Stop()
@@ -67,8 +67,8 @@ func (be *backend) workCounter() (n int64) {
 	return n
 }
 
-// askWorkCounter asks the sequencer for a counter that grows while it works on large requests (see
-// [backend.workCounter]).
+// askWorkCounter fetches the sequencer's work counter. A rising counter shows that the sequencer is making progress on
+// large requests.
 func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
 	if wp.seq.isLocal.Load() {
 		return wp.backend.workCounter(), nil
@@ -85,7 +85,7 @@ func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
 	return int64(binary.BigEndian.Uint64(reply)), nil
 }
 
-// serveWorkCounter serves methodWorkCounter.
+// serveWorkCounter encodes this member's work counter as the reply to another member's RPC.
 func (be *backend) serveWorkCounter() []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(be.workCounter()))
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// promises sends each [revline.Promise] from the sequencer to the other members (docs/protocol.md, section 4). The
-// newest promise also tells a member how far it lags.
+// promises sends and receives the sequencer's announcements that a revision is closed (docs/protocol.md, section 4).
+// Each announcement contains log indexes, so the receiver also learns how far it lags behind the sequencer.
 type promises struct {
 	*env
 	backend *backend
@@ -48,7 +48,7 @@ func (ps *promises) note(p *revline.Promise) {
 	}
 }
 
-// isBehind reports whether this member is known to lag too far behind to become the sequencer soon.
+// isBehind reports whether this member has a lot to catch up on, which makes it a poor choice for the next sequencer.
 func (ps *promises) isBehind() bool {
 	for i := range ps.backend.replicas {
 		if ps.lagsIn(i) {

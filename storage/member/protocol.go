@@ -45,7 +45,7 @@ const (
 	methodAppliedIndexes
 	// methodTokenKeys asks a member for the keys with which it signs auth tokens. It may be called on any member.
 	methodTokenKeys
-	// methodWorkCounter asks the sequencer for a counter that grows while it works on large requests.
+	// methodWorkCounter fetches the sequencer's work counter, to check that a large request is making progress.
 	methodWorkCounter
 	// methodLeaving tells a member that the caller is stopping. It may be called on any member.
 	methodLeaving

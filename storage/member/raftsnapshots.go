@@ -31,7 +31,8 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		return
 	}
 	r := rt.backend.replicas[g-mvcc.CoreGroup]
-	// Register the receiver before starting the goroutine, or the log could be truncated in between.
+	// Protect the log entries after the snapshot from truncation, because the receiver will need them. Do this now,
+	// because the log could be truncated before the goroutine runs.
 	l := r.laggards.begin(msg)
 	rt.run(func(ctx context.Context) {
 		began := rt.cfg.Clock.Now()
@@ -144,8 +145,8 @@ func (rt *raftTransport) checkNotCorrupt() error {
 	return err
 }
 
-// encodedSnapshotSize returns a low estimate of a snapshot's size, for the receiver's checkRoom. It travels in the
-// snapshot's Data field, which raft ignores.
+// encodedSnapshotSize encodes a low estimate of the size of r's snapshot, so that the receiver can check its free disk
+// space. The estimate is sent in the snapshot's Data field, which raft ignores.
 func (r *replica) encodedSnapshotSize() []byte {
 	onDisk, err := r.store.DiskUsage()
 	if err != nil {
@@ -168,7 +169,8 @@ func (rt *raftTransport) checkRoom(s *raftpb.Snapshot) error {
 	return nil
 }
 
-// receiveSnapshot receives a snapshot, or a raft message that is too long to be batched with other messages.
+// receiveSnapshot receives a raft snapshot from another member. It also receives very large raft messages, because they
+// are streamed in the same way.
 func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
 	if len(header) < 2 {
 		return errors.New("member: the header of the received snapshot is too short")
@@ -209,8 +211,8 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 		return errors.New("member: the data of a received snapshot does not match the index and term in its metadata")
 	}
 	r.StepSnapshot(&group.Incoming{Message: msg, Rows: in})
-	// Wait until raft has processed the snapshot. Otherwise it could reject the entries that follow, and the leader
-	// would send another snapshot.
+	// Wait until raft has processed the snapshot, because the leader sends the next log entries as soon as we return.
+	// If those entries reached raft first, raft would reject them, and the leader would send another snapshot.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(rt.stopCtx, cancel)()

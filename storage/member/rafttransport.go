@@ -43,13 +43,11 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 		// A heartbeat with a non-empty Context must not be delayed, because linearizable reads wait for it.
 		return len(msg.GetContext()) == 0
 	case raftpb.MsgApp:
-		// An empty append carries only the commit index. The sequencer can delay it, because the receiver cannot
-		// advance before the next entry or promise anyway. Other leaders send it at once, because the sequencer needs
-		// the commit index to answer requests.
+		// An append without entries only announces the commit index. Only the sequencer needs that index urgently, to
+		// answer requests. So the message can wait if the sender is the sequencer itself.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
-		// A successful response that repeats the previous response's index acknowledges no new entries, so it is safe
-		// to delay.
+		// A duplicate acknowledgment can wait, because it tells the leader nothing new.
 		return r.acknowledged.Swap(msg.GetIndex()) == msg.GetIndex() && !msg.GetReject()
 	}
 	return false

@@ -23,16 +23,17 @@ type readPath struct {
 	health      *health
 	compactions *compactions
 
-	// reader serves clients' reads. It is a [heldReader], possibly wrapped by Config.Through.
+	// reader reads keys for clients, possibly through a cache. It keeps the databases open during each read.
 	reader evaluate.Reader
 	points pointQueue
 }
 
-// Read answers an *evaluate.Range, or a read-only *evaluate.Txn, at one revision. Unless serializable is set, that
-// revision includes every write acknowledged before the call.
+// Read runs op, which must be an *evaluate.Range or a read-only *evaluate.Txn. The read is linearizable unless
+// serializable is set.
 //
-// If checkedVersion is not zero and its table has changed, Read fails with evaluate.ErrRecordsChanged. A serializable
-// read detects only the changes applied on this member.
+// checkedVersion is the version of the auth data with which the caller checked permissions, or zero if it did not
+// check. Read fails with evaluate.ErrRecordsChanged if that version is outdated. A serializable read compares it only
+// with this member's copy of the auth data.
 func (m *Member) Read(
 	ctx context.Context, op evaluate.Op, serializable bool, checkedVersion TableVersion,
 ) (evaluate.Result, error) {
@@ -66,8 +67,8 @@ func (rp *readPath) atHead(
 		trace.Mark(tracing.Reading)
 		res, err := fn(head)
 		trace.Mark(tracing.Read)
-		// Retry if a compaction has passed head, or took effect during fn, for example between a transaction's
-		// comparisons and its operations.
+		// Retry at a newer revision if a concurrent compaction may have caused ErrCompacted. This is the case if the
+		// chosen revision was already compacted, or if the compacted revision changed during this attempt.
 		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.backend.space.Compacted() == compacted {
 			return res, err
 		}
@@ -90,7 +91,8 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	// Check the table's version just before w.Begin starts the answer, or after the read if w.Begin is never called.
+	// The read must fail if users or roles have changed since the caller checked permissions. Test for such a change
+	// just before w.Begin starts the response. If w.Begin is never called, test after the read.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
@@ -102,7 +104,8 @@ func (m *Member) RangeStream(
 		}
 	}
 	res, err := m.reads.atHead(ctx, m.leases.groupsOf(r), serializable, func(head int64) (evaluate.Result, error) {
-		// A retry cannot deliver a key twice, because Stream returns ErrCompacted only before the first key.
+		// atHead calls this function again after ErrCompacted. No key is sent twice, because Stream can return that
+		// error only before it sends the first key.
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
 	if err == nil && !begun {
@@ -136,7 +139,8 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 		rp.backend.line.ObserveRevision(p.Revision)
 		isNew := p.Compacted > rp.backend.space.Compacted()
 		if isNew {
-			// Wait for core too, whose log holds a compaction that has not taken effect here.
+			// This member lacks the sequencer's latest compaction. Compactions are logged in core, so add core to the
+			// groups to wait for.
 			groups = groups.With(mvcc.CoreGroup)
 		}
 		err = rp.backend.line.WaitPoint(ctx, groups, p)
@@ -151,8 +155,8 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 	return p.Revision, err
 }
 
-// awaitPoint asks the sequencer for the point that a linearizable read must wait for. It retries if the sequencer
-// changes.
+// awaitPoint asks the sequencer which revision and log indexes this member must reach before it serves a linearizable
+// read. It retries if the sequencer changes.
 func (rp *readPath) awaitPoint(ctx context.Context, groups mvcc.GroupSet) (p revline.Point, err error) {
 	err = rp.seq.retry(ctx, func(ctx context.Context) (err error) {
 		p, err = rp.point(ctx, groups)
@@ -193,10 +197,11 @@ func (m *Member) Changes(
 	return m.backend.space.Changes(m.untilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
 }
 
-// ChangesAt opens a view of the changes at main revision rev, or returns mvcc.ErrCompacted. forEach walks them like
-// Member.Changes, and may be called once. The caller must call release.
+// ChangesAt gives access to the changes made at revision rev, or returns mvcc.ErrCompacted. It returns two functions.
+// forEach passes each change to a callback, in order, and may be called only once. The caller must call release when it
+// is done.
 //
-// REQUIRES: rev is closed.
+// REQUIRES: rev is at or below the closed revision.
 func (m *Member) ChangesAt(rev int64) (forEach func(context.Context, func(*mvccpb.Event) error) error, release func(), err error) {
 	if !m.hold() {
 		return nil, nil, group.ErrStopped

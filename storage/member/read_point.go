@@ -76,9 +76,11 @@ func (rp *readPath) askPoints() {
 	}
 }
 
-// askMinCoreIndex, in a methodPoint request, asks for [revline.Point.MinCoreIndex].
+// askMinCoreIndex is a flag in the request that a member sends to the sequencer before a linearizable read. It asks the
+// sequencer to include [revline.Point.MinCoreIndex] in the reply.
 //
-// The encoding is part of the protocol between members. All fields are uvarints. Older releases omit those in brackets:
+// The encoding below is part of the protocol between members. All fields are uvarints. Older releases omit the fields
+// in brackets.
 //
 //	request:  groups (a bit set, with core at bit 0) [askMinCoreIndex]
 //	reply:    Revision Compacted Indexes... [MinCoreIndex]
@@ -142,7 +144,8 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 	return reply, nil
 }
 
-// localPoint confirms that this member is still the sequencer, and returns the point for a linearizable read.
+// localPoint returns the revision and log indexes that a linearizable read must wait for. It runs on the sequencer, and
+// confirms with a quorum that this member still has that role.
 func (sl *sequencerLink) localPoint(ctx context.Context, groups mvcc.GroupSet) (revline.Point, error) {
 	done := make(chan pointAnswer, 1)
 	// Read the compacted revision now, so that it includes every compaction that was acknowledged before the call.

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// errStuck means that this member is behind a revision that it has already reported to clients, and is unlikely to
-// catch up soon.
+// errStuck means that a read has given up waiting for this member to catch up with a revision that clients have already
+// seen.
 var errStuck = errors.New("member: this member cannot catch up to a revision that clients have already seen")
 
 // serializableRevision returns the revision for a serializable read of the given groups. It does not contact any other
@@ -27,23 +27,24 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// A former sequencer may have shown clients a revision above the closed one. Read at the shown revision if the
-	// groups have applied it, so that clients do not see the revision go back.
+	// If this member was the sequencer earlier, its responses may have reported revisions that are not closed yet.
+	// Clients should not see the revision decrease, so read at the highest such revision if possible.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// A group did not catch up in time, so fall back to an older revision. The header's revision may go back, but a
-		// read within one group never returns older data than before.
+		// This member did not catch up in time. Read at the newest revision that the requested groups have fully
+		// applied. The client may see a lower revision number than before. But a read of a single group gets that
+		// group's latest local data, so no key reverts to an older value.
 		rev = rp.backend.line.CompleteRevision(groups)
 	}
 	return rev, err
 }
 
-// closedRevision returns the closed revision. If clients may have seen a higher one, it first waits up to an election
-// timeout to catch up.
+// closedRevision returns this member's closed revision. Clients may already have seen a higher revision, so it first
+// gives the member up to one election timeout to catch up.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
@@ -56,14 +57,16 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 			return 0, ctx.Err()
 		}
 	}
-	// This wait has no timeout, because the read cannot fall back below the compacted revision.
+	// A read below the compacted revision would fail. So wait for the closed revision to reach the compacted revision,
+	// however long that takes.
 	if err := rp.backend.line.WaitClosed(ctx, rp.backend.space.Compacted()); err != nil {
 		return 0, err
 	}
 	return rp.backend.line.Closed(), nil
 }
 
-// unlessStuck waits with waitFn, which it restarts every tick. It returns errStuck if this member stops catching up.
+// unlessStuck runs waitFn, but gives up with errStuck if this member stops catching up. To check for that, it cancels
+// and restarts waitFn once per tick.
 func (rp *readPath) unlessStuck(ctx context.Context, waitFn func(context.Context) error) error {
 	for !rp.isStuck() {
 		tick, cancel := context.WithTimeout(ctx, rp.cfg.TickInterval)
@@ -82,7 +85,8 @@ func (rp *readPath) isStuck() bool {
 	if still == 0 {
 		return false
 	}
-	// The sequencer keeps waiting as long as it has a quorum.
+	// A member other than the sequencer gives up after one election timeout without progress. Any member gives up if it
+	// cannot reach a quorum.
 	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true
 	}

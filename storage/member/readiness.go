@@ -56,8 +56,8 @@ func (rd *readiness) wait(ctx context.Context) error {
 	}
 }
 
-// publish records this member's name and client URLs in the cluster. Readiness waits for it, so that the member list of
-// a started cluster has all URLs.
+// publish stores this member's name and client URLs in the member list. The member becomes ready only afterwards, so
+// that clients find every ready member's URLs in the list.
 func (m *Member) publish(ctx context.Context) {
 	for ctx.Err() == nil {
 		sequencerChanged, membersChanged := m.seq.changed.wait(), m.membership.changed.wait()
@@ -81,8 +81,8 @@ func (m *Member) publish(ctx context.Context) {
 	}
 }
 
-// awaitRecords waits until this member has the current records. Waiting for a revision is not enough, because records
-// have none.
+// awaitRecords waits until this member has the latest records, such as users and alarms. A change to a record creates
+// no revision, so the wait is for core's log index.
 func (m *Member) awaitRecords(ctx context.Context) error {
 	asking, cancel := m.withRequestTimeout(ctx)
 	defer cancel()

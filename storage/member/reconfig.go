@@ -73,7 +73,8 @@ func (m *Member) MemberAdd(ctx context.Context, peerURLs []string, learner bool)
 	for now := m.cfg.Clock.Now(); ; now = now.Add(time.Second) {
 		info := Info{ID: addedMemberID(peerURLs, now), PeerURLs: peerURLs}
 		members, err := m.reconfig.request(ctx, memberChange{Kind: kind, Info: info})
-		// The ID may belong to a removed member. Derive another one from the next second.
+		// The ID is a hash of the URLs and the time in seconds, so it can collide with the ID of a member that was just
+		// removed. In that case, retry with a later time to get a different ID.
 		if errors.Is(err, ErrMemberExists) && ctx.Err() == nil {
 			continue
 		}
@@ -120,14 +121,15 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		if !errors.Is(err, group.ErrLeaderChanged) || ctx.Err() != nil {
 			return nil, err
 		}
-		// The sequencer is often lost during a membership change. The attempt may still have taken effect.
+		// The sequencer changed, so it is unknown whether this attempt took effect. Mark the next attempt as a retry,
+		// so that it succeeds if the change is already applied.
 		change.Again = true
 	}
 	return decodeMembers(reply)
 }
 
-// serveLinearizableMembers implements LinearizableMembers on the sequencer. A sequencer that has confirmed its role has
-// applied every acknowledged membership change.
+// serveLinearizableMembers returns the current member list, encoded. It first confirms that this member is the
+// sequencer, because the sequencer's list includes every acknowledged change.
 func (rc *reconfig) serveLinearizableMembers(ctx context.Context) ([]byte, error) {
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {
 		return nil, err
@@ -182,13 +184,15 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	return rc.membership.encode()
 }
 
-// settle waits for the outcome of an abandoned membership change, so that the next one is checked against the right
-// members.
+// settle waits until any earlier membership change has either been applied or been lost for good. This is needed
+// because a change can commit after its request has timed out, and the next change must be checked against the final
+// member list.
 func (rc *reconfig) settle(ctx context.Context) error {
 	if !rc.unsettled.Load() {
 		return nil
 	}
-	// Once a new, empty entry is applied, no earlier change can be pending.
+	// Propose an empty entry and wait until it is applied. Raft applies entries in order, so by then every earlier
+	// proposal is applied or lost.
 	var applied atomic.Bool
 	err := rc.proposeUntil(ctx, applied.Load, func() {
 		rc.backend.core.SpreadCommitIndex(func() {
@@ -200,13 +204,13 @@ func (rc *reconfig) settle(ctx context.Context) error {
 	return err
 }
 
-// commitExtraEntry makes the members record on disk that a membership change is committed. Otherwise they could restart
-// with the old membership after a crash, and be unable to elect a leader.
-//
-// It commits an empty entry in each group, because members defer saving their commit index until they append.
+// commitExtraEntry commits an empty entry in each group after a membership change. Appending the entry makes each
+// member save its commit index, so the member remembers after a crash that the change was committed. Without this,
+// members could restart with the old membership and be unable to elect a leader.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// With at most two voters, every majority already includes a member that knows of the commit. Without a quorum, the
-	// entry cannot commit, so acknowledge the change now, as etcd does.
+	// Skip the extra entry in two cases. With one or two voters it is unnecessary: every election involves this member,
+	// which knows the new membership. Without a quorum the entry could not commit, so report success at once, as etcd
+	// does.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -227,13 +231,14 @@ func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
 		}
 	})
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, group.ErrTimeout) {
-		// The empty entries were not applied in time, but the membership change itself has succeeded.
+		// Ignore the timeout. The membership change has already succeeded, and this step is only a precaution.
 		return nil
 	}
 	return err
 }
 
-// isApplied reports whether core has applied the change. It is always false for an update, which is safe to repeat.
+// isApplied reports whether core has already added or removed the member as requested. For other changes, such as new
+// URLs, it returns false, because repeating them is harmless.
 func (rc *reconfig) isApplied(change memberChange) bool {
 	r, id := rc.backend.core.Replicas(), change.Info.ID
 	switch change.Kind {
@@ -375,12 +380,14 @@ func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 	}
 }
 
-// reconcileWithCore keeps every group's replicas equal to core's. This completes changes that a crash interrupted.
+// reconcileWithCore runs in the background, and gives every raft group the same voters and learners as core. The groups
+// can differ if a crash interrupts a membership change.
 func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
-			// Settle first, or a removal that is still pending in core would be undone in the other groups.
+			// Wait for any pending membership change before copying core's members to the other groups. A member is
+			// removed from core last, so copying too early would add it back to the other groups.
 			err := rc.settle(ctx)
 			if err == nil {
 				err = rc.reconcileReplicas(ctx, rc.backend.core.Replicas())

@@ -67,8 +67,8 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 			return ErrNotEnoughStarted
 		}
 	}
-	// As in etcd, the healthy voters alone must form a quorum of the enlarged cluster, even if the new member is a
-	// learner. A single voter is exempt, or the cluster could never grow.
+	// As in etcd, require enough healthy voters for a quorum in a cluster with one more voter. This rule also applies
+	// to adding a learner. Skip it for a single voter, which could never satisfy it.
 	if len(v) > 1 && rc.network.countHealthy(v, healthInterval) < (len(v)+1)/2+1 {
 		return ErrUnhealthy
 	}

@@ -47,8 +47,8 @@ func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	return nil
 }
 
-// waitInSync waits until this member is a voter, or a learner that has caught up in every group. Readiness waits for
-// it, because tools promote a learner as soon as it is ready.
+// waitInSync waits until this member, if it is a learner, has caught up in every group. A learner must catch up before
+// it reports ready, because cluster tools then try to promote it at once.
 func (rc *reconfig) waitInSync(ctx context.Context) {
 	for {
 		self, found := find(rc.membership.list(), rc.id.MemberID)

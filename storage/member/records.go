@@ -168,8 +168,11 @@ func (rs *records) serveVersion(ctx context.Context, payload []byte) ([]byte, er
 	return binary.AppendUvarint(nil, uint64(version)), err
 }
 
-// WriteRecords changes a table, and returns the new version once this member has applied it. If version is not current,
-// it returns evaluate.ErrRecordsChanged. After an error from outside package evaluate, the outcome is unknown.
+// WriteRecords applies writes to the named table of records, provided that the table is at the given version. Otherwise
+// it returns evaluate.ErrRecordsChanged. On success it waits until this member has applied the writes, and returns the
+// table's new version.
+//
+// An error from package evaluate means that nothing was written. After any other error, the outcome is unknown.
 func (m *Member) WriteRecords(
 	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
 ) (now int64, err error) {
@@ -182,7 +185,8 @@ func (wp *writePath) writeRecords(
 	if _, err := wp.do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, TableVersion{}); err != nil {
 		return 0, err
 	}
-	// wp.do waits only for a revision, and writing records creates none.
+	// Wait until this member has applied the write. wp.do guarantees that only for writes that create a revision, which
+	// this write does not.
 	return version + 1, wp.records.wait(ctx, name, version+1)
 }
 

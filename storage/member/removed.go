@@ -7,7 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// load reads the members from core's state, and connects to them. It refuses former members that no group needs.
+// load reads the member list from core's state, and connects to the members. It also blocks connections from former
+// members, once every raft group has removed them.
 func (ms *membership) load() error {
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
@@ -29,11 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	hasNewRefusal := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Make the removal durable before refusing the member, because a refused member stops. Otherwise a group could wait
-	// for its vote after a crash.
+	// Flush the state to disk before blocking a removed member, because that member shuts down when it is blocked.
+	// Without the flush, a crash could make us forget the removal, and wait for a vote from a member that is gone.
 	//
-	// Do not flush earlier. A flush also makes the deletion of the member's address durable, and a group may still need
-	// that address after a restart.
+	// Do not flush while some group still includes the member. The flush erases the member's address from disk, and
+	// that group may need the address after a restart.
 	if hasNewRefusal {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -75,8 +76,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// Only a voter may refuse a removed member. A non-voter's flush would not keep the voters from forgetting
-			// the removal in a power loss.
+			// If we are not a voter, always let the removed member connect. Blocking it makes it shut down, which is
+			// safe only after a voter has saved the removal to disk.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}
@@ -87,7 +88,7 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 
 // refusesAll reports whether this member refuses connections from all removed members.
 func (ms *membership) refusesAll() bool {
-	// Wait for any running membership.load. It may have read an old configuration, and then the caller must load again.
+	// Wait for any concurrent reload of the member list, because the reload may change the two sets compared below.
 	ms.loadMu.Lock()
 	defer ms.loadMu.Unlock()
 	ms.mu.Lock()

@@ -164,10 +164,11 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		}
 		made, top = append(made, parent), parent
 	}
-	// Refuse a broken symbolic link. It looks like a missing directory, so the cleanup would remove it.
+	// Fail if top is a broken symbolic link. Stat reports such a link as missing, so the cleanup below would take it
+	// for a directory that we created, and remove it.
 	if names, _ := fsys.List(fsys.PathDir(top)); slices.Contains(names, fsys.PathBase(top)) {
-		// Call Stat again before reporting a broken link. Another process may have just created a directory of this
-		// name.
+		// top is listed, although Stat did not find it earlier. It is either a broken link or a directory that another
+		// process has just created. A second Stat tells them apart.
 		if _, err := fsys.Stat(top); err != nil {
 			return nil, errBrokenLink(top)
 		}

@@ -23,8 +23,8 @@ type scrubber struct {
 	compactions *compactions
 	history     *keyHistory
 
-	// tail lets HashKV answer at the compacted revision after the scrub. It is nil if there has been no compaction
-	// since the member started.
+	// tail is a checksum of the changes between the last two compactions. It is saved for HashKV, because the scrub
+	// deletes some of these changes. It is nil until the first compaction after startup.
 	tail atomic.Pointer[mvcc.HashTail]
 	// progressed is notified whenever the scrubber may have deleted more compacted versions.
 	progressed notifier
@@ -81,7 +81,8 @@ func (s *scrubber) pending() bool {
 	return slices.ContainsFunc(s.backend.replicas, func(r *replica) bool { return r.store.ScrubPending() })
 }
 
-// saveHashTail hashes the changes between the previous compaction and rev for HashKV, before the scrub deletes any.
+// saveHashTail saves a checksum of the changes between the previous compaction and rev. HashKV needs this checksum
+// later, when the scrub has deleted some of these changes.
 func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	if t := s.tail.Load(); t != nil && t.To >= rev {
 		return nil

@@ -64,8 +64,9 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 	}
 }
 
-// call runs a method on the sequencer. If the sequencer is lost, it returns group.ErrLeaderChanged, and the outcome is
-// unknown. For idempotent methods, use ask.
+// call sends an RPC to the sequencer. If the sequencer changes or disconnects midway, it returns
+// group.ErrLeaderChanged, and it is unknown whether the RPC ran. For an idempotent RPC, use [sequencerLink.ask], which
+// retries in that case.
 func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	err = sl.retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)
@@ -97,7 +98,8 @@ func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (
 	return reply, err
 }
 
-// asRetryable makes sequencerLink.retry repeat an RPC whose sequencer was lost midway. The RPC must be idempotent.
+// asRetryable converts ErrLeaderChanged to an error that causes a retry. Use it only for idempotent RPCs, because the
+// first attempt may have taken effect.
 func asRetryable(err error) error {
 	if errors.Is(err, group.ErrLeaderChanged) {
 		return group.ErrNotSequencer
@@ -108,7 +110,8 @@ func asRetryable(err error) error {
 // remote returns the sequencer's ID, or 0 if the sequencer is unknown, silent, or this member.
 func (sl *sequencerLink) remote() uint64 {
 	leader := sl.backend.core.Status().Leader
-	// Avoid a silent leader. A write sent to it could fail, but an unsent write can go to the next leader.
+	// Treat a silent leader as unknown, so that writes wait for a working leader. A write that is sent to a dead leader
+	// must fail, because its outcome is unknown.
 	if leader == sl.id.MemberID || sl.network.silentTicks(leader) > sl.cfg.ElectionTicks/2 {
 		return 0
 	}

@@ -9,8 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// startedName names an empty file that is created once core's state is on disk. It distinguishes a new member from one
-// whose log and state are lost or not mounted. Older releases ignore it.
+// startedName is the name of an empty marker file, which is created once core's state is on disk. If the marker exists
+// but the log and state are missing, the member is not new: its data is lost or not mounted. Older releases ignore the
+// file.
 const startedName = "STARTED"
 
 // markStarted creates the file STARTED, unless it exists.

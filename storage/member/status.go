@@ -15,8 +15,8 @@ type Status struct {
 	Term   uint64
 	// Index is core's last committed raft index. AppliedIndex is its last applied index.
 	Index, AppliedIndex uint64
-	// DBSize is Member.Bytes plus the size of an empty store, not the size on disk. It counts against the quota, and is
-	// reported as both the total size and the size in use.
+	// DBSize is the size to which the quota applies: the uncompressed size of all versions, plus a fixed overhead. It
+	// is not the size on disk. Clients see it as both dbSize and dbSizeInUse.
 	DBSize    int64
 	IsLearner bool
 }

@@ -7,8 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// A TableVersion identifies one version of a table of records. A request carries the version against which its
-// permissions were checked, or zero if there was no check.
+// A TableVersion identifies one version of a table of records, such as the table of users and roles. A request carries
+// the version that was used to check its permissions, so that it can be refused if the table changes. The zero value
+// means that no check was made.
 type TableVersion struct {
 	Table   string
 	Version int64
@@ -26,8 +27,8 @@ func (rs *records) checkVersion(v TableVersion) error {
 	return err
 }
 
-// isCurrentInCache reports whether checkVersion would succeed, without blocking. It is false if the table is not
-// cached.
+// isCurrentInCache reports whether v is the latest version of its table. To avoid blocking, it looks only in the cache,
+// and returns false on a cache miss.
 func (rs *records) isCurrentInCache(v TableVersion) bool {
 	t := rs.all()[v.Table]
 	return v.Table == "" || t != nil && t.version <= v.Version

@@ -8,8 +8,8 @@ import (
 // errDatabaseFailed means that a database failure has terminated the task's goroutine.
 var errDatabaseFailed = errors.New("member: a fatal database error aborted the operation")
 
-// task runs a function on a separate goroutine, so that the caller survives a disk failure. A failed database may
-// terminate any goroutine that calls it, and a hanging disk may block a goroutine forever.
+// task runs a function on its own goroutine, to protect the caller from disk failures. After such a failure, a database
+// call may block forever or terminate the calling goroutine.
 type task struct {
 	// done is closed when the function has ended. Read err only after that.
 	done chan struct{}

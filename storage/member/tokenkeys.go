@@ -40,7 +40,8 @@ const (
 	// tokenKeyLife is how long a member signs with a key. After that, the key is still accepted for another
 	// tokenKeyLife.
 	tokenKeyLife = 24 * time.Hour
-	// tokenKeyAhead is how long the other members have to fetch a new key before it is used.
+	// tokenKeyAhead is how long a member waits before it signs with a new key, so that the other members can fetch the
+	// key first.
 	tokenKeyAhead = time.Hour
 	// tokenKeyInterval is how often a member fetches the other members' token-signing keys.
 	tokenKeyInterval = 10 * time.Minute
@@ -101,8 +102,9 @@ func (k *tokenKeys) of(id uint64) [][]byte {
 // HaveTokenKeys reports whether the cluster's format level lets each member sign auth tokens with its own key.
 func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
-// loop renews this member's keys, and fetches those of the others. It also fetches their clock offsets, because a token
-// expires by its issuer's clock.
+// loop periodically renews this member's token-signing keys, and fetches the other members' keys. It also measures how
+// far their clocks differ from ours, because a token's expiry time refers to the clock of the member that issued the
+// token.
 func (k *tokenKeys) loop(ctx context.Context) {
 	ticker := k.cfg.Clock.NewTicker(tokenKeyInterval)
 	defer ticker.Stop()
@@ -121,7 +123,8 @@ func (k *tokenKeys) loop(ctx context.Context) {
 	}
 }
 
-// fetch stores another member's keys. A member that runs the first release rejects the RPC, and has no keys.
+// fetch asks another member for its token-signing keys, and caches them. A member that is too old to support the RPC is
+// recorded as having no keys.
 func (k *tokenKeys) fetch(ctx context.Context, id uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.electionTimeout())
 	defer cancel()

@@ -16,8 +16,9 @@ type truncator struct {
 	network *network
 }
 
-// The interval between checks of the logs' lengths grows with Config.SnapshotCount. Checks are infrequent, because each
-// may force a costly flush of the state.
+// These constants determine how often the truncator checks whether a raft log is too long. The interval is
+// Config.SnapshotCount times checkIntervalPerEntry, within the two bounds. Frequent checks would be costly, because
+// each check may flush the state.
 const (
 	checkIntervalPerEntry = time.Millisecond
 	minLogCheckInterval   = 100 * time.Millisecond
@@ -87,8 +88,8 @@ func (tr *truncator) truncate() error {
 	return nil
 }
 
-// maxCatchUpBytes limits the size of the log files that are kept for slightly lagging replicas. All groups share the
-// files, so one old entry of a quiet group keeps everything written since.
+// maxCatchUpBytes limits the disk space of the raft log that is kept for lagging replicas to catch up. Limiting the
+// number of entries is not enough: all groups share the log files, so keeping one old entry also keeps all newer files.
 const maxCatchUpBytes = 256 << 20
 
 // truncatableUpTo returns the index up to which rep's log may be truncated. The result is at most maxIndex.
@@ -111,7 +112,8 @@ func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 
 // bytesFor returns the disk space needed to keep the entries after index.
 func bytesFor(log *group.Log, index uint64) int64 {
-	// Log files are freed whole, so they can pin more than the entries' size. A log in Pebble reports no pinned bytes.
+	// Take the larger of the entries' own size and the size of the log files that hold them. The file size is 0 if the
+	// log is stored in Pebble.
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// writePath submits writes to their groups, or forwards them to the sequencer. Most go straight into a [WriteBatch].
-// Those that may have to block go through writePath.do.
+// writePath submits writes to their groups, or forwards them to the sequencer. It has two entry points: [WriteBatch]
+// for ordinary writes, and [writePath.do] for writes that may block, such as range deletes.
 type writePath struct {
 	*env
 	backend     *backend
@@ -25,11 +25,12 @@ type writePath struct {
 	pending pendingAnswers
 }
 
-// Do runs a write request, and returns once this member has applied it. After an error from package mvcc, evaluate or
-// lease, the request had no effect. After any other error, the outcome is unknown.
+// Do runs a write request, and returns once this member has applied it. An error from package mvcc, evaluate or lease
+// means that the request had no effect. After any other error, the outcome is unknown.
 //
-// Do fails with [evaluate.ErrRecordsChanged] if checkedVersion is outdated. If the table changes while Do runs, the
-// request may still succeed, and counts as having run first.
+// checkedVersion is the version of the auth data with which the caller checked permissions. Do fails with
+// [evaluate.ErrRecordsChanged] if that version is already outdated. If the auth data changes during the call, the
+// request may succeed, as if it had run just before that change.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checkedVersion)
 }
@@ -37,8 +38,8 @@ func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion TableVer
 func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (res evaluate.Result, err error) {
 	wp.metrics.pendingWrites.Add(1)
 	defer func() { wp.metrics.endWrite(op, &res, err) }()
-	// If the process was suspended, first find out which member is the sequencer now. Otherwise all writes that arrived
-	// meanwhile could fail.
+	// Another member may have become the sequencer while this process was suspended. Find out with a linearizable read,
+	// so that the write goes to the right member instead of failing here.
 	if wp.pauses.mayBeDeposed() {
 		if _, err := wp.reads.linearizableRevision(ctx, 0); err != nil {
 			return evaluate.Result{}, err
@@ -86,8 +87,9 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 // doLocal runs a request on this member, which must be the sequencer.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// Check on every attempt, because the table can change while the keys of a large delete are counted. The local
-		// copy suffices, because a sequencer has applied all acknowledged writes of earlier epochs.
+		// Fail if users or roles have changed since the request's permissions were checked. Repeat this test on every
+		// attempt, because counting keys (below) can take a long time. This member is the sequencer, so its local copy
+		// of users and roles is up to date.
 		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}
@@ -104,8 +106,8 @@ func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableV
 	}
 }
 
-// tryLocal is one attempt of doLocal. It returns an *evaluate.UncountedError if the request deletes many keys
-// that have not been counted.
+// tryLocal makes one attempt to run a request on this member. A large delete needs its keys counted in advance. If the
+// count is missing, tryLocal returns an *evaluate.UncountedError.
 func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate.Result, err error) {
 	b, p := wp.newBatch(), new(group.Proposal)
 	p.Set(ctx, op, nil)
@@ -126,7 +128,8 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 // unsettledPause is the delay before the keys of a large delete are counted again after [mvcc.ErrUnsettled].
 const unsettledPause = 10 * time.Millisecond
 
-// count counts the keys of the large delete that failed with u, so that the caller can retry it.
+// count counts the keys that a large delete would remove. u is the error with which the delete asked for this count.
+// The caller then retries the delete with the result.
 func (wp *writePath) count(ctx context.Context, u *evaluate.UncountedError) (evaluate.Counts, error) {
 	if !wp.hold() {
 		return nil, group.ErrStopped

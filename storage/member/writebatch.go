@@ -23,8 +23,9 @@ func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
 
 func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
-// Add adds a request to the batch, and reports whether it did. It refuses a request that may have to block, such as a
-// range delete. The caller must then use [Member.Do]. checked is like the checkedVersion of Do.
+// Add tries to add a request to the batch. It returns false if the request may block, as a range delete does. The
+// caller must then use [Member.Do] instead. The checked argument is the version of the auth data with which the caller
+// checked permissions.
 //
 // If Add returns true, the caller must check the outcome with [MustRetry], and call either [Member.ObserveWrite] or
 // [Member.ObserveAbandonedWrite].

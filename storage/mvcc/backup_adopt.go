@@ -17,7 +17,8 @@ type Adoption struct {
 	// Revision and Compacted are the restored cluster's initial and compacted revisions.
 	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep selects the records to keep. Row "" stands for a table's version. If Keep is nil, none are kept.
+	// Keep reports whether to restore a record, such as a user or an alarm. It is also called with row == "" for each
+	// table's version number. If Keep is nil, all records are dropped.
 	Keep func(table, row string) bool
 }
 
@@ -41,11 +42,12 @@ type adopter struct {
 	found Adopted
 }
 
-// Adopt turns a checkpoint of another member's state into the initial state of new groups. It rolls the keys back to
-// revision a.At, and drops the old cluster's raft state and members. Its cost grows with the number of changes after
-// a.At, not with the number of keys.
+// Adopt turns db, a Pebble checkpoint from a backup, into the initial state of a new cluster. It undoes all changes to
+// keys after revision a.At, and takes time in proportion to these changes. It also drops the old cluster's raft state
+// and members.
 //
-// Leases have no revisions, so they are not rolled back. Adopt only recreates revoked ones that still have keys.
+// Leases cannot be rolled back, because they have no old versions. If a restored key refers to a revoked lease, Adopt
+// recreates the lease.
 func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Adopted, error) {
 	ad := &adopter{Adoption: a, ctx: ctx, db: db, batch: db.NewBatch()}
 	defer func() { _ = ad.batch.Close() }()
@@ -101,7 +103,7 @@ func (ad *adopter) maybeCommit() error {
 	return ad.commit()
 }
 
-// group drops the versions of s that are newer than the backup, and the old cluster's metadata.
+// group rolls one group's store back to the backup's revision, and removes the old cluster's metadata from it.
 func (ad *adopter) group(s *Store) error {
 	if s.Scrubbed() > ad.At {
 		return fmt.Errorf("the data is compacted at revision %d, which is later than the backup's revision %d", s.Scrubbed(), ad.At)
@@ -109,8 +111,8 @@ func (ad *adopter) group(s *Store) error {
 	// The checkpoint may contain a compaction that was decided after the backup's revision. Keep that compaction from
 	// taking effect.
 	s.DeferCompactions()
-	// Write any missing tombstones. The checkpoint may lack some if a raft snapshot was ingested while the checkpoint
-	// was taken.
+	// Write the remaining tombstones of any unfinished bulk deletes. A backup can contain such deletes if the member
+	// received a raft snapshot during the backup.
 	err := s.FinishDeletes(ad.ctx, ad.At)
 	for errors.Is(err, ErrBulkDiffers) {
 		err = s.FinishDeletes(ad.ctx, ad.At)
@@ -124,7 +126,8 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			// applied.Written counts only the bytes of fully applied entries (see long_entry.go).
+			// Subtract the dropped version from the byte count. Versions above the applied revision are skipped,
+			// because they were never counted.
 			applied.Written -= freed
 		}
 		return errors.Join(err, ad.maybeCommit())
@@ -145,7 +148,8 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// All of d's tombstones were counted in advance. Subtract those that will never be written.
+		// The byte count includes all tombstones of this bulk delete, written or not. The delete is being undone, so
+		// subtract the unwritten tombstones.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
 	}
@@ -162,7 +166,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach removes the stale rows of d.Lease from the lease index. They were left for d to remove, but Adopt drops d.
+// detach cleans up the lease index when d, a bulk delete of a lease's keys, is undone. It removes the lease's index
+// rows for all keys that did not have this lease at the backup's revision.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -202,7 +207,7 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Attach the key to the lease that it had at the backup's revision. Its row may have been deleted just above.
+	// If the key had a lease at the backup's revision, put the key back into the lease index.
 	stays := Head{}
 	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
@@ -210,7 +215,8 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
 }
 
-// adoptCore drops the members and the unwanted records, and writes the new closed and compacted revisions.
+// adoptCore prepares the core group for the restored cluster. It sets the closed and compacted revisions. It deletes
+// the old member list, and all records except those that ad.Keep selects.
 func (ad *adopter) adoptCore() error {
 	err := ad.batch.Set(CoreGroup.metaKey(metaClosed), encodeRevision(ad.Revision), nil)
 	if ad.Compacted > 0 {
@@ -241,7 +247,8 @@ func (ad *adopter) repairLeases(g GroupID) error {
 			return err
 		}
 		if !there {
-			// The lease was revoked while the backup was being taken. Recreate it, so that its keys expire.
+			// The lease was revoked during the backup, but its keys are being restored. Recreate it with a short TTL,
+			// so that these keys expire.
 			ad.found.Revoked++
 			if err := ad.batch.Set(CoreGroup.leaseKey(nil, id), appendLease(nil, revokedTTL, 0), nil); err != nil {
 				return err
@@ -254,8 +261,8 @@ func (ad *adopter) repairLeases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Let g attach keys to the lease. Even an existing lease can lack this row, if it was revoked and granted
-		// again.
+		// Record in core that group g has keys with this lease. Do so for every lease, because the row is lost if a
+		// lease was revoked and granted again during the backup.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

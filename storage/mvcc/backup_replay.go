@@ -9,10 +9,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Replay applies later changes to a restored backup. It is not safe for concurrent use.
+// Replay applies the changes from incremental backups on top of a full backup. It is not safe for concurrent use.
 //
-// A restore first calls [Adopt] to roll back to the backup's revision. After [Replay.Finish], it calls Adopt again to
-// make the result the initial state.
+// Call [Adopt] before the replay, to drop the writes that arrived while the full backup was being taken. Call Adopt
+// again after [Replay.Finish], to prepare the result for a new cluster.
 type Replay struct {
 	// rows writes the replayed versions in batches. It also counts their bytes, to keep each group's size up to date.
 	rows      *Restore
@@ -39,7 +39,7 @@ func (r *Replay) Version(v *Version) error {
 // Moment records that revision m.Revision was made at m.Time.
 func (r *Replay) Moment(m Moment) error {
 	row := binary.BigEndian.AppendUint64(nil, uint64(m.Time.UnixMilli()))
-	// A revision's time belongs in the group that the revision changed. That group is unknown here, so write to all.
+	// Store the time in every group, because we do not know which groups changed at this revision.
 	for _, g := range r.rows.groups {
 		if err := r.rows.set(g.timeKey(nil, m.Revision), row); err != nil {
 			return err

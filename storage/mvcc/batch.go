@@ -16,7 +16,8 @@ import (
 type Batch struct {
 	store *Store
 	pb    *engine.Batch
-	// rows holds the versions and their index rows. It equals pb, except for a long entry (see long_entry.go).
+	// rows is the Pebble batch for key versions and their index rows. Normally it is the same batch as pb. It is
+	// separate only for a log entry that is too large for one batch (see long_entry.go).
 	rows *engine.Batch
 	long bool
 	// written counts the bytes of a long entry that are already committed.
@@ -26,7 +27,7 @@ type Batch struct {
 	// main is the main revision that the batch is adding changes to.
 	// nextSub is the lowest sub-revision that the next change may have.
 	main, nextSub int64
-	// time is the timestamp for the entry's next revision, in Unix milliseconds, or 0.
+	// time is the timestamp to store with the next revision, in Unix milliseconds. 0 means that there is none.
 	time int64
 
 	// indexed counts the batch's events (in Batch.out) that already have a row in the revision index.
@@ -34,7 +35,8 @@ type Batch struct {
 
 	// bulk holds the BulkDeletes that were added to the batch.
 	bulk bulkDeletes
-	// detached holds the stale rows of the lease index that a BulkDelete might still need.
+	// detached holds the rows to delete from the lease index. Their deletion is postponed, because an unfinished
+	// BulkDelete may need these rows to find a lease's keys.
 	detached map[string]struct{}
 	// staged holds the pieces of a split entry that have arrived so far (see staged.go).
 	staged [][]byte
@@ -44,7 +46,7 @@ type Batch struct {
 	// putBytes is the total size of the keys and values that were put.
 	putBytes int64
 
-	// freeEvents holds unused events for the batch's next changes. Events are allocated several at a time.
+	// freeEvents holds preallocated events, which saves one allocation per change.
 	freeEvents []eventWithKV
 
 	*scratch
@@ -108,7 +110,7 @@ type Outcome struct {
 	Revision int64
 }
 
-// LeaseChange records a change to a lease, or to the set of groups that may attach keys to it.
+// LeaseChange describes a change to a lease, such as a grant or a revocation.
 type LeaseChange struct {
 	ID int64
 	// TTL is the granted TTL, in seconds.
@@ -300,7 +302,7 @@ func (b *Batch) addDelete(r *effectReader) error {
 	return nil
 }
 
-// checkRevision checks that rev is valid, and follows the previous change.
+// checkRevision returns an error if rev is invalid or out of order.
 func (b *Batch) checkRevision(rev Revision) error {
 	if rev.Main == 0 || rev.Sub < b.nextSub || rev.Sub > maxSub {
 		return fmt.Errorf("a change has the invalid revision %d.%d", rev.Main, rev.Sub)
@@ -313,8 +315,8 @@ func deletion(key []byte, main int64) *mvccpb.Event {
 	return &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: key, ModRevision: main}}
 }
 
-// addIndex adds the new events to the revision index. It adds them together, because a memtable inserts rows fastest in
-// key order.
+// addIndex writes a row to the revision index for each event that has none yet. These rows have consecutive keys, so
+// Pebble inserts them faster in one run than mixed with other rows.
 func (b *Batch) addIndex() error {
 	for ; b.indexed < len(b.out.Events); b.indexed++ {
 		kv := b.out.Events[b.indexed].Kv
@@ -439,7 +441,8 @@ func (b *Batch) Commit() (Outcome, error) {
 	return b.out, nil
 }
 
-// commitBulk commits a batch that has BulkDeletes, or that has stale rows of the lease index to delete (b.detached).
+// commitBulk commits a batch that involves bulk deletes. The batch either adds a BulkDelete, or removes lease index
+// rows that an unfinished BulkDelete may need.
 func (b *Batch) commitBulk() error {
 	s := b.store
 	s.commitMu.Lock()
@@ -465,8 +468,8 @@ func (b *Batch) commitBulk() error {
 
 // commitRows commits and closes a Pebble batch. Only the applying goroutine may call it.
 func (s *Store) commitRows(rows *engine.Batch) error {
-	// Keep WriteTombstones from writing during the commit. Checking s.pending before locking is safe, because only this
-	// goroutine adds BulkDeletes.
+	// While a bulk delete is pending, WriteTombstones may write concurrently, so take the lock. Otherwise no lock is
+	// needed, because only this goroutine can start a new bulk delete.
 	if len(s.pending()) > 0 {
 		s.commitMu.Lock()
 		defer s.commitMu.Unlock()

@@ -11,16 +11,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A request that deletes many keys is logged as a BulkDelete, which does not list them. Every replica finds the same
-// keys in its own state.
+// A request that deletes many keys is logged as a BulkDelete, which names only a range or a lease. Each replica looks
+// up the keys in its own state.
 //
-// Applying a BulkDelete writes one row, which hides the keys. Their tombstones follow in small batches
-// (bulk_tombstones.go), so neither memory use nor the delay of other requests grows with the number of keys.
+// Applying a BulkDelete writes a single row, which tells readers to treat the keys as deleted. The tombstones are
+// written later, in small batches (bulk_tombstones.go). So a huge delete needs little memory, and does not hold up
+// other requests. A BulkDelete is "pending" until all its tombstones are written.
 //
 // Two invariants hold:
 //
-//  1. A BulkDelete deletes only versions from earlier revisions. No other change in its revision touches its keys.
-//  2. A reader always finds either the pending BulkDelete or the tombstone (see Store.view).
+//  1. A BulkDelete deletes only versions from earlier revisions. No other change in the same revision touches the
+//     deleted keys.
+//  2. For each deleted key, a reader sees the pending BulkDelete or the key's tombstone (see Store.view).
 
 // BulkDelete deletes the keys in [First, Last] that exist before its revision. If Lease is not 0, it deletes only the
 // keys of that lease.
@@ -76,8 +78,8 @@ type bulkDelete struct {
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
 type bulkDeletes []*bulkDelete
 
-// deletes reports whether a BulkDelete hides key's version at modRev from a read at maxRev. It calls getLease only if
-// it needs the version's lease.
+// deletes reports whether a bulk delete at or before revision maxRev deletes a version of key. modRev is that version's
+// revision. getLease returns that version's lease, and is called only if needed.
 func (bd bulkDeletes) deletes(key []byte, modRev, maxRev int64, getLease func() (int64, error)) (bool, error) {
 	h := Head{Mod: modRev}
 	known := false
@@ -99,12 +101,13 @@ func (bd bulkDeletes) deletes(key []byte, modRev, maxRev int64, getLease func() 
 	return false, nil
 }
 
-// deletesHead reports whether a BulkDelete up to maxRev deletes version h of key.
+// deletesHead reports whether a bulk delete at or before revision maxRev deletes the version of key that h describes.
 func (bd bulkDeletes) deletesHead(key []byte, h Head, maxRev int64) bool {
 	return bd.next(key, h, maxRev) != 0
 }
 
-// next returns the revision of the first BulkDelete up to maxRev that deletes version h of key, or 0.
+// next finds the first bulk delete that deletes the version of key that h describes. It returns the delete's revision,
+// or 0 if there is no such delete at or before maxRev.
 func (bd bulkDeletes) next(key []byte, h Head, maxRev int64) int64 {
 	for _, d := range bd {
 		if d.Rev.Main > maxRev {
@@ -117,13 +120,14 @@ func (bd bulkDeletes) next(key []byte, h Head, maxRev int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a BulkDelete of lease may read key's row in the lease index. If so, the row must stay until
-// it has been read.
+// mayUseRow reports whether a bulk delete is revoking the lease and may include key. Such a delete finds its keys in
+// the lease index, so key must stay in the index until the delete has processed it.
 func (bd bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// needs reports whether a BulkDelete has yet to read key's row in the lease index.
+// needs reports whether key must stay in the lease index, because a bulk delete is working through the lease's keys and
+// has not reached this key yet.
 //
 // REQUIRES: Store.commitMu is held.
 func (bd bulkDeletes) needs(lease int64, key []byte) bool {
@@ -164,12 +168,14 @@ func (s *Store) pending() bulkDeletes {
 	return nil
 }
 
-// view returns a new iterator, and the pending BulkDeletes, whose keys the iterator may still see.
+// view returns a new iterator, and the bulk deletes whose tombstones are not all written yet. The caller must use these
+// bulk deletes to filter deleted keys out of the iterator's results.
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		ingestsAtStart := s.ingestCount.Load()
-		// Load the BulkDeletes before opening the iterator. Otherwise the reader could miss both a BulkDelete that has
-		// just finished and its tombstones. BulkDeletes added after the load are too new to affect the read.
+		// Load the pending bulk deletes first, and open the iterator second. A bulk delete leaves the list only after
+		// its tombstones are written, so the reader finds either the list entry or the tombstones. A bulk delete that
+		// starts later is above the read's revision, and does not matter.
 		pending := s.pending()
 		if s.beforeViewHook != nil {
 			s.beforeViewHook()
@@ -178,7 +184,7 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 		if err != nil || s.ingestCount.Load() == ingestsAtStart {
 			return it, pending, err
 		}
-		// A raft snapshot was ingested meanwhile, and pending may lack its BulkDeletes.
+		// A raft snapshot replaced the state meanwhile, so the list of bulk deletes may be outdated. Try again.
 		if err := it.Close(); err != nil {
 			return nil, nil, err
 		}

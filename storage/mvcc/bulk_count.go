@@ -51,8 +51,8 @@ func (sel *Selected) add(key []byte) {
 	}
 }
 
-// ErrUnsettled means that keys cannot be counted while a long entry or a compaction is being applied. The caller should
-// retry.
+// ErrUnsettled means that keys cannot be counted right now, because the store is in the middle of applying a very large
+// write or a compaction. The caller should retry.
 var ErrUnsettled = errors.New("mvcc: cannot count keys while a large write or a compaction is being applied")
 
 // Select counts the keys of a selection at the newest applied revision.
@@ -85,14 +85,16 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 // head returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
 func (s *Store) head() int64 {
-	// Compactions are cluster-wide, so the compacted revision can be above this group's last change. It is safe to read
-	// there, because a compaction takes effect only after all earlier changes are applied.
+	// All groups share one compacted revision, so it can be higher than an idle group's own revision. It counts as
+	// fully applied, because a compaction waits until all earlier changes are applied.
 	return max(s.Revision(), s.Compacted())
 }
 
 // selectAttached counts a lease's keys at the newest applied revision. The lease index has no older versions.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
-	compacted := s.Compacted() // Read before opening the view, so that the view has all changes up to this revision.
+	// The keys may be counted at the compacted revision. Load that revision before opening the iterator, so that the
+	// iterator sees all changes up to it.
+	compacted := s.Compacted()
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -107,7 +109,7 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// The keys cannot be counted while a long entry is partly written (see [Store.IsLong]).
+	// Give up if a very large log entry is only partly written, because the count would include part of its changes.
 	unfinished, err := viewRevision(view, s.group.metaKey(metaUnfinished))
 	if err != nil {
 		return n, err
@@ -142,8 +144,9 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	return n, keys.err
 }
 
-// ChangedSince adds to keys each key in span that may have changed after rev. ok is false if the store has more than
-// limit changes after rev, or cannot list them.
+// ChangedSince finds the keys in span that may have changed after revision rev, and adds them to the keys map. It gives
+// up and returns false if the whole store has more than limit changes after rev. It also returns false if a compaction
+// or a bulk delete hides some changes.
 func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit int, keys map[string]struct{}) (ok bool, err error) {
 	_, upper := s.group.bounds(tableRevs)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: s.group.revsKey(nil, Revision{Main: rev + 1}), UpperBound: upper})
@@ -180,14 +183,14 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 	return true, it.Error()
 }
 
-// Reselect brings an earlier result of Select up to date. ok is false if the changes since then are too many, or cannot
-// be listed.
+// Reselect updates a key count from [Store.Select] by examining only the keys that have changed since. If that is
+// impossible or too costly, ok is false, and the caller must count from scratch.
 func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
 	n = old
-	// Set n.At before calling ChangedSince. Otherwise ChangedSince could miss a change at or below n.At.
+	// Choose the new revision before listing the changes, so that the list is complete up to that revision.
 	n.At = s.head()
 	keys := map[string]struct{}{}
-	// One change costs about as much as scanning sixteen keys. Give up once a new scan would be cheaper.
+	// Limit the changes to about 1/16 of the number of keys. Beyond that, counting from scratch is faster.
 	ok, err = s.ChangedSince(ctx, sel.Span, old.At, int(old.Keys/16)+stepsPerCheck, keys)
 	for key := range keys {
 		if !ok || err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// bulkKeys iterates over the keys of a BulkDelete that have no tombstone yet, in key order. It must be closed, and
-// is not safe for concurrent use.
+// bulkKeys is an iterator over the keys for which a BulkDelete has yet to write tombstones. It returns them in key
+// order. It must be closed, and is not safe for concurrent use.
 type bulkKeys struct {
 	store *Store
 	d     *bulkDelete
@@ -25,9 +25,10 @@ type bulkKeys struct {
 	// earlier holds the pending bulk deletes whose revisions are lower than that of bulkKeys.d.
 	earlier bulkDeletes
 	begun   bool
-	// visitSpared makes [bulkKeys.next] visit spared keys too.
+	// visitSpared makes the iterator return all keys that the lease index lists, including outdated entries.
 	visitSpared bool
-	// spared is set if the current key is in the lease index, but was deleted or detached before d.
+	// spared is set if the bulk delete must skip the current key, because the key's entry in the lease index is
+	// outdated. The key no longer had the lease when the lease was revoked.
 	spared bool
 
 	key  []byte
@@ -35,9 +36,10 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns the keys of d that have no tombstone in the given iterator's view.
+// bulkKeys returns an iterator over the keys for which d has yet to write tombstones. It reads the same snapshot of the
+// database as the given iterator.
 //
-// REQUIRES: unfinishedDeletes includes every earlier BulkDelete that is pending in that view.
+// REQUIRES: unfinishedDeletes includes all bulk deletes that precede d and are unfinished in that snapshot.
 func (s *Store) bulkKeys(
 	ctx context.Context, it *engine.Iterator, d *bulkDelete, unfinishedDeletes bulkDeletes,
 ) (*bulkKeys, error) {
@@ -120,8 +122,8 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	return true
 }
 
-// newestVersion returns the Head of key's newest version up to main. live is false if that is missing or a tombstone.
-// *seek is scratch space.
+// newestVersion returns the metadata of key as of the given main revision. live reports whether the key exists at that
+// revision. seek points to a reusable buffer.
 func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, main int64) (h Head, live bool, err error) {
 	*seek = s.group.dataSeek((*seek)[:0], key, main)
 	if !data.SeekPrefixGE(*seek) {
@@ -187,8 +189,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: hold s.commitMu from this scan until d.at is updated. Batch.Commit leaves stale lease index rows after
-		// d.at for the scan to delete. If the scan ran ahead of d.at, such a row could stay forever.
+		// NB: for a lease, hold s.commitMu from this scan until d's progress is recorded. Batch.Commit relies on the
+		// scan to clean up the lease index beyond the recorded progress. Without the lock, Commit could leave a stale
+		// row that the scan has already passed, and nothing would ever delete that row.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -214,7 +217,7 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 type bulkKey struct {
 	key   []byte
 	lease int64
-	// spared is set if the key gets no tombstone, because its row in the lease index is stale.
+	// spared is set if the key no longer had the lease when the lease was revoked. Such a key gets no tombstone.
 	spared bool
 }
 
@@ -232,7 +235,8 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 		return nil, false, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	// Also visit the keys that d does not delete, to remove their stale lease attachments ('a' rows).
+	// Include the keys that the lease index lists but that no longer have the lease, so that their index rows get
+	// cleaned up.
 	keys.visitSpared = true
 	for len(found) < n && keys.next() {
 		lease, err := keys.lease()
@@ -279,8 +283,8 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	return nil
 }
 
-// detachDeleted removes d's keys from the lease index. A key stays if it was put again with the same lease, or if a
-// later BulkDelete needs its row.
+// detachDeleted removes the given keys, which d has deleted, from the lease index. It skips a key that has since been
+// recreated with its old lease. It also skips a key that a later bulk delete must find in the index.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
@@ -321,12 +325,12 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	return nil
 }
 
-// attachedAgain reports whether a key was put with the same lease after its bulk delete at minRev. The key's versions
-// begin at seekKey.
+// attachedAgain reports whether a key that was deleted at revision minRev has been recreated with the given lease.
+// seekKey is the Pebble key at which to find the key's newest version.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
-	// The newest version may belong to a partly written long entry, so check back to the last applied version. The
-	// entry may still revoke the applied version's lease, and must then find the key in the lease index
-	// (TestTombstonesAmidLongEntry).
+	// Check the newest applied version, and all newer versions. Newer versions exist while a very large log entry is
+	// being written in several batches. The rest of that entry may revoke the lease of any of these versions, so the
+	// key must stay in the lease index for each of them (TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

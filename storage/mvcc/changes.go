@@ -33,8 +33,8 @@ func Changes(
 	return v.Each(ctx, span, fn)
 }
 
-// HasChange reports whether the store holds a change with the given main revision. The change may be older than the
-// last compaction.
+// HasChange reports whether the store holds a put or delete made at revision rev. Unlike a read, it accepts a rev below
+// the compacted revision.
 func (s *Store) HasChange(ctx context.Context, rev int64) (bool, error) {
 	if rev > s.Revision() {
 		return false, nil // rev is not fully applied yet, even if some of its rows are already written.
@@ -48,10 +48,11 @@ func (s *Store) HasChange(ctx context.Context, rev int64) (bool, error) {
 	return found, w.err
 }
 
-// HasApplied reports whether the encoded [Effects] match the changes stored at their revisions. It may return
-// ErrCompacted.
+// HasApplied reports whether the store already contains exactly the puts and deletes in effects, an encoded [Effects].
+// It returns ErrCompacted if their revisions are compacted.
 //
-// REQUIRES: the effects create a revision, and change only keys.
+// REQUIRES: the effects create at least one revision, and change nothing but keys.
+//
 // REQUIRES: [Store.Scrub] deletes nothing during the call.
 func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 	revisions, err := RevisionsOf(effects)
@@ -67,7 +68,8 @@ func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 	}
 	defer w.close()
 	var main int64
-	// nextIs reports whether the next stored change has revision main, a key in [first, last], and the given record.
+	// nextIs advances to the next stored change, and reports whether it is the expected change. The revision and the
+	// encoded value must match, and the key must be in [first, last].
 	nextIs := func(first, last, record []byte) bool {
 		if !w.next() || w.rev.Main != main || bytes.Compare(w.key, first) < 0 || bytes.Compare(w.key, last) > 0 {
 			return false
@@ -175,8 +177,8 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 	if len(k.bulk) == 0 {
 		ok = it.Last()
 	} else {
-		// Also read the newest version that is older than the revision range. A BulkDelete within that range may delete
-		// this version.
+		// First read the key as it was just before the requested revisions. This is needed to tell whether a bulk
+		// delete in these revisions deletes the key.
 		if it.SeekGE(s.group.dataSeek(nil, key, from-1)) {
 			if _, err := k.readEvent(it); err != nil {
 				return err
@@ -241,7 +243,8 @@ func (k *keyChanges) readEvent(it *engine.Iterator) (*mvccpb.Event, error) {
 	return ev, nil
 }
 
-// maybeEmitDelete passes a delete event to k.fn if a BulkDelete in [k.from, upTo] deletes the given version.
+// maybeEmitDelete emits a delete event if a bulk delete removes the given version of the key. It considers only bulk
+// deletes with a revision in [k.from, upTo].
 func (k *keyChanges) maybeEmitDelete(version *Head, upTo int64) error {
 	if version == nil || len(k.bulk) == 0 {
 		return nil

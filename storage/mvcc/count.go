@@ -29,7 +29,7 @@ type Counts struct {
 func spanCountKey(span Span, rev int64) countKey {
 	k := countKey{rev: rev, start: string(span.Key), end: string(span.End)}
 	if span.End == nil {
-		k.end = "\x00" // Stands for a nil End. A real End sorts after Key, so it is never "\x00".
+		k.end = "\x00" // As in etcd, "\x00" means that the range has no upper bound.
 	}
 	return k
 }

@@ -9,10 +9,11 @@ import (
 // not wait for Pebble to flush its memtables. It must be closed, and is not safe for concurrent use.
 type Delta struct{ w *walk }
 
-// OpenDelta pins a view of the versions whose main revision is in [from, to]. If ok is false, tombstones are missing:
-// call FinishDeletes and try again.
+// OpenDelta opens a consistent view of the versions whose main revision is in [from, to]. ok is false if a bulk delete
+// has not written all its tombstones yet. In that case, call FinishDeletes and try again.
 //
-// NB: the view is complete only from the compacted revision on. Read that revision after OpenDelta returns.
+// NB: versions below the compacted revision may be missing. A compaction can run concurrently, so the caller must check
+// the compacted revision after OpenDelta returns.
 func OpenDelta(ctx context.Context, stores []*Store, from, to int64) (d *Delta, ok bool, err error) {
 	w, err := newWalk(ctx, stores, Span{}, from, to)
 	if err != nil {

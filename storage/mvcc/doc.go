@@ -35,8 +35,8 @@
 //	'k' data  user key @main.sub          create, version, lease, value; empty for a tombstone
 //	'r' revs  main (8 bytes), sub (4)     user key
 //	'l' lease lease id (8)                granted TTL, remaining TTL
-//	'j' join  lease id (8), group (2)     (empty)
-//	'a' attach lease id (8), user key     (empty)
+//	'j' join  lease id (8), group (2)     empty; the group may attach keys to the lease
+//	'a' attach lease id (8), user key     empty; the key is attached to the lease
 //	'c' member member id (8)              see storage/member; empty if it was removed
 //	'm' meta  name                        see meta.go
 //	'n' record table, 0x00, name          see records.go
@@ -44,19 +44,20 @@
 //	't' time   main (8)                   when that revision was made (times.go)
 //	'b' bulk   main (8), sub (4)          a bulk delete with unwritten tombstones (bulk.go)
 //
-// The layout is part of the file format, and should not be changed.
+// The 'r' table is called the revision index, and the 'a' table the lease index. The layout is part of the file format,
+// and should not be changed.
 //
 // # Invariants
 //
 //  1. A Pebble batch holds whole raft entries together with the applied index, so a crash leaves the state
-//     at some applied index. The exception is a long entry, which takes several batches. A partly applied
-//     entry is applied again after a crash (long_entry.go). Its rows are above the store's revision. Only reads without
-//     a revision, such as LeaseKeys, can see them.
+//     at some applied index. The exception is a very large entry, which takes several batches, and is applied again
+//     after a crash (long_entry.go). The store's revision advances only with the last batch, so a read at a revision
+//     never sees part of an entry. Reads that take no revision, such as LeaseKeys, can.
 //  2. An 'r' row and its 'k' row are written and deleted together. The rows for a bulk delete are
 //     written later; until then readers derive them from the 'b' row (bulk.go).
 //  3. Among a key's versions with main <= Compacted, only the newest can be read. The store starts to
 //     refuse reads below Compacted before it deletes any row below that revision. A read checks
-//     Compacted again after it has opened its view.
+//     Compacted again after it has opened its Pebble iterator, to detect a concurrent compaction.
 //  4. A tombstone at exactly the compacted revision is kept until the next compaction, so that a watch
 //     that starts at that revision delivers the deletion, as in etcd.
 //  5. A key has an 'a' row if its newest version is attached to a lease. A stale 'a' row remains only

@@ -7,22 +7,23 @@ import (
 	"slices"
 )
 
-// Effects is a list of changes in the order in which they are applied. It is the payload of a raft
-// entry. Its encoding is part of the log's format, and should not be changed; a kind may be added.
-// Each change is a byte for its kind, followed by the fields below. Numbers are varints. Byte strings are
-// preceded by their length.
+// Effects is the payload of a raft entry: an encoded list of changes, in the order in which they are applied.
+// The encoding is part of the log's format, and should not be changed, except to add new kinds of change.
 //
-//	put         sub, key, create, version, lease, previous lease, value
+// Each change begins with one byte for its kind (left column), followed by its fields (right column). Numbers are
+// varints. Byte strings are preceded by their length. "main" and "sub" are the two parts of a revision, as in etcd.
+//
+//	put         sub, key, create revision, version, lease, previous lease, value
 //	delete      sub, key, previous lease
 //	revision    main revision of the puts and deletes that follow
 //	grant       lease, TTL
 //	revoke      lease
 //	checkpoint  lease, remaining TTL
 //	compact     main
-//	join        lease, group
-//	leave       lease, group
+//	join        lease, group that may now attach keys to the lease
+//	leave       lease, group that may no longer do so
 //	records     table, version, number of rows; per row: name, then 0 (delete) or 1 and value
-//	bulk delete sub, keys, bytes of keys, lease, first key, last key
+//	bulk delete sub, number of keys, their total length, lease, first key, last key
 //	time        Unix milliseconds: when the following revision was made
 type Effects struct{ buf []byte }
 
@@ -86,7 +87,7 @@ func (e *Effects) Delete(sub int64, key []byte, leaseBefore int64) {
 	e.num(leaseBefore)
 }
 
-// Time adds a timestamp, in Unix milliseconds. It is the creation time of the revision that follows in e.
+// Time sets the timestamp of the next revision that is added to e, in Unix milliseconds.
 func (e *Effects) Time(ms int64) {
 	e.kind(effectTime)
 	e.num(ms)
@@ -142,8 +143,8 @@ func (e *Effects) LeaseLeave(id int64, g GroupID) {
 	e.num(int64(g))
 }
 
-// effectFields lists the fields of each kind of effect: n for a number, b for a byte string. It omits the rows of
-// effectRecords.
+// effectFields describes how each kind of effect is encoded, with one letter per field: n is a number, and b is a byte
+// string. For effectRecords it describes only the header, which a variable number of rows follows.
 var effectFields = [...]string{
 	effectRevision: "n", effectPut: "nbnnnnb", effectDelete: "nbn", effectGrant: "nn", effectRevoke: "n", effectCheckpoint: "nn",
 	effectCompact: "n", effectJoin: "nn", effectLeave: "nn", effectRecords: "bnn", effectBulk: "nnnnbb", effectTime: "n",

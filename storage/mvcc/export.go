@@ -12,14 +12,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A raft snapshot is a group's rows, which an Export packs into chunks for an Ingest:
+// A raft snapshot sends all rows of a group as a stream of chunks. The first byte of a chunk gives its kind:
 //
 //	rows   1 | key length | key | value length | value | ... | checksum (4)
 //	end    2 | number of rows (8) | checksum (4)
 //
-// Lengths are varints, and rows are in key order. The checksum is the CRC-32C of all chunks so far, without their
-// checksums, so it also reveals a missing or repeated chunk. The format is part of the protocol between members, and
-// should not be changed; a kind of chunk may be added.
+// Numbers in parentheses are sizes in bytes. Lengths are varints, and rows are in key order. The checksum is a running
+// CRC-32C of the whole stream, excluding the checksum fields. So it also detects a missing or repeated chunk.
+//
+// The format is part of the protocol between members, and should not be changed, except to add new kinds of chunk.
 const (
 	chunkRows = 1
 	chunkEnd  = 2

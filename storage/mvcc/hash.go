@@ -9,8 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// HashKV returns a checksum of the versions up to rev that survive the last compaction. A rev of 0 means the current
-// revision. The checksum does not depend on the scrub's progress, and equals etcd's (etcd, storage/mvcc/hash.go).
+// HashKV returns the same checksum as etcd's HashKV (etcd, storage/mvcc/hash.go) for revision rev, or for the current
+// revision if rev is 0. It ignores the versions that a compaction has freed, whether or not the scrub has deleted them
+// yet.
 func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, compacted int64, err error) {
 	if rev <= 0 {
 		rev = s.Revision()
@@ -22,8 +23,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV, but for several stores. It treats them all as compacted at maxCompacted: their highest
-// compacted revision, but at least minCompacted.
+// HashKV is like Store.HashKV, but computes one checksum over several stores. It uses one compacted revision for all of
+// them, and returns it as maxCompacted. This is the maximum of minCompacted and the stores' compacted revisions.
 //
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
@@ -39,8 +40,8 @@ func HashKV(
 	if maxCompacted = compactedIn(stores, minCompacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// Up to the compacted revision, etcd hashes only the versions that are current at rev. If no key exists at rev, it
-	// instead hashes those that were current at the compacted revision.
+	// Choose the same versions as etcd. A version written at or before the last compaction is hashed only if a read at
+	// liveRev would return it. Normally liveRev is rev. But if no key exists at rev, etcd uses the compacted revision.
 	liveRev := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err
@@ -91,8 +92,8 @@ type hasher struct {
 // way.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the changes of a [walk]. Of the changes up to the compacted revision, it hashes only the puts that a
-// read at liveRev would return.
+// addAll adds the changes from w to the hash. Changes after the compacted revision are always included. An older change
+// is included only if it wrote the value that its key has at revision liveRev.
 func (h *hasher) addAll(w *walk, compacted, liveRev int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

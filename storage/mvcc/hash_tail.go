@@ -2,9 +2,11 @@ package mvcc
 
 import "context"
 
-// HashTail lets a member report the hash at the compacted revision, as etcd does. That hash has two parts:
-//   - The head covers the surviving versions up to the previous compaction. It can be computed later.
-//   - The tail covers the changes between the two compactions. A HashTail saves it before [Store.Scrub] runs.
+// HashTail is a saved checksum of the changes between the last two compactions.
+//
+// As in etcd, a client may ask for HashKV at the compacted revision. The answer covers these changes, but [Store.Scrub]
+// deletes many of them. So their checksum is computed before the scrub, and later combined with the checksum of the
+// older versions.
 type HashTail struct {
 	// From is the revision of the previous compaction. The checksum covers the changes after it.
 	From int64
@@ -14,14 +16,15 @@ type HashTail struct {
 	sum uint32
 	// size is the number of bytes that went into the checksum.
 	size int64
-	// isFullHash is set if sum covers the head as well as the tail.
+	// isFullHash is set if sum also covers the versions up to revision From, and so is the complete result of HashKV.
 	isFullHash bool
 }
 
-// NewHashTail hashes the changes between the previous compaction and a new one. Call it before the new one is scrubbed.
-// It returns nil if that scrub is done, or if the stores are scrubbed up to different revisions.
+// NewHashTail hashes the changes between the previous compaction and a new compaction at the given revision. Call it
+// before [Store.Scrub] deletes any of these changes. It returns nil if they are already deleted, or if the scrub has
+// got further in some stores than in others.
 //
-// REQUIRES: all changes up to the new compaction are applied, and [Store.Scrub] is not running.
+// REQUIRES: all changes up to the given revision are applied, and Scrub is not running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
 	t := &HashTail{From: stores[0].Scrubbed(), To: to}
 	if t.From >= to || !areScrubbed(stores, t.From) {
@@ -33,7 +36,8 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	}
 	var h hasher
 	first := t.From + 1
-	// If no key is left, the head includes versions that the scrub will delete (see [HashKV]), so hash it now too.
+	// etcd has a special case if all keys are deleted: its hash then includes the versions that were current at the
+	// previous compaction. The scrub is about to delete these versions, so compute the whole hash now.
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}
@@ -64,8 +68,8 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the hash at t.To, as if the compaction at t.To had not happened yet. compactedRev must return the
-// current compacted revision.
+// HashKV returns the result that [HashKV] had for revision t.To just before that revision was compacted. The
+// compactedRev callback must return the current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {
 	if t.isFullHash {
 		return t.sum, nil
@@ -87,9 +91,10 @@ func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev fun
 	return joinChecksums(h.sum, t.sum, t.size), nil
 }
 
-// joinChecksums returns the CRC-32C of the concatenation of two byte strings, given their checksums and the
-// size of the second. A CRC is the remainder of a polynomial division over GF(2), so the result is
-// first*x^(8*size) + second.
+// joinChecksums computes the CRC-32C of two concatenated byte strings from their separate checksums, like zlib's
+// crc32_combine. size is the length of the second string.
+//
+// It treats the checksums as polynomials, and computes first*x^(8*size) + second.
 func joinChecksums(first, second uint32, size int64) uint32 {
 	const one, x8 = 1 << 31, 1 << 23 // the polynomials 1 and x^8; the top bit stands for x^0
 	shift, power := uint32(one), uint32(x8)

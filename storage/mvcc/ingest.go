@@ -285,10 +285,12 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if err != nil {
 		return err
 	}
-	// Block Scrub, or it could overwrite the snapshot's metaScrubbed row with its progress on the old rows.
+	// Pause Scrub while the rows are replaced. The snapshot records how far it has been scrubbed, and a running Scrub
+	// could overwrite that value.
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
-	// Refuse reads of the versions that the sender has scrubbed. Their compaction is already committed.
+	// The snapshot lacks the old versions that its sender deleted after a compaction. Put that compaction into effect
+	// here, so that reads of these versions are refused.
 	s.Compact(in.scrubbed)
 	s.scrubbing.Store(in.scrubbed)
 	// Register the snapshot's bulk deletes before its rows become visible, or readers would see deleted keys.
@@ -303,11 +305,11 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if in.afterReplaceHook != nil {
 		in.afterReplaceHook()
 	}
-	// Write back the closed revision, which Replace has erased. It is still valid, because the new state has all
-	// changes of the old one.
+	// Write back the closed revision, which Replace has erased. It remains valid, because the snapshot contains all
+	// changes of the old state.
 	//
-	// No sync is needed. The revision cannot reach the disk before its changes, because an ingest is durable at once,
-	// and memtables are flushed in order.
+	// After a crash, the stored closed revision must not be ahead of the stored data. That holds without a sync: the
+	// snapshot is already durable, and Pebble flushes all other writes in order.
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
 			return fmt.Errorf("mvcc: cannot save the closed revision after applying the snapshot: %w", err)
@@ -330,8 +332,9 @@ func (in *Ingest) Drop() {
 
 // IngestCount returns the number of raft snapshots that the stores have begun to ingest.
 //
-// A snapshot can undo [Store.FinishDeletes]. A caller that needs all tombstones reads the count before FinishDeletes,
-// and again after opening its view. It must start over if the count has changed.
+// Use it to detect a snapshot that arrives after [Store.FinishDeletes], because a snapshot can bring new unfinished
+// bulk deletes. Read the count, call FinishDeletes, open the iterator, and read the count again. If the count has
+// changed, tombstones may be missing, so start over.
 func IngestCount(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.ingestCount.Load()

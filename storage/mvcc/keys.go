@@ -91,7 +91,7 @@ func (g GroupID) dataKey(dst, key []byte, rev Revision) []byte {
 // maxSub is the greatest sub revision.
 const maxSub = math.MaxUint32 - 1
 
-// dataSeek returns the SeekGE target for key's newest version at or below main.
+// dataSeek returns the Pebble key to pass to SeekGE in order to read key as of the given main revision.
 func (g GroupID) dataSeek(dst, key []byte, main int64) []byte {
 	return g.dataKey(dst, key, Revision{main, maxSub + 1})
 }
@@ -191,7 +191,8 @@ func appendRecord(dst []byte, h Head, value []byte) []byte {
 	return append(dst, value...)
 }
 
-// splitRecord decodes a version's metadata and value (its 'k' row). rec must not be a tombstone. value aliases rec.
+// splitRecord decodes rec, a stored version of a key, into its metadata and value. The returned value shares memory
+// with rec. Do not call it for a tombstone.
 func splitRecord(rec []byte, mod int64) (h Head, value []byte, err error) {
 	h.Mod = mod
 	value = rec

@@ -23,8 +23,8 @@ func appendLease(dst []byte, ttl, remaining int64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(dst, uint64(ttl)), uint64(remaining))
 }
 
-// lostTTL is the minimum TTL, in seconds, to assume if the stored TTL is 0. Lease checkpoints of release c6eac26 could
-// erase the TTL. It was probably above lostTTL, because by default shorter leases get no checkpoints.
+// lostTTL is the fallback TTL, in seconds, for a lease whose stored TTL was erased by a bug in release c6eac26. With
+// default settings, the bug affected only leases longer than 300 seconds, so this is a low estimate.
 const lostTTL = 300
 
 func splitLease(row []byte) (ttl, remaining int64, err error) {

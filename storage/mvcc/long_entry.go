@@ -2,14 +2,16 @@ package mvcc
 
 import "errors"
 
-// A long entry is too large for one Pebble batch, so its puts and deletes are written in several. The last batch marks
-// the entry as applied, and holds the rows that have no revision, such as records. Until that batch:
+// A "long" entry is a log entry that is too large for one Pebble batch, so it is written in several. The last batch
+// marks the entry as applied, and writes the data that has no revision, such as records. While the entry is partly
+// written:
 //
-//  1. The new rows are above the store's revision. Only reads that specify no revision see them, such as LeaseKeys and
-//     evaluation. Evaluation must see entries in flight anyway.
+//  1. Reads at a revision do not see the new rows, because the store's revision has not advanced yet. LeaseKeys and
+//     the evaluation of writes do see them. That is correct for evaluation, which must see all earlier writes.
 //  2. A crash is harmless, because the entry is applied again and writes the same rows.
-//  3. metaUnfinished keeps Verify from reporting the rows as damage.
-//  4. WriteTombstones must keep the lease index rows that the rest of the entry may need (see attachedAgain).
+//  3. A marker row, metaUnfinished, tells [Store.Verify] that the new rows are not damage.
+//  4. The rest of the entry may revoke a lease, and must then find the lease's keys in the lease index. So the
+//     background cleanup of that index must keep these keys (see attachedAgain).
 
 // defaultLongBytes is the default for SetLongBytes. If an entry's effects are larger, they are written in batches
 // of about this size.
@@ -58,14 +60,16 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong writes the remaining rows of a long entry, if any, and removes metaUnfinished once the entry is complete.
+// endLong writes the remaining rows of a log entry that takes several Pebble batches, if there is such an entry. Once
+// the entry is complete, endLong removes the marker that says that an entry is partly written.
 func (b *Batch) endLong() error {
 	if b.long {
 		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {
 			return err
 		}
 	}
-	// Keep metaUnfinished if this batch precedes the long entry, as it can after a crash.
+	// The metaUnfinished row marks a large log entry as partly written. Delete the row only when that entry is
+	// complete. After a crash, earlier entries may be replayed first, and they must leave the row in place.
 	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
 		return nil
 	}

@@ -38,22 +38,23 @@ func (s *Store) Stats() Stats {
 	}
 }
 
-// versionBytes returns the size of a version's 'k' and 'r' rows. record is the size of its encoded metadata and value.
+// versionBytes returns the stored size of one version of key, including its row in the revision index. record is the
+// size of the version's encoded metadata and value.
 func versionBytes(key []byte, record int) int64 {
 	const fixed = 2*tablePrefixLen + 24 // The revisions and the key terminators take 24 bytes.
 	return int64(fixed + 2*len(key) + record)
 }
 
-// Bytes returns the uncompressed size of the stored versions. Quotas apply to it. Replicas agree on it once their
-// scrubs finish.
+// Bytes returns the uncompressed size of the stored versions, which counts against the quota. The size can differ
+// between replicas until each has deleted its compacted versions.
 func (s *Store) Bytes() int64 { return s.bytes.Load() }
 
 // loadBytes recomputes the result of Bytes from the stored counters.
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed
-	// Publish the size as one atomic value. With separate counters, a reader could see only one updated, and wrongly
-	// find the quota exceeded.
+	// Store the difference in a single atomic, so that a concurrent quota check never combines a new count of written
+	// bytes with an old count of freed bytes.
 	s.bytes.Store(s.applied.Written - freed)
 	return err
 }

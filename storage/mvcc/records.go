@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Records have no revisions. Instead, each table has a version that counts its changes. It is stored under the empty
-// key.
+// Records, such as users and alarms, have no revisions. Instead, each table of records has a version number, which
+// increases with every change. The table stores this number in a row whose name is empty.
 
 // RecordWrite sets or deletes one row of a table of records.
 type RecordWrite struct {
@@ -63,7 +63,8 @@ func (s *Store) Records(table string) (version int64, rows map[string][]byte, er
 	return version, rows, err
 }
 
-// Records adds an effect that applies writes to a table, in order, and sets the table's version.
+// Records appends a change to a table of records. The change consists of the given writes, in order, and the table's
+// new version number.
 func (e *Effects) Records(table string, version int64, writes []RecordWrite) {
 	e.kind(effectRecords)
 	e.bytes([]byte(table))

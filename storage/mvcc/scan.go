@@ -185,8 +185,8 @@ func (sc *Scanner) nextSegment() {
 	sc.started = false
 }
 
-// settle skips the versions that are newer than the scan's revision. live is false if it stops at a deleted key. ok is
-// false on an error, or at the end of the segment.
+// settle advances the iterator to a version at or below the scan's revision. live reports whether that version's key
+// exists at the scan's revision. ok is false if the iterator fails or is exhausted.
 func (sc *Scanner) settle() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())
@@ -263,8 +263,8 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 
 // MaxSize implements Cursor.
 func (sc *Scanner) MaxSize() int {
-	// The row's length is an upper bound for Value, CreateRevision, Version and Lease in protobuf. Add Key,
-	// ModRevision, tags and length prefixes.
+	// Estimate the size of the KeyValue in protobuf without decoding the row. The row contains every field except Key
+	// and ModRevision. So add these two fields to the row's length, plus protobuf's tags and length prefixes.
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()

@@ -16,8 +16,7 @@ func (s *Store) ScrubPending() bool {
 	return s.Scrubbed() < s.compacted.Load() || s.partlyScrubbed.Load()
 }
 
-// HasScrubbed reports whether [Store.Scrub] has deleted the compacted versions up to revision rev. If rev is above the
-// compacted revision, it reports whether Scrub has deleted all compacted versions.
+// HasScrubbed reports whether [Store.Scrub] has finished revision rev, or has nothing left to delete.
 func (s *Store) HasScrubbed(rev int64) bool {
 	done := s.Scrubbed()
 	if s.partlyScrubbed.Load() {
@@ -30,14 +29,16 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // could miss versions.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom returns the lowest revision that is still fully readable. Call it after a read, to check that the read
-// missed nothing. Unlike [Store.Scrubbed], it advances before Scrub deletes the versions.
+// CompleteFrom returns the lowest revision that can be read without missing versions that [Store.Scrub] has deleted.
+// Scrub raises this value before it deletes anything. So call CompleteFrom after a read: the read was complete if its
+// revision is at least the result.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
-// Scrub deletes the versions that compactions have freed. Its cost grows with the number of changes, not the number of
-// keys. It stops below the revision of a pending [BulkDelete]. Only one goroutine may scrub.
+// Scrub deletes the versions that compactions have freed. It works through the changes in revision order, and does not
+// visit unchanged keys. It stops early if it reaches an unfinished [BulkDelete]. Only one goroutine may call it.
 //
-// Scrub calls pause about every stepRows rows. pause may block, or return false to leave the rest to the next Scrub.
+// Scrub calls the pause function after about every stepRows rows. That function may block to slow Scrub down, or return
+// false to stop it. The next Scrub continues from there.
 func (s *Store) Scrub(stepRows int, pause func() bool) error {
 	return s.ScrubTo(math.MaxInt64, stepRows, pause)
 }
@@ -62,8 +63,8 @@ func (s *Store) scrubLimit(to int64) int64 {
 	return to
 }
 
-// roundSteps is the approximate number of steps in a scrub round. Larger rounds are faster, because more lookups hit
-// the same Pebble block.
+// roundSteps is roughly how many batches of deletions Scrub prepares at once. Preparing many together is faster,
+// because the lookups of neighbouring keys share Pebble blocks.
 const roundSteps = 32
 
 // scrubSome runs one round of Scrub.
@@ -107,15 +108,19 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 	return true, nil
 }
 
-// scrubRound scrubs one range of revisions, in steps. Each step must leave its last revision readable, including the
-// tombstones (doc.go, invariant 4). After a restart, the store accepts reads at that revision.
+// scrubRound deletes the compacted versions in one range of revisions, in several steps.
+//
+// Each step records the revision that it has reached. After a restart, the store accepts reads and watches at that
+// revision. So the step must keep everything that they need, including that revision's tombstones (doc.go, invariant
+// 4).
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
 	keeper Keeper
 	// The round scrubs the revisions in (from, to]. It starts where the previous round or compaction ended.
 	from, to int64
-	// keptUpTo is the revision up to which the [Keeper] has all compacted versions once this round ends.
+	// keptUpTo is the revision to report to the keeper at the end of the round. By then the keeper has received all
+	// compacted versions up to this revision.
 	keptUpTo int64
 	// changes holds the puts and deletes that remain to be processed, in revision order.
 	changes []scrubChange
@@ -127,7 +132,8 @@ type scrubRound struct {
 	looked int
 	// keptBytes is the total size of the versions passed to keeper. maxBytes is its limit.
 	keptBytes, maxBytes int64
-	// tombstones holds the deletions at the last scrubbed revision. Their rows stay until a later revision is scrubbed.
+	// tombstones holds the tombstones of the most recently scrubbed revision. A watch that starts at that revision
+	// needs them, so they are deleted only when the scrub moves on.
 	tombstones []*scrubChange
 }
 
@@ -135,8 +141,8 @@ type scrubRound struct {
 type scrubChange struct {
 	key []byte
 	rev Revision
-	// replacedRev is the revision of the key's previous version. It is zero if there is none, or if that version is a
-	// tombstone that another scrubChange removes.
+	// replacedRev is the revision of the key's previous version, which is to be deleted. It is zero if there is no
+	// previous version, or if another scrubChange already deletes that version.
 	replacedRev Revision
 	// size is the size of the replaced version.
 	size int
@@ -144,7 +150,8 @@ type scrubChange struct {
 	tombstone bool
 }
 
-// prepare selects up to about limit changes, and finds the versions that they replaced.
+// prepare finds the versions that this round will delete. It lists the next puts and deletes, and looks up the version
+// that each of them replaced. limit is the approximate maximum length of the list.
 func (r *scrubRound) prepare(limit int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
@@ -195,8 +202,8 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 	}
 }
 
-// findAllReplaced finds the versions that r.changes replaced, and offers them to the [Keeper]. It reads from the same
-// view as the given iterator.
+// findAllReplaced looks up the old version that each of r.changes replaced, and passes these versions to r.keeper for
+// archiving. It reads the same snapshot of the database as the given iterator.
 func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	s := r.store
 	data, err := s.cloneForData(it)
@@ -251,7 +258,7 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	return nil
 }
 
-// looksPerYield is how many changes findReplaced looks up between two calls of runtime.Gosched.
+// looksPerYield is the number of lookups after which findReplaced lets other goroutines run.
 const looksPerYield = 16
 
 // findReplaced looks up the version that each change replaced, and offers it to the [Keeper].
@@ -260,7 +267,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 	for i := range changes {
 		byKey[i] = &changes[i]
 	}
-	// Sort like the 'k' table, by key and then newest first, so that the iterator only moves forward.
+	// Sort the changes as Pebble stores them: by key, and newest first within a key. Then the iterator only has to move
+	// forward.
 	slices.SortFunc(byKey, func(a, b *scrubChange) int {
 		if c := bytes.Compare(a.key, b.key); c != 0 {
 			return c
@@ -285,8 +293,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue
 			}
 		}
-		// If a key changes several times in one revision, only the last change needs c.tombstone. An earlier tombstone
-		// is deleted as a replaced version.
+		// If c is a deletion, mark its tombstone for removal. The exception is a key that changes again in the same
+		// revision. Scrubbing that later change already removes the tombstone.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true
@@ -354,8 +362,8 @@ func (r *scrubRound) step(stepRows int) error {
 	to, at := r.to, int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
-		// Progress is recorded in whole revisions, so end the batch only between revisions. The batch must also get
-		// past r.last, or it would record no progress.
+		// End the batch when it is full. Progress is saved as a revision number, so end it only between two revisions,
+		// and only after it has completed at least one new revision.
 		if step.rows >= stepRows && c.rev.Main != at && c.rev.Main-1 > r.last {
 			to = c.rev.Main - 1
 			break

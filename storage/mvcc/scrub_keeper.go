@@ -10,22 +10,24 @@ import (
 // Keeper receives the compacted versions that [Store.Scrub] is about to delete. Its methods run on Scrub's goroutine.
 // It may receive a version again after a crash or a raft snapshot.
 type Keeper interface {
-	// BeginRound starts a round for the versions that were replaced in (from, to]. If the scrub abandons the round,
-	// later rounds repeat its versions.
+	// BeginRound announces that Keep will receive the versions that were overwritten or deleted at revisions in (from,
+	// to]. If Scrub stops before calling EndRound, it sends these versions again later.
 	BeginRound(from, to int64)
 	// MaxRoundBytes returns the approximate limit on the bytes that Keep receives between BeginRound and EndRound.
 	MaxRoundBytes() int64
-	// BatchEnd lets the Keeper split a round into batches, which are sorted separately. It returns the last revision of
-	// the batch that starts at rev.
+	// BatchEnd returns the last revision of the batch that starts at rev. Scrub passes versions to Keep one batch at a
+	// time, and this method lets the Keeper choose the boundaries.
 	BatchEnd(rev int64) (last int64)
-	// Wants reports whether to keep a version of key. freedAt is the first compaction revision that frees the version.
-	// For example, a key is put at revision 3 and deleted at 7. freedAt is 7 for the put, and 8 for the tombstone.
+	// Wants reports whether the Keeper wants to receive a version of key. freedAt is the lowest revision at which a
+	// compaction discards that version. For example, if a key is deleted at revision 7, a compaction at 7 discards its
+	// last value. Its tombstone lasts one revision longer, so the tombstone's freedAt is 8.
 	Wants(key []byte, freedAt int64) bool
-	// Keep receives one encoded version. record is empty for a tombstone. Both slices are valid only during the call.
-	// Within a batch, versions arrive by key, then newest first.
+	// Keep receives one version of a key. record holds the encoded metadata and value, and is empty for a tombstone.
+	// key and record are valid only during the call. Each batch arrives sorted by key, with a key's newest version
+	// first.
 	Keep(key []byte, rev Revision, record []byte)
-	// EndRound tells the Keeper that it has all compacted versions up to the given revision. They must be durable when
-	// EndRound returns.
+	// EndRound signals that all compacted versions up to the given revision have been sent. The Keeper must make them
+	// durable before it returns, because Scrub deletes them next.
 	EndRound(to int64)
 }
 

@@ -7,11 +7,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// This file scrubs long revisions, which have too many changes for one batch.
+// This file scrubs "long" revisions: those with too many changes for one Pebble batch.
 //
-// Once the first batch is deleted, reads at earlier revisions must be refused, even after a restart. So that batch
-// already marks the long revision as scrubbed. In case a crash interrupted the remaining batches, the first scrub after
-// Open repeats the marked revision.
+// The very first batch deletes versions that reads at earlier revisions need. It therefore records the whole revision
+// as scrubbed, which makes the store refuse such reads, also after a restart.
+//
+// As a result, a crash can leave a revision recorded as scrubbed when it is only partly done. To finish the work, the
+// first scrub after Open processes the recorded revision again.
 
 // scrubFrom returns the revision at which the deletion of compacted versions continues. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
@@ -22,7 +24,8 @@ func (s *Store) scrubFrom() int64 {
 	return from
 }
 
-// cutLong makes the scrub round end just before the given revision, which has too many changes for one round.
+// cutLong shortens the round so that it ends just before the given revision. It is called when that revision has too
+// many changes to fit into a round.
 func (r *scrubRound) cutLong(main int64) {
 	// If the given revision is the next one to scrub, leave it to [Store.scrubLong].
 	if r.tooLong = main-1 <= r.last; r.tooLong {
@@ -38,7 +41,8 @@ func (r *scrubRound) cutLong(main int64) {
 // scrubLong scrubs revision fromRev+1, which is too large for one [scrubRound]. It returns early if the store ingests a
 // raft snapshot.
 func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause func() bool) (goOn bool, err error) {
-	// Make two passes, so that s.keeper has all versions before any is deleted. The pass with a nil [Keeper] deletes.
+	// Go over the revision twice, so that all old versions are archived before any is deleted. The first pass hands the
+	// versions to s.keeper, which archives them. The second pass has no keeper, and deletes them.
 	keepers := []Keeper{s.keeper, nil}
 	if s.keeper == nil {
 		keepers = keepers[1:]
@@ -70,8 +74,9 @@ func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause fun
 	return true, nil
 }
 
-// preparePart reads up to limit changes from startKey on, and finds the versions that they replaced. It returns the
-// index key at which to continue, or nil at the end.
+// preparePart reads the next changes from the revision index, and looks up the version that each of them replaced. It
+// begins at startKey, and reads at most limit changes. It returns the startKey for the next call, or nil if no changes
+// remain.
 func (r *scrubRound) preparePart(startKey []byte, limit int) (next []byte, err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: startKey, UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1})})
@@ -123,7 +128,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		return false, nil
 	}
 	if r.keeper != nil {
-		// Only the second pass deletes.
+		// This pass only hands the old versions to the keeper for archiving. A later pass, without a keeper, deletes
+		// them.
 		r.changes = nil
 		return true, nil
 	}
@@ -145,7 +151,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		// Even an unfinished revision is recorded as scrubbed (see the top of this file).
+		// More batches follow, but record revision r.to as scrubbed now. This makes the store refuse reads at earlier
+		// revisions, whose versions this batch starts to delete.
 		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}

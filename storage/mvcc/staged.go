@@ -8,13 +8,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The pieces of a large entry are part of the group's state until the last one arrives (docs/protocol.md, 2). So it is
-// safe to truncate the log, change the raft configuration or send a snapshot between two pieces.
+// A very large log entry arrives in several pieces (docs/protocol.md, 2). The store saves each piece in Pebble until
+// the entry is complete. So no piece is lost if a log truncation, a raft snapshot or a configuration change happens
+// midway.
 
 // Stage stores the next piece of a large entry. The caller must not modify piece afterwards.
 func (b *Batch) Stage(piece []byte) error {
 	b.keyBuf = b.store.group.stagedKey(b.keyBuf[:0], len(b.staged))
-	// NB: force append to copy the slice. A Batch that was discarded may share the backing array.
+	// NB: limit the capacity so that append makes a copy, because another Batch may share the slice's array.
 	b.staged = append(b.staged[:len(b.staged):len(b.staged)], piece)
 	return b.pb.Set(b.keyBuf, piece, nil)
 }

@@ -24,12 +24,13 @@ type Store struct {
 	compacted atomic.Int64
 	// scrubbed is the revision up to which [Store.Scrub] has deleted compacted versions.
 	scrubbed atomic.Int64
-	// scrubbing is like scrubbed, but advances before the deletion. See [Store.CompleteFrom].
+	// scrubbing is the revision up to which Scrub has started to delete compacted versions.
 	scrubbing atomic.Int64
-	// partlyScrubbed is set while the revision recorded in scrubbed is unfinished (see scrublong.go).
+	// partlyScrubbed is set while Scrub is midway through a revision that takes several batches. The scrubbed field
+	// already holds that revision (see scrublong.go).
 	partlyScrubbed atomic.Bool
-	// resumed is set once Scrub has repeated the last scrubbed revision, as it must after Open or a raft snapshot (see
-	// scrublong.go). Guarded by scrubMu.
+	// resumed is false after Open or a raft snapshot, when the last scrubbed revision may be only partly done. Scrub
+	// processes that revision again, and then sets this flag (see scrublong.go). Guarded by scrubMu.
 	resumed bool
 	// roundChanges estimates how many changes fit in [Keeper.MaxRoundBytes]. 0 means no limit.
 	roundChanges int
@@ -47,8 +48,8 @@ type Store struct {
 	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the pending BulkDeletes. To change it, WriteTombstones must hold both scrubMu and commitMu. The
-	// applying goroutine needs only one of them.
+	// bulk holds the BulkDeletes whose tombstones are not all written yet. The applying goroutine changes it while
+	// holding either scrubMu or commitMu. So WriteTombstones, the only other writer, must hold both locks.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
 	// locks as changing Store.bulk.
@@ -68,12 +69,13 @@ type Store struct {
 	// staged holds the pieces of an incomplete entry. The applying goroutine owns it.
 	staged      [][]byte
 	stagedBytes atomic.Int64
-	// unfinished is the highest revision written so far by an entry that takes several batches, or 0 if there is no
-	// such entry. The applying goroutine owns it.
+	// unfinished is 0, except while a very large log entry is partly written. Then it is the highest revision that the
+	// entry has written so far. The applying goroutine owns it.
 	unfinished int64
 	// longBytes is the size above which a log entry's effects are written in several batches. See SetLongBytes.
 	longBytes int
-	// deferred is set by DeferCompactions.
+	// deferred is set if a compaction takes effect only when [Store.Compact] is called, rather than when its log entry
+	// is applied.
 	deferred bool
 
 	// bytes is the value that Store.Bytes returns. It equals Applied.Written - Store.freed.
@@ -124,9 +126,10 @@ func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
 	return applied, compacted, scrubbed, err
 }
 
-// DeferCompactions makes compactions take effect only when [Store.Compact] is called, so that the caller can wait for
-// the other groups. It must be called before the store is used. It returns the revision of the last compaction in the
-// log.
+// DeferCompactions stops compactions from taking effect as soon as their log entries are applied. Instead, the caller
+// calls [Store.Compact] once all groups have reached the compaction's revision.
+//
+// DeferCompactions must be called before the store is used. It returns the revision of the last compaction in the log.
 func (s *Store) DeferCompactions() (decided int64) {
 	s.deferred = true
 	s.compacted.Store(s.scrubbed.Load())
@@ -270,8 +273,7 @@ func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
 	var keyBuf, upperBuf [256]byte
 	seek := s.group.dataSeek(keyBuf[:0], key, rev)
 	opts := engine.IterOptions{UpperBound: s.group.dataPrefix(upperBuf[:0], key)}
-	// Extend the upper bound from dataPrefix(key) to dataPrefix(key+"\x00"), which is the first engine key after all
-	// versions of key.
+	// Append a zero byte, which moves the upper bound just past all versions of key.
 	opts.UpperBound = engine.AppendPrefix(opts.UpperBound)
 	it, pending, err := s.view(&opts)
 	if err != nil {
