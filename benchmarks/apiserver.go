@@ -72,7 +72,8 @@ func callAt(ctx context.Context, rate float64, length time.Duration, call apiser
 	var n atomic.Int64
 	begin := time.Now()
 	openloop.Run(ctx, rate, 1, begin, begin.Add(length), func(i int, _ time.Time) {
-		// Add the start time, so that each run writes new values. kube-apiserver skips a write that changes nothing.
+		// The call derives the value to write from this number. Adding the start time makes the values differ between
+		// runs, because kube-apiserver skips a write that changes nothing.
 		if err := call(ctx, int(begin.UnixMilli())+i); err != nil {
 			fail(err)
 		}
@@ -108,7 +109,8 @@ func measureReads(ctx context.Context, t *turn, api *apiserver.Server, name stri
 	if err != nil {
 		return err
 	}
-	// Start each read just after a lease renewal, so that it has to wait for the watch cache, as in a busy cluster.
+	// In a busy cluster, a read has to wait until the watch cache has caught up with the latest write. To imitate this,
+	// start each read just after a write: the renewal of a lease.
 	renewed := make(chan struct{})
 	var g errgroup.Group
 	g.Go(func() error {

@@ -34,7 +34,8 @@ const (
 	bulkPoll = 20 * time.Millisecond
 	// bystanderInterval is the pause between two puts of the [bystander], a client that writes an unrelated key.
 	bystanderInterval = 5 * time.Millisecond
-	// bystanderTime is how long the [bystander] runs before the deletion, and again after it to cover deferred work.
+	// bystanderTime is how long the bystander writes before the deletion. It writes for the same time afterwards, when
+	// the server may be cleaning up in the background.
 	bystanderTime = 5 * time.Second
 	bulkTimeout   = time.Hour
 )

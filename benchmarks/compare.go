@@ -42,14 +42,16 @@ func runCompare(ctx context.Context, turns []*turn) (err error) {
 	return nil
 }
 
-// A contender is a running server in the mode "compare".
+// A contender is one of the running servers that the "compare" benchmark measures against each other.
 type contender struct {
 	turn *turn
 	cell cell
 }
 
-// schedule returns the order of the measurements. The servers of one step are measured at the same time. For servers a
-// and b, 0 rounds give the single step [a b], and 2 rounds give [a] [b] [b] [a].
+// schedule returns the order in which to measure the servers. Each step lists the servers to measure at the same time.
+//
+// If rounds is 0, there is one step with all servers. Otherwise each round measures the servers one by one, starting
+// with a different server: for a and b, two rounds give [a] [b] and then [b] [a].
 func schedule[S any](servers []S, rounds int) (steps [][]S) {
 	if rounds == 0 {
 		return [][]S{servers}

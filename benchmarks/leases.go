@@ -138,7 +138,8 @@ func keepAlive(ctx context.Context, t *turn, server process.Cluster, clients []p
 		if err != nil {
 			return err
 		}
-		// Two slots per lease are enough, because a lease rarely has more than one keep-alive in flight.
+		// The channel holds one entry for each unanswered keep-alive. A lease rarely has more than one, so room for two
+		// per lease is enough.
 		streams[i] = &aliveStream{stream: s, due: make(chan time.Time, 2*len(ids)/leaseStreams+1024)}
 		go func() { errs <- streams[i].receive(recorder) }()
 	}

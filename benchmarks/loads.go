@@ -104,7 +104,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// prepareLeader puts the keys that the loads read, if any, and returns the leader.
+// prepareLeader returns the cluster's leader. If any load reads keys, prepareLeader first creates those keys.
 func prepareLeader(ctx context.Context, server process.Cluster, loads []workload.Load) (*process.Server, error) {
 	leader, err := server.Leader(ctx)
 	if err != nil || !workload.Reads(loads) {

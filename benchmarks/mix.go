@@ -112,9 +112,11 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 // ownGroups lists the resources that each get a separate address if the -overrides flag is set.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts the store under test. It also returns functions to find a resource's address and to stop the servers.
+// startMix starts the servers for the "mix" benchmark. It returns the cluster, a function that gives the address that
+// serves a resource, and a function that stops the servers.
 //
-// If [peer.overrides] is set, each of ownGroups gets its own address, as with --etcd-servers-overrides.
+// In a run with overrides, events, leases and pods each get their own address, as with kube-apiserver's
+// --etcd-servers-overrides.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}
 	var args []string

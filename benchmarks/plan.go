@@ -38,7 +38,8 @@ type plan struct {
 
 	turns           int
 	warmup, measure time.Duration
-	// rounds is how often the mode "compare" measures each server alone. If it is 0, all are measured together.
+	// rounds is the number of times that the "compare" benchmark measures the servers one after another. 0 means that
+	// it measures them once, all at the same time.
 	rounds int
 
 	// overloadKinds lists the kinds of clients that overload the server in the mode "overload".
@@ -70,9 +71,11 @@ type plan struct {
 	// nodes lists the cluster sizes for the mode "mix".
 	nodes       []int
 	podsPerNode int
-	// find makes the mode "mix" search upward from nodes[0] for the most nodes that stay within mixLimit.
+	// find makes the "mix" benchmark search for the largest number of nodes that a server handles with acceptable
+	// latency. The search starts at nodes[0].
 	find bool
-	// overrides adds a second measurement of each server, with [peer.overrides] set.
+	// overrides makes the benchmark measure each server a second time, with separate addresses for events, leases and
+	// pods. This imitates kube-apiserver's --etcd-servers-overrides.
 	overrides bool
 
 	// kubeAPIServer is the path of the kube-apiserver binary.
@@ -86,7 +89,7 @@ type plan struct {
 
 // mode is one benchmark: the function that measures the servers, and its default settings.
 type mode struct {
-	// run runs the benchmark once against each server. It gets one [turn] per server.
+	// run measures each server once. Each element of turns describes the run for one server.
 	run func(ctx context.Context, turns []*turn) error
 	plan
 }
@@ -304,7 +307,8 @@ func withOverrides(peers []peer) []peer {
 		more := p
 		more.name, more.overrides = p.name+"-overrides", true
 		if i == len(peers)-1 {
-			// The last server in the list is the baseline for all ratios, so the unchanged server must stay last.
+			// Reports compare all servers with the last one in the list. Append p last, so that it remains this
+			// baseline.
 			all = append(all, more, p)
 		} else {
 			all = append(all, p, more)

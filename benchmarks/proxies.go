@@ -114,7 +114,8 @@ func runProxies(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// measureProxy measures puts through p on a new server, while the responses to the calls in u are left unread.
+// measureProxy starts a server, and measures puts that reach it through the proxy p. Meanwhile the client makes the
+// calls that u describes, and never reads their responses.
 func (t *turn) measureProxy(ctx context.Context, p proxy, u unread) (err error) {
 	server, stop, err := t.start(ctx)
 	if err != nil {

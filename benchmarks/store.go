@@ -37,7 +37,8 @@ func (t *turn) fillStore(ctx context.Context, server process.Cluster, every int)
 func storeKey(i int, scatter bool) []byte {
 	name := uint64(i)
 	if scatter {
-		name = bits.Reverse64(name * 0x9E3779B97F4A7C15) // The factor is odd, so the names stay unique.
+		// Scramble the number. Both operations are reversible, so different numbers never get the same name.
+		name = bits.Reverse64(name * 0x9E3779B97F4A7C15)
 	}
 	return fmt.Appendf(nil, "%snamespace-%d/%020d", families[i%len(families)], i%50, name)
 }

@@ -106,7 +106,8 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if !wide {
 		return resp, nil
 	}
-	// Encode the answer now, while the list holds its CPU slot. gRPC would encode it after the slot is released.
+	// Encode the answer here, so that this work counts against the limit on the CPUs that lists may use. gRPC would
+	// encode it later, outside that limit.
 	resp, held = holdUntilSent(r, a.buffers, v), true
 	return resp, nil
 }
@@ -133,8 +134,7 @@ func (a *admitter) serveLongList(
 
 // cpuShare records whether a list holds a CPU slot. See [admission.Visit.AcquireProcessor].
 type cpuShare struct {
-	visit *admission.Visit
-	// noProcessor is set while the list holds no slot.
+	visit       *admission.Visit
 	noProcessor bool
 }
 
@@ -146,7 +146,8 @@ func (s *cpuShare) release() {
 	}
 }
 
-// acquire waits for a CPU slot, unless the list already holds one or is not wide.
+// acquire makes sure that a wide list holds a CPU slot, and waits for a free slot if necessary. Smaller lists need no
+// slot.
 func (s *cpuShare) acquire(ctx context.Context) error {
 	if !s.noProcessor || !s.visit.IsWideList() {
 		return nil
@@ -158,8 +159,8 @@ func (s *cpuShare) acquire(ctx context.Context) error {
 
 // waitForProcessor blocks until a wide list has a CPU slot.
 func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
-	// A linearizable list confirms the quorum before it takes a slot. Otherwise lists that wait for a quorum could hold
-	// all slots, and starve serializable lists.
+	// A serializable list can take a slot at once. A linearizable list first checks with ReadIndex that the cluster has
+	// a quorum. Without a quorum it would hang while holding the slot, and block the serializable lists.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}
@@ -170,7 +171,8 @@ func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req
 		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || a.store.Leader() != 0 {
 			return err
 		}
-		v.ReleaseProcessor() // This member lost its leader during AcquireProcessor, so repeat ReadIndex.
+		// The leader was lost while the list waited for the slot. Give the slot back, and wait for a quorum again.
+		v.ReleaseProcessor()
 	}
 }
 

@@ -55,8 +55,8 @@ type txnAnswer struct {
 	opPtrs [1]*pb.ResponseOp
 }
 
-// fill builds the response to txn, and leaves the top-level header empty. As in etcd, an operation's header holds
-// only its revision, and a nested transaction's header is empty.
+// fill builds the response to txn from res. The caller must fill in the response's own header. The inner headers follow
+// etcd: they hold only the revision for an operation, and nothing for a nested transaction.
 func (a *txnAnswer) fill(txn *evaluate.Txn, res *evaluate.Result) *pb.TxnResponse {
 	a.resp.Header = &a.header
 	a.resp.Succeeded = res.Succeeded

@@ -17,14 +17,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// An asyncCall is a write or a single-key read. It has no goroutine of its own, because waking one costs as much as the
-// rest of the call. Other goroutines advance it in turn:
+// An asyncCall is a write or a single-key read that is served without a goroutine of its own. Waking a goroutine for
+// such a short call would double its cost. Instead, goroutines that are already running each do a part of the work:
 //
-//  1. The connection's reader decodes and checks the call, and queues it if no seat is free.
-//  2. The goroutine that assigns the seat starts the call in a [callBatch].
+//  1. The goroutine that reads the connection decodes and checks the call. If no seat is free, the call is queued.
+//  2. The goroutine that gives the call a seat starts it, as part of a [callBatch].
 //  3. The goroutine that applies the write answers the call.
 //
-// A call that has to wait for anything but a seat or its commit gets a goroutine.
+// This covers the waits for a seat and for the raft commit. For any other wait, the call moves to its own goroutine.
 type asyncCall struct {
 	unaryCall
 	// proposal holds the operation of a write, and later its outcome. Its Op is nil for a read.
@@ -52,8 +52,8 @@ func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
 	}
 }
 
-// prepare decodes and checks the request, and asks for a seat without blocking. If it returns false, nothing needs to
-// be undone, and Server.unary must serve the call.
+// prepare decodes and checks the request, and asks for a seat without blocking. It returns false if the call cannot be
+// served as an asyncCall. The call then holds no resources, and the caller must pass it to the ordinary gRPC handler.
 func (c *asyncCall) prepare() (ok bool) {
 	defer func() { _ = recover() }() // Ignore a panic: Server.unary then reruns the call, and logs the panic if it recurs.
 	s := c.server
@@ -73,7 +73,8 @@ func (c *asyncCall) prepare() (ok bool) {
 	return true
 }
 
-// decode sets c.req, and reports whether it is a write or a single-key read.
+// decode decodes the request into c.req. It returns true if it has decoded a write or a single-key read, the only
+// requests that an asyncCall serves.
 func (c *asyncCall) decode() bool {
 	switch c.call.Method() {
 	case pb.KV_Put_FullMethodName:
@@ -174,7 +175,8 @@ func (c *asyncCall) answerNow(resp any, err error) {
 	handoff.Notify()
 }
 
-// answer ends the call, adds its response to outbox, and passes its seat on through handoff.
+// answer ends the call, and adds its response to outbox. It also frees the call's seat. If a queued call gets that
+// seat, it is added to handoff, for the caller to wake.
 func (c *asyncCall) answer(outbox *transport.Answers, handoff *admission.Handoff, took time.Duration, resp any, err error) {
 	c.end(took, err)
 	c.visit.LeaveTo(handoff)

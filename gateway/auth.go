@@ -124,8 +124,8 @@ func (s *authServer) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 // UserChangePassword changes a user's password, which invalidates the user's tokens.
 func (s *authServer) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (*pb.AuthUserChangePasswordResponse, error) {
 	var hash []byte
-	// Report a malformed hash later. A permission error takes precedence, and the hash is ignored for a user with
-	// NoPassword.
+	// hashErr is set if r.HashedPassword is malformed. It is not returned at once, because the caller's permission must
+	// be checked first, and because the hash is irrelevant for a passwordless user.
 	var hashErr error
 	if r.Password == "" {
 		if hash, hashErr = base64.StdEncoding.DecodeString(r.HashedPassword); hashErr != nil {

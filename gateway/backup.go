@@ -19,7 +19,7 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes is the number of hashed bytes after which a list of files is sent.
+	// maxAnnouncedBytes limits how much file data is read to compute the checksums for one such message.
 	maxAnnouncedBytes = 64 << 20
 )
 
@@ -51,7 +51,8 @@ func (s *backupServer) Create(stream backupStream) error {
 }
 
 func (s *backupServer) backup(by Caller, b *backupSender) (err error) {
-	// Read the alarms first, or the backup could miss one that is disarmed right after the checkpoint.
+	// Read the alarms before taking the checkpoint. In the opposite order, an alarm could be disarmed in between, and
+	// the backup would not record that its data was taken under that alarm.
 	alarms := s.activeAlarms()
 	if b.Checkpoint, err = s.store.Checkpoint(b.stream.Context()); err != nil {
 		return err

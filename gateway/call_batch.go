@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// maxAsyncBytes limits the size of a message that is encoded or copied in a [callBatch]. A larger one would delay the
-// other calls.
+// maxAsyncBytes is the size of the largest request or response that a [callBatch] copies or encodes itself. The calls
+// of a batch share one goroutine, so a larger message would delay them all.
 const maxAsyncBytes = 32 << 10
 
 // A callBatch starts asyncCalls that arrived together, or were admitted together.
@@ -35,8 +35,8 @@ func (s *Server) newBatch() callBatch {
 	return callBatch{server: s, writes: s.store.NewWriteBatch(), deadline: deadlineIn(s.cfg.RequestTimeout)}
 }
 
-// serveBatch starts the calls that arrived together on a connection, without blocking. It returns how many of them
-// became asyncCalls.
+// serveBatch starts the calls that arrived together on a connection. It does not block. Calls that cannot join the
+// batch each get their own goroutine. serveBatch returns the number of calls that needed no goroutine.
 func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	b, now := s.newBatch(), s.clock.Now()
 	for _, call := range calls {

@@ -20,7 +20,8 @@ import (
 
 // Config configures a Server. A zero field selects the default. Settings that etcd also has use etcd's defaults.
 type Config struct {
-	// MaxRequestBytes limits the size of a write request, measured as etcd's log entry for it.
+	// MaxRequestBytes limits the size of a write request. For compatibility, the size is that of the raft entry that
+	// etcd would create for the request.
 	MaxRequestBytes int
 	// MaxTxnOps limits the number of operations in each branch of a transaction.
 	MaxTxnOps int
@@ -32,8 +33,8 @@ type Config struct {
 	// MaxConnections bounds the connections of all listeners together. Further connections are closed at once. A single
 	// client address may use three quarters of the limit.
 	MaxConnections int
-	// MaxPendingConnections limits the connections whose protocol is not known yet. At the limit, a new one replaces
-	// the oldest silent one.
+	// MaxPendingConnections limits the new connections whose protocol (gRPC or HTTP) is not known yet. At the limit,
+	// the server makes room by closing the oldest connection that has sent nothing.
 	MaxPendingConnections int
 	// HandshakeTimeout limits how long a connection may stay pending, that is, with its protocol still unknown.
 	HandshakeTimeout time.Duration
@@ -84,11 +85,11 @@ type Config struct {
 	// Hub fans out the store's events. The caller creates the hub, because the store needs it before the Server
 	// exists.
 	Hub *watchcache.Hub
-	// Prefix is kube-apiserver's --etcd-prefix. If it is set, a linearizable read of a resource's root key (such as
-	// /registry/pods) makes the watches of that resource send a progress notification.
+	// Prefix is kube-apiserver's --etcd-prefix, such as /registry. Setting it speeds up kube-apiserver's consistent
+	// reads: when kube-apiserver reads a key such as /registry/pods, the watches on pods report their progress at once.
 	Prefix route.Prefix
-	// Authors, if set, returns the users who may have written v. prev precedes v in the History service's answer, and
-	// may be nil or belong to another key.
+	// Authors, if set, returns the users who may have written the version v. The parameter prev is the version that the
+	// History service listed just before v, or nil. It is not always a version of the same key.
 	Authors func(prev, v *historypb.Version) []*historypb.Author
 
 	// Search implements the Search service. If it is nil, searches are refused.

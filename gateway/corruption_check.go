@@ -12,11 +12,12 @@ import (
 // down would cause endless retries, each reading all keys.
 const maxComparisons = 3
 
-// corruptionMonitor compares the members' data, and raises the CORRUPT alarm for any that differs. It acts only on the
-// leader of core.
+// corruptionMonitor checks that all members have the same data. If a member's data differs, it raises the CORRUPT alarm
+// for that member. Only the leader of the core group performs the checks.
 type corruptionMonitor struct{ *serviceBase }
 
-// run compares the members periodically until ctx ends. Compactions up to checkedRev need no check.
+// run compares the members' data at regular intervals and after each new compaction, until ctx ends. checkedRev is the
+// revision of the last compaction that counts as already checked.
 func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 	always, stopAlways := m.tickEvery(m.cfg.CorruptCheckTime)
 	defer stopAlways()

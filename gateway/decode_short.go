@@ -65,7 +65,7 @@ func (c *codec) unmarshalSharing(b []byte, v any) bool {
 		t := new(shortTxn)
 		f.txn(t)
 		r.Compare, r.Success, r.Failure = t.txn.Compare, t.txn.Success, t.txn.Failure
-	default: // Leave other requests to the codec. They carry no values, so copying them is cheap.
+	default: // Other requests contain no large values, so the regular decoder can copy them cheaply.
 		return false
 	}
 	if f.unsupported {
@@ -97,7 +97,8 @@ type shortOp struct {
 	ofDelete pb.RequestOp_RequestDeleteRange
 }
 
-// fieldDecoder reads a protobuf message one field at a time. Its tags are fixed by etcd's protocol.
+// fieldDecoder reads a protobuf message one field at a time. It hard-codes the field numbers of etcd's requests, which
+// never change.
 type fieldDecoder struct {
 	b []byte
 	// unsupported is set if the message has a field that this file cannot decode.

@@ -10,8 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// This file encodes lists without reflection, because they make up most of the bytes that a server sends. It uses small
-// chunks, each of which is freed as soon as it is sent.
+// This file has a hand-written protobuf encoder for list responses. Their speed matters, because lists make up most of
+// the bytes that a server sends. A response is encoded into many small buffers, so that each buffer can be freed as
+// soon as it is sent.
 
 const (
 	// listChunk is the size of the buffers into which a list response is encoded.
@@ -108,13 +109,15 @@ type alias struct {
 func (w *listWriter) ensureRoom() {
 	if cap(w.b)-len(w.b) < maxVarintFieldBytes {
 		w.flush()
-		// Allocate maxVarintFieldBytes extra, so that the list's last few bytes do not trigger another flush.
+		// The check above always demands maxVarintFieldBytes of free space. Allocate that much more than the list
+		// needs, so that the check passes up to the end of the list.
 		w.chunk = w.pool.Get(min(w.bytesLeft+maxVarintFieldBytes, listChunk))
 		w.b = (*w.chunk)[:0]
 	}
 }
 
-// flush appends the current chunk to w.out, and inserts the uncopied values (w.aliases) at their offsets.
+// flush moves the current chunk to the output, w.out. Large values were not copied into the chunk, but noted in
+// w.aliases. So flush splits the chunk where each such value belongs, and puts the value between the parts.
 func (w *listWriter) flush() {
 	if w.chunk == nil {
 		return

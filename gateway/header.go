@@ -13,8 +13,8 @@ func newHeaders(store Store) headers {
 	return headers{clusterID: st.ClusterID, memberID: st.MemberID, store: store}
 }
 
-// fill sets all fields of h, and returns h. Pass the revision that the store returned with its answer, or 0 for the
-// current revision. Any other revision might belong to a write that clients cannot read yet.
+// fill sets all fields of h, and returns h. A revision of 0 means the current revision. Any other revision must come
+// from the store's answer to the request, so that a header never shows a revision that clients cannot read yet.
 func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader {
 	if revision == 0 {
 		revision = hs.store.Revision()

@@ -107,7 +107,8 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 	return toGRPC(err)
 }
 
-// History serves the versions of keys to an HTTP caller, from this member's state. It returns an error from emit
+// History lets HTTP handlers read the versions of keys. It calls begin once, and then emit for each version that the
+// user (by) may read. It reads only this member's data, which may be stale. If emit fails, History returns that error
 // unchanged.
 func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	req := *r

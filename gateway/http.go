@@ -50,7 +50,8 @@ func (s *Server) initHTTP() {
 	s.http.ConnState = s.mux.ConnState
 	s.http.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: int(min(cfg.MaxConcurrentStreams, math.MaxInt32))}
 
-	// The metrics listeners have extra checks in /readyz and the pages of a Kubernetes component, but no JSON API.
+	// Set up the pages for --listen-metrics-urls. Unlike the client ports, these ports serve no JSON API. They add
+	// /healthz, and their /readyz runs extra checks of the store.
 	s.opsPages = pages.NewMux(etcd)
 	checker.Install(s.opsPages, s.storeChecks()...)
 	checker.InstallHealthz(s.opsPages)

@@ -17,8 +17,9 @@ import (
 // Every call first passes through Server.tap. It then becomes an asyncCall, or passes through Server.unary or
 // Server.stream.
 
-// tap refuses calls with invalid metadata, and calls that require a leader while there is none. It runs on the
-// connection's reader, and must not block.
+// tap checks a call's metadata before the call starts. It refuses the call if the metadata is invalid, or if the client
+// requires a leader and the member has no leader. tap must not block, because it runs on the goroutine that reads the
+// connection.
 func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, error) {
 	m := s.metrics.methods[info.FullMethodName]
 	if m == nil {

@@ -49,7 +49,8 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	return resp, err
 }
 
-// grant creates a lease. If the ID is random, grant tries again after a collision or a leader change, until ctx ends.
+// grant creates a lease. If the client specified no ID, grant picks a random ID. In that case it also retries if the ID
+// is taken or the leader changes, until ctx ends.
 func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	id, lost := r.ID, false
 	for try := 1; ; try++ {
@@ -175,8 +176,8 @@ func (s *leaseServer) keepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliv
 			s.streamFailed(stream.Context(), err, s.failures.receive)
 			return err
 		}
-		// Build the header before renewing. Otherwise the header could show a revision at which the lease is
-		// already gone.
+		// Read the header's revision before renewing. The lease could be revoked just after the renewal, so a revision
+		// read later might wrongly tell the client that the lease was alive at that revision.
 		resp := &pb.LeaseKeepAliveResponse{Header: s.header(0), ID: r.ID}
 		if err := s.checkPermission(stream.Context(), func(by Caller) error { return s.users.CheckRenewal(by, r.ID) }); err != nil {
 			return err

@@ -92,7 +92,8 @@ func (e *listEnd) appendSuffix(b []byte) []byte {
 // rangeChunk is an encoded RangeStreamResponse.
 type rangeChunk struct {
 	buffers mem.BufferSlice
-	// keys and bytes are the number and total size of the chunk's key-value pairs. count is its Count field.
+	// keys is the number of key-value pairs in this chunk, and bytes is their total size. count is the value of
+	// RangeResponse.Count in this chunk.
 	keys, bytes, count int64
 }
 

@@ -26,8 +26,9 @@ type heldVisit struct {
 
 // leave releases the admission seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: a mutex would deadlock, because this method can be re-entered. Visit.Leave resumes other requests. They may
-	// flush this list's connection, which calls [markPool.Put].
+	// NB: use an atomic flag, because leave can call itself indirectly, and a mutex would deadlock. Releasing the seats
+	// runs other requests on this goroutine. They may flush the connection and so finish sending this list, which calls
+	// leave again.
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}
@@ -46,12 +47,13 @@ var _ wireMessage = (*heldAnswer)(nil)
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, false, pool)
-	// End the answer with an empty marker buffer. See [markPool].
-	mark := pool.Get(bufferpool.MinBytes) // The buffer must exceed 1 KiB, or gRPC would not call Put with it.
+	// To learn when the answer has been sent, append an empty buffer. gRPC returns this buffer to its pool after
+	// sending, and that pool (markPool) then releases the seats.
+	mark := pool.Get(bufferpool.MinBytes) // gRPC returns only buffers above 1 KiB to their pool.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
-	// NB: if the connection breaks, gRPC never frees a partly sent message. The timer then releases the admission
-	// seats.
+	// Release the seats after maxHold at the latest. This timer is essential if the connection breaks, because gRPC
+	// then never returns the buffer.
 	h.timer = time.AfterFunc(maxHold, h.leave)
 	return h
 }
@@ -59,8 +61,8 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// markPool is the pool of an answer's last buffer. gRPC calls Put once it has sent that buffer, and Put releases the
-// list's seats.
+// markPool is a buffer pool that detects when a list's answer has been sent. Only the answer's last buffer belongs to
+// this pool. gRPC returns that buffer with Put after sending it, and Put then releases the list's seats.
 type markPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool
@@ -74,7 +76,8 @@ func (p *markPool) Put(b *[]byte) {
 	p.answer.leave()
 }
 
-// heldStream counts the keys and bytes that a RangeStream sends. It gives up the list's CPU slot during each send.
+// heldStream wraps the stream of a RangeStream call, and counts the keys and bytes sent. A send may block on a slow
+// client, so heldStream lets other lists use the call's CPU slot during each send.
 type heldStream struct {
 	grpc.ServerStream
 	heldVisit

@@ -49,8 +49,9 @@ type retryingKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
 func (kv retryingKV) Txn(ctx context.Context) clientv3.Txn {
-	// NB: as in etcd, a cancelled transaction may leave the caller's key in the queue of waiters. Deleting it later is
-	// unsafe, because the caller may have retried with the same key.
+	// NB: a client waits for a lock or an election by creating a key. If ctx is cancelled during that transaction, the
+	// key may be left behind, as in etcd. Do not clean it up later: the client may have retried, and be using the same
+	// key again.
 	return &retryingTxn{Txn: kv.KV.Txn(ctx)}
 }
 
@@ -66,7 +67,8 @@ type retryingTxn struct {
 
 // If implements clientv3.Txn.
 func (t *retryingTxn) If(cs ...clientv3.Cmp) clientv3.Txn {
-	// A transaction that joins the queue checks only that a key does not exist.
+	// Recognize the transaction with which a client starts to wait for a lock or an election. Its only condition is
+	// that the client's key does not exist yet (CreateRevision == 0).
 	if len(cs) == 1 {
 		c := cs[0].GetCompare()
 		created, ok := c.TargetUnion.(*pb.Compare_CreateRevision)
@@ -111,7 +113,8 @@ func asCaller[R any](
 	return r, callError(ctx, err)
 }
 
-// callError converts an error of the etcd client for the gRPC caller. bound is the context from callAs.
+// callError converts an error from the server's internal etcd client into the gRPC error to answer with. The parameter
+// bound is the context of the failed call. It tells whether the call failed because the server is stopping.
 func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped

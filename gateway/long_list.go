@@ -29,8 +29,8 @@ const maxInMemoryBytes = 256 << 10
 // grpcDefaultLimit is the default message size limit of gRPC clients. etcd's clients accept 2 GiB.
 const grpcDefaultLimit = 4 << 20
 
-// errPaddingExceedsLimit means that padding alone might push an answer over grpcDefaultLimit. Such an answer is built
-// in memory, without padding.
+// errPaddingExceedsLimit means that a list must be built in memory instead of being sent in parts. A list that is sent
+// in parts is padded to its estimated size, and the padding could push this list over grpcDefaultLimit.
 var errPaddingExceedsLimit = errors.New("gateway: the padded range response would exceed " +
 	"gRPC's default message size limit")
 
@@ -181,8 +181,8 @@ func (l *longList) finish() error {
 // appendSuffix appends the fields that follow the padding.
 func (l *longList) appendSuffix(b []byte) []byte {
 	if l.end.count == 0 {
-		// Write even a zero Count. The padding consists of dummy Counts, and the client keeps the last one that it
-		// reads.
+		// Protobuf normally omits a zero field, but this Count must be written. The padding before it consists of dummy
+		// Count fields, and the real Count has to come last to override them.
 		return append(b, rangeCount, 0)
 	}
 	return l.end.appendSuffix(b)

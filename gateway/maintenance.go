@@ -60,7 +60,8 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	s.defragmented.Do(func() {
 		s.log.Info("the store needs no defragmentation; Defragment only waits until the last compaction has finished")
 	})
-	// Scripts that recover from NOSPACE disarm the alarm after Defragment, so the space must be free by then.
+	// Wait until the last compaction has freed its space. Recovery scripts compact, defragment and then disarm the
+	// NOSPACE alarm, so they expect the space to be free when Defragment returns.
 	if err := s.store.CompactWait(ctx, s.store.Compacted()); err != nil {
 		return nil, toGRPC(err)
 	}

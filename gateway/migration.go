@@ -28,8 +28,9 @@ import (
 const (
 	// finishedRow is the row of member.MirrorTable that describes the last finished migration.
 	finishedRow = "finished"
-	// maxMirrorBytes limits the size of one batch of a Mirror stream, and therefore of one revision. It must be
-	// less than peer.MaxPayloadBytes, because a batch may be forwarded to the sequencer.
+	// maxMirrorBytes limits the size of one batch of changes that a migration sends. All changes of a revision must fit
+	// into one batch. The limit must be below peer.MaxPayloadBytes, because a member may forward the batch to the
+	// sequencer.
 	maxMirrorBytes = 32 << 20
 	// maxMirrors limits the concurrent Mirror streams, to bound their memory. A migration uses one stream, but may
 	// reconnect before the server notices that the old stream is broken.
@@ -59,11 +60,12 @@ func newMigrationServer(base *serviceBase, q *quota) *migrationServer {
 type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
-	// Base is the compacted revision of the migration's first snapshot. It must not change: older versions of
-	// "pebbledash migrate" cannot cross a gap (see GapEnd), and rely on Base to detect one.
+	// Base is the revision at which the source cluster was compacted when the migration took its first snapshot. Never
+	// update it: older releases of "pebbledash migrate" use it to notice that the source has been compacted since, and
+	// that they cannot continue.
 	Base int64 `json:"base"`
-	// GapEnd is the end of the most recent gap, or 0 if there was none. A gap is a range of revisions that the source
-	// cluster compacted before they were copied. Versions below GapEnd may be missing.
+	// GapEnd is set if the source cluster compacted some revisions before the migration could copy them. It is the
+	// revision of the latest such compaction. This cluster may lack versions below that revision.
 	GapEnd int64 `json:"gapEnd,omitempty"`
 	// Empty is set once Begin has verified that this cluster holds no data. Only then may copying start.
 	Empty bool `json:"empty,omitempty"`
@@ -71,7 +73,7 @@ type migration struct {
 	Revision int64 `json:"revision,omitempty"`
 }
 
-// migrations is one decoded version of [member.MirrorTable].
+// migrations holds the decoded contents of [member.MirrorTable], the table in which the cluster records its migrations.
 type migrations struct {
 	version int64
 	// running is the migration in progress, or nil.
@@ -195,8 +197,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		if m.running.Empty {
 			return nil
 		}
-		// Earlier writes may still be in flight. Use an empty Mirror as a barrier, then check again that the cluster is
-		// empty.
+		// A client's write from just before the migration began may still be in flight. Wait for such writes by sending
+		// a no-op write after them. Then check again that the cluster is empty.
 		if _, err := s.store.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision}, member.TableVersion{}); err != nil {
 			return err
 		}
@@ -405,8 +407,8 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 			err = status.Error(codes.ResourceExhausted, "pebbledash: not enough free quota: "+why)
 		}
 		if err == nil {
-			// The users take effect at once, so from here on a retry needs the credentials of the source's
-			// administrator.
+			// Importing the source cluster's users changes the valid logins at once. If a later step fails, the client
+			// must log in as the source cluster's administrator to retry.
 			err = s.importUsers(ctx, r.Users)
 		}
 		if err != nil {

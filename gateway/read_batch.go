@@ -12,7 +12,8 @@ import (
 // readDelayLimit bounds how long a read waits for earlier reads in its batch, which may need the disk.
 const readDelayLimit = time.Millisecond
 
-// A batchReader answers readBatches. It reuses one goroutine, because growing a new stack takes as long as a read.
+// A batchReader answers batches of reads on a long-lived worker goroutine. A new goroutine for each batch would have to
+// grow its stack first, which takes as long as a read itself.
 type batchReader struct {
 	// work passes a batch to the worker goroutine. A send succeeds only if the worker is idle.
 	work chan *readBatch
@@ -45,16 +46,16 @@ func (r *batchReader) run(b *readBatch) {
 	}
 }
 
-// A readBatch is a list of single-key reads. One goroutine answers them in order, and another takes over after
-// readDelayLimit.
+// A readBatch is a list of single-key reads that one goroutine answers in order. If this takes longer than
+// readDelayLimit, a new goroutine takes over the remaining reads, so that one slow read does not hold them up.
 type readBatch struct {
 	reads []*asyncCall
 	next  atomic.Int64
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff collects the queued calls that got an admission seat when a read of this batch finished.
-	// [readBatch.notify] wakes them.
+	// handoff collects the calls that [readBatch.notify] has to wake. Each of them was waiting for a seat, and has
+	// received the seat of a finished read.
 	handoff admission.Handoff
 }
 
@@ -92,7 +93,8 @@ func (b *readBatch) notify() {
 	handoff.Notify()
 }
 
-// takeOver sends the finished answers of a slow batch, and runs its remaining reads.
+// takeOver continues a batch whose goroutine is taking too long. It sends the answers that are ready, and then runs the
+// reads that have not started yet.
 func (b *readBatch) takeOver() {
 	for _, c := range b.reads[:min(b.next.Load(), int64(len(b.reads)))] {
 		c.call.Flush()

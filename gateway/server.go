@@ -39,9 +39,9 @@ type Server struct {
 	mux *connmux.Mux
 	// grpc serves clients.
 	grpc grpcServer
-	// inner serves loopback calls, and gRPC calls that arrive through net/http. It does not limit streams, because
-	// waiting Lock calls could exhaust any limit. Its load is still bounded, because the clients' original calls are
-	// limited.
+	// inner serves the calls that the server makes to itself, and gRPC calls that arrive through net/http. It allows
+	// any number of concurrent streams, because calls that wait for a lock could otherwise use them all up. This is
+	// safe, because each call stems from a client's request, and those requests are limited.
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server
@@ -112,7 +112,8 @@ func New(cfg Config, store Store) *Server {
 	return s
 }
 
-// QuotaReached reports whether a NOSPACE alarm is raised. Deletes and compactions should then not be delayed.
+// QuotaReached reports whether a NOSPACE alarm is raised. During this alarm, admission control favours deletes and
+// compactions, because they free space.
 func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
 
 // IsCorrupt reports whether a CORRUPT alarm is raised, for any member.

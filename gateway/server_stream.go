@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
 
-// leaderlessTimeouts is how many election timeouts may pass without a leader before the streams that require one are
-// ended. Streams get this grace period because restarting them is costly.
+// leaderlessTimeouts is how long the member may be without a leader, in election timeouts, before it ends the streams
+// opened with etcd's "require leader" option. It waits because reopening streams is costly for clients.
 const leaderlessTimeouts = 3
 
 // stream is the gRPC interceptor for streaming calls. It keeps its state on the heap, so that the stack of an idle
@@ -132,7 +132,8 @@ func (l *leaderStreams) end() {
 	clear(l.streams)
 }
 
-// monitorLeader ends the streams that require a leader whenever there has been none for too long.
+// monitorLeader checks periodically that the member has a leader. After too long without a leader, it ends the streams
+// that clients opened with etcd's "require leader" option.
 func (s *Server) monitorLeader() {
 	ticker := s.clock.NewTicker(s.cfg.ElectionTimeout)
 	defer ticker.Stop()

@@ -61,7 +61,8 @@ type stallGuard struct {
 	method  string
 	// left is how much longer the call may wait for its client to read or send.
 	left time.Duration
-	// stopping ends the wait when the server stops. It is nil if the call may finish during a graceful stop.
+	// stopping is closed when the server begins to stop, which aborts the call. It is nil for calls that the server
+	// allows to finish first.
 	stopping <-chan struct{}
 }
 
@@ -102,7 +103,7 @@ func (g *stallGuard) wait(fn func() error) error {
 	start := g.monitor.clock.Now()
 	timer := g.monitor.clock.NewTimer(g.left)
 	defer timer.Stop()
-	// After a timeout, this goroutine stays blocked in fn. gRPC unblocks it when the handler returns.
+	// This goroutine does not leak after a timeout: the handler then returns, gRPC closes the stream, and fn fails.
 	go func() { done <- fn() }()
 	select {
 	case err := <-done:

@@ -16,8 +16,9 @@ import (
 
 // Store is the part of *member.Member that the gateway uses. All methods may be called concurrently.
 type Store interface {
-	// Do runs a write, and returns when it is applied on this member. If the request was checked against a table that
-	// has since changed, Do has no effect and returns evaluate.ErrRecordsChanged.
+	// Do runs a write, and returns when it is applied on this member. The parameter checked is the version of the
+	// table, such as the users, against which the caller checked the request. If that table has changed since, Do
+	// writes nothing and returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
 	// NewWriteBatch returns a batch that submits writes without blocking. Call ObserveWrite or ObserveAbandonedWrite
 	// for each write that it accepts.

@@ -18,8 +18,10 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 )
 
-// Only unary calls and RangeStream are traced, because other streams live as long as their clients. A call records its
-// steps in a tracing.Request, and the intervals between them become child spans.
+// This file creates OpenTelemetry traces. A traced call records when it passes each step, such as "queued" and
+// "admitted". The periods between the steps become child spans of the call's span.
+//
+// Only unary calls and RangeStream are traced. Other streams, such as watches, stay open too long for a useful trace.
 
 // tracer creates the spans of calls. A nil tracer means that tracing is off.
 type tracer struct {
@@ -78,8 +80,9 @@ func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tr
 
 const million = 1_000_000
 
-// isUnsampled reports whether a traceparent header marks the call as not sampled. It saves parsing the header in this
-// common case.
+// isUnsampled reports whether a W3C traceparent header says that the client is not tracing this call. That case is
+// common, so isUnsampled avoids a full parse and looks at the "sampled" flag directly: the lowest bit of the last hex
+// digit.
 func isUnsampled(parent string) bool {
 	const version, length = "00-", 55
 	return len(parent) == length && strings.HasPrefix(parent, version) && strings.IndexByte("02468ace", parent[length-1]) >= 0
@@ -102,7 +105,8 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 // childSpans lists the phases of a call that get their own spans.
 var childSpans = []struct {
 	name string
-	// from and to are the steps that can start and end the span, in order of preference.
+	// from lists the steps that can start the span, and to lists the steps that can end it. A call may skip steps, so
+	// the span uses the first step in each list that the call has passed.
 	from, to []tracing.Step
 }{
 	{"queue", []tracing.Step{tracing.Queued}, []tracing.Step{tracing.Admitted}},
@@ -134,7 +138,9 @@ func (c *tracedCall) end(err error) {
 			to = now
 		}
 		if to.Before(from) {
-			continue // Skip the commit span if the entry was committed before this member logged it.
+			// Skip a span that would end before it starts. This happens if the other members commit an entry before
+			// this member has written it to its own log.
+			continue
 		}
 		_, span := c.tracer.tracer.Start(c.ctx, s.name, trace.WithTimestamp(from))
 		if !ok {

@@ -32,8 +32,8 @@ type Config struct {
 	From, To int
 	// Key returns key i.
 	Key func(i int) []byte
-	// Stride makes a transaction put the keys i, i+Stride, i+2*Stride and so on; 0 means 1. For example, if Key
-	// alternates between pods and nodes, a Stride of 2 puts only pods or only nodes in each transaction.
+	// Stride is the distance between the keys that are put in one transaction. With a Stride of 2, one transaction puts
+	// keys 0, 2, 4 and so on, and another puts keys 1, 3, 5. The default is 1.
 	Stride int
 	// Value returns the value of key i, of about ValueBytes bytes. If Value is nil, values are random.
 	Value      func(i int) []byte

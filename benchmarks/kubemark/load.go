@@ -128,12 +128,13 @@ type activity struct {
 	do       func(ctx context.Context, n int)
 }
 
-// activities returns the actions that make up the steady load. Scaling and rollouts each create pods at half of l.rate.
+// activities returns the actions that make up the steady load. Together they create l.rate pods per second: half by
+// scaling deployments, and half by rollouts.
 func (l *load) activities() []activity {
 	pods := func(n int) time.Duration { return time.Duration(float64(n) / (l.rate / 2) * float64(time.Second)) }
 	const more = 5
 	return []activity{
-		{pods(more) / 2, l.scale}, // Halve the interval, because l.scale alternates between adding and removing pods.
+		{pods(more) / 2, l.scale}, // Only every second call of l.scale adds pods, so call it twice as often.
 		{pods(podsPerDeployment), l.roll},
 		{50 * time.Millisecond, l.event},
 		{100 * time.Millisecond, l.configMaps},

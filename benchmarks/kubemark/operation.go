@@ -31,7 +31,7 @@ var operations = map[string]operation{
 type step struct {
 	name   string
 	took   time.Duration
-	failed int // the number of calls that failed from this step's start until the next step or the load's end
+	failed int // failed counts the API calls that failed during this step or in the pause after it.
 }
 
 // step runs and times one step of an operation.
@@ -40,7 +40,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// To count only this step's failures, start at minus the current total. settleFailures adds the later total.
+	// A step's failure count is the total after the step minus the total before it. Store the negative part now;
+	// settleFailures adds the other part later.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -74,7 +75,8 @@ func (t *turn) settleFailures() {
 	}
 }
 
-// operate runs the operation that -during names, a quarter of the way into the steady load.
+// operate waits until a quarter of the steady load's time has passed. It then runs the operation chosen with the
+// -during flag, such as a rolling restart.
 func (t *turn) operate(ctx context.Context) error {
 	if t.plan.during == "" {
 		return nil

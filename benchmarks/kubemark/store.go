@@ -38,7 +38,7 @@ type store struct {
 	mu sync.Mutex
 	// stoppedUsage is the total usage of the processes that have been stopped.
 	stoppedUsage process.Usage
-	// stoppedPeak holds, for each member, the peak memory of its processes that have been stopped.
+	// stoppedPeak remembers each member's peak memory use from before the member was last stopped.
 	stoppedPeak [maxMembers]int64
 }
 

@@ -134,7 +134,8 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// Finish the steady phase, but run for at least a quarter of its length after the operation.
+		// Stop the load when its planned duration is over. If the operation ended late, keep the load running for a
+		// quarter of that duration from now, to observe the recovery.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}

@@ -340,7 +340,8 @@ func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time
 	for {
 		t, err := one.kv.Txn(ctx, requests.Update(o.key, mod, value(o.version), 0))
 		if err != nil {
-			// If the write took effect anyway, the next one conflicts and corrects o.mod.
+			// The write may have been applied despite the error, which leaves o.mod out of date. That is harmless: the
+			// next update gets a conflict, and retries with the current revision.
 			return 0, err
 		}
 		if t.Succeeded {
@@ -434,7 +435,8 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// The server was already compacted through another address.
+		// Several addresses may lead to the same server. The transaction succeeds only once per server, so a failure
+		// means that this server is already compacted.
 		if !t.Succeeded {
 			continue
 		}

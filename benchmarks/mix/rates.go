@@ -17,7 +17,8 @@ const (
 	Grant    Kind = "lease grant"
 	Count    Kind = "count"
 	Health   Kind = "health"
-	// Watched is the Kind for watch events. An event's latency is measured from when its write was due.
+	// Watched stands for the delivery of a watch event. Its latency runs from the scheduled time of a write until the
+	// write's event arrives.
 	Watched Kind = "event delivered"
 )
 
@@ -38,7 +39,8 @@ const (
 
 	// nodePeriod is how often a node renews its lease, in seconds.
 	nodePeriod = 10
-	// minPerSecond is the lowest rate of Bare and Progress requests, which even an idle cluster sends.
+	// minPerSecond is the minimum rate of requests for the current revision, and of requests for watch progress.
+	// kube-apiserver sends both regardless of load.
 	minPerSecond = 1
 )
 

@@ -78,7 +78,8 @@ func (w *watcher) follow() error {
 			w.eventArrival[mod] = now
 		}
 		if len(mods) == 0 {
-			// One progress notification answers all pending requests, because kube-apiserver needs only its revision.
+			// A response without events is a progress notification. Count it as the answer to all pending progress
+			// requests, because they all ask for the same thing: the current revision.
 			for _, due := range w.progressDue {
 				w.progress.Took(due, now.Sub(due))
 			}

@@ -27,7 +27,7 @@ const (
 	valueOffsets = 1 << 16
 	// keyStep is a prime, which spreads the puts over all keys.
 	keyStep = 7919
-	// farOff is longer than any run. RunUntil schedules puts for this long, so that only its context stops them.
+	// farOff stands for "forever". RunUntil uses it as the duration of a run that is ended by its context.
 	farOff = 24 * time.Hour
 )
 

@@ -7,8 +7,8 @@ import (
 	"os/exec"
 )
 
-// Attach returns a Server that only reads the resource usage of an existing process. The process's data must be in
-// dir/data. The caller stops the process.
+// Attach wraps a running process in a Server, so that its resource usage can be measured. The Server must be used for
+// nothing else, and the caller must stop the process itself. The process must keep its data in dir/data.
 func Attach(pid int, dir string) (*Server, error) {
 	p, err := os.FindProcess(pid)
 	if err != nil {

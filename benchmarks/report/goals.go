@@ -15,17 +15,18 @@ type Goal struct {
 	What string
 	// Modes are the benchmark modes that measure the goal. The latest result of any of them counts.
 	Modes []string
-	// Sheet, Row, Peer and Metric locate the measurement in the results. They name its table, row, server and column.
+	// These fields select one number in the results: Sheet is the table, Row the row, Peer the server, and Metric the
+	// column.
 	Sheet, Row, Peer, Metric string
-	// Bound is the highest acceptable ratio of the measurement to its baseline (see Against). AtLeast and Absolute
-	// change this meaning.
+	// Bound is the limit that the measurement must meet. By default it is an upper limit, relative to a baseline: 0.5
+	// means "at most half of the baseline".
 	Bound float64
 	// AtLeast is set if the goal's Bound is a lower limit instead of an upper limit.
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself, without dividing it by a baseline.
 	Absolute bool
-	// Against names another row of the same server as the baseline. If it is empty, the baseline is the same row of the
-	// last server (record.File.Last).
+	// Against selects the baseline. If it names a row, the server is compared with its own result in that row. If it is
+	// empty, the server is compared with the reference server, which is the last one listed in the run.
 	Against string
 }
 

@@ -15,7 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// section is a part of the page, with one chart per metric. Each chart combines the tables named in section.sheets.
+// section is a titled part of the report page. It has one chart for each of its metrics. The data comes from the result
+// tables that the sheets field names.
 type section struct {
 	title, text string
 	sheets      []string

@@ -33,8 +33,9 @@ const (
 type client struct {
 	kv     pb.KVClient
 	random *rand.Rand
-	values []byte // random bytes from which client.value slices each value
-	// keys holds one key buffer for each of the load's key prefixes. setKey overwrites a buffer's last keyDigits bytes.
+	values []byte // values is a buffer of random bytes. Each value that the client writes is a slice of it.
+	// keys holds one reusable buffer for each key prefix. A buffer contains the prefix followed by a number, which is
+	// overwritten for each request.
 	keys [][]byte
 	// key is the buffer that setKey wrote last.
 	key []byte
@@ -86,7 +87,7 @@ func (c *client) setFolders(l Load, name string) {
 	}
 }
 
-// setKey sets c.key to key i. Consecutive values of i cycle through the key prefixes in c.keys.
+// setKey builds key number i in c.key: a prefix, followed by i with leading zeros. The prefix is chosen round-robin.
 func (c *client) setKey(i int) {
 	c.key = c.keys[i%len(c.keys)]
 	var digits [20]byte

@@ -17,8 +17,8 @@ type Load struct {
 	valueBytes int
 	// keys is the number of keys in a put or get load; 0 means the default.
 	keys int
-	// folder is the last directory in each key's path. If folder is empty, reads use readFolder, and puts use
-	// Load.Name.
+	// folder is the part of a key before its number, as in /registry/benchmark/<folder>/00000042. It defaults to "read"
+	// for gets, and to the load's name for puts.
 	folder string
 	// resources lists the Kubernetes resources that the keys are spread over. If it is empty, all keys share one
 	// resource.
@@ -71,7 +71,7 @@ var Large = []Load{
 	{Name: "put16k", Title: "put, 16 KiB", Writes: true, kind: put, valueBytes: 16 << 10},
 }
 
-// Huge are loads that run only if -loads names them.
+// Huge lists the loads with the largest values. They run only if the user selects them with the -loads flag.
 var Huge = []Load{
 	{Name: "put100k", Title: "put, 100 KiB", Writes: true, kind: put, valueBytes: 100 << 10},
 	{Name: "put1m", Title: "put, 1 MiB", Writes: true, kind: put, valueBytes: 1 << 20},
@@ -90,7 +90,7 @@ type Population struct {
 // Resource returns the name of resource number i.
 func Resource(i int) string { return fmt.Sprintf("resource%02d", i) }
 
-// populated is the path segment that all keys of a [Population] have before their number.
+// populated names the folder that holds the keys of a [Population], as in /registry/benchmark/population/00000042.
 const populated = "population"
 
 // Key returns key i.

@@ -52,9 +52,10 @@ type spanReport struct {
 	ClusterID string `json:"cluster_id"`
 	// Covered is true for a period that can be restored, and false for a gap between such periods.
 	Covered bool `json:"covered"`
-	// From is the first point of a period. For a gap, it is the last restorable point before the gap.
+	// From is where the period or gap begins. A gap begins where the previous period ends.
 	From backup.Point `json:"from"`
-	// To is the last point of a period. For a gap, it is the next restorable point, or else the end of the line.
+	// To is where the period or gap ends. A gap ends where the next period begins. If no period follows, the gap ends
+	// at the last stored change.
 	To backup.Point `json:"to"`
 }
 

@@ -160,8 +160,9 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	err = withScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
 		return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
 			if want.Compacted < restored.Compacted() {
-				// Like etcd, a member that was compacted at exactly p.Revision still hashes the compacted versions. The
-				// restored data lacks them.
+				// The cluster's hash includes old versions that are compacted away in the backup, so the hashes cannot
+				// match. This happens if the cluster was compacted at exactly p.Revision: like etcd, it then returns
+				// the hash from before that compaction.
 				return fmt.Errorf("cannot compare hashes at revision %d, because the cluster was compacted at exactly "+
 					"that revision; write any key to the cluster, take a new backup, and try again", p.Revision)
 			}

@@ -12,28 +12,31 @@ import (
 
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// minHeadroom is the lower limit. It accounts for much of a small member's memory.
+	// minHeadroom is the smallest headroom. Raising it noticeably increases the memory use of a member with little
+	// data.
 	minHeadroom = 24 << 20
 	// The headroom is at least 1/minShare of the live heap.
 	minShare = 8
-	// The headroom is at most the live heap plus extraHeadroom.
+	// extraHeadroom sets the upper limit: the headroom may exceed the size of the live heap by at most this much.
 	extraHeadroom = 128 << 20
 	// The GC percentage is computed as if the live heap held at least minLiveBytes.
 	minLiveBytes = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
-	// calmTime is how long the GC must stay below calmRate and calmMarking before the headroom is halved.
+	// calmTime is how long the garbage collector must have had little work before the headroom is halved.
 	calmTime = 5 * time.Second
 	// busyRate and calmRate are in collections per second. Above busyRate, the headroom doubles.
 	busyRate, calmRate = 4.0, 1.0
-	// busyMarking and calmMarking are in bytes marked per second. Above busyMarking, the headroom doubles.
+	// The garbage collector counts as busy if it marks more than busyMarking bytes of live heap per second. To count as
+	// calm, it must mark less than calmMarking.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 
-// pacer chooses the heap's headroom. It is not safe for concurrent use.
+// pacer chooses the headroom: how far the heap may grow between two garbage collections. It is not safe for concurrent
+// use.
 //
-// By default, Go lets the heap double between collections. A large heap then wastes memory. A small heap is collected
-// too often, which keeps shrinking goroutine stacks and costs a third of a read's CPU time.
+// Go's default lets the heap double. For a large heap, this wastes memory. For a small heap, it causes frequent
+// collections, which cost a third of the CPU time of a read.
 type pacer struct {
 	headroom, live uint64
 	// elapsed is the time since the headroom was last set.
@@ -47,7 +50,8 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	p.elapsed += elapsed
 	p.collections += collections
 	p.live = live
-	// One collection is too small a sample, so raise the headroom only after two.
+	// Double the headroom if the garbage collector is busy, and halve it if the collector is calm. Doubling requires at
+	// least two collections, because a single one says little about the rate.
 	seconds := max(p.elapsed, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds
@@ -59,7 +63,8 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
-	// minLiveBytes avoids a huge percentage for a tiny heap, which may grow large before the next sample.
+	// Convert the headroom to a percentage of the live heap. Count a tiny heap as minLiveBytes, because a huge
+	// percentage would waste much memory if the heap suddenly grew.
 	return int(max(p.headroom, p.headroomFloor()) * 100 / max(live, minLiveBytes))
 }
 

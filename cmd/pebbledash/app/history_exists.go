@@ -14,9 +14,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history has any key in t. It returns true if the user is not allowed to check.
+// mayExist reports whether the history contains any key of the range t. If the user lacks permission to look, it
+// assumes that a key exists.
 //
-// If nothing is found in an incomplete history, hint is a note to append to the error message.
+// A key may be missing only because the history does not reach back far enough. In that case, hint explains this to the
+// user.
 func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *hr, errors.New("found")
 	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
@@ -35,7 +37,8 @@ func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {
-		// An unknown resource may belong to an aggregated API server. Accept it if the history has any of its objects.
+		// A resource that is neither built in nor defined by a CRD is probably a typo. But it could belong to an
+		// aggregated API server, so accept it if the history contains objects of that resource.
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsBuiltin(path) {
 			all := prefixTarget(prefix.Join(path) + "/")
 			if own := prefix.ResourcePath([]byte(t.key)); own != nil && !t.isCustom {
@@ -62,8 +65,8 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 	return nil
 }
 
-// checkObjects writes a note for each named object that is missing from the history. It fails if every target is a
-// missing object.
+// checkObjects checks that the objects that the user asked for by name are in the history. It writes a note about each
+// missing object. If nothing is left to show, it returns an error instead.
 func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string

@@ -70,8 +70,8 @@ type kubeHistory struct {
 	client rest.Interface
 	params runtime.ParameterCodec
 	prefix route.Prefix
-	// rejectOldMembers makes requests fail on members of older releases, which silently drop an object's unknown
-	// fields.
+	// rejectOldMembers makes a request fail if the answering member runs an older release. Such a member omits the
+	// object fields that it does not know, so an undo based on its answer would lose data.
 	rejectOldMembers bool
 }
 
@@ -103,7 +103,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		}
 	}
 	if k.rejectOldMembers {
-		// To make old members fail, send FieldChanged even if it is false. They reject that selector.
+		// Members of older releases may return objects with fields missing, so their answers must not be used. They
+		// reject the FieldChanged selector, so always sending it turns their answers into errors.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}
@@ -137,8 +138,10 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 	return nil
 }
 
-// resourceOf returns the name of t's resource for a field selector. If the server would mistake the start of the API
-// group for a version, resourceOf inserts "v1": widgets.v2.example.com becomes widgets.v1.v2.example.com.
+// resourceOf returns the name of t's resource, for use in a field selector.
+//
+// Some names are ambiguous. In widgets.v2.example.com, "v2" may be part of the API group, but the server would read it
+// as the API version. For such a group, resourceOf adds an explicit version: widgets.v1.v2.example.com.
 func (k *kubeHistory) resourceOf(t *target) string {
 	exact, err := objects.PathOfStored(t.resource)
 	parsed, _ := route.PathOf(objects.Resource(t.resource))

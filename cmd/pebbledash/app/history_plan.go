@@ -88,8 +88,8 @@ func (u *undoRun) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 	return plan, plan.Resolve(u.cmd.Context(), func(done, total int) { bar.set("asking kube-apiserver", done, total) })
 }
 
-// checkSelection fails if the selection matched no object at the requested moment. A typo must not look like a lack of
-// changes.
+// checkSelection returns an error if the user's arguments and label selector match no object at the requested moment.
+// Without this check, a user who made a typo would be told that there is nothing to undo.
 func (u *undoRun) checkSelection() error {
 	ask, found := *u.history, errors.New("found")
 	ask.to, ask.onlyChanged = ask.from, false

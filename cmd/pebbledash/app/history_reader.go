@@ -63,14 +63,15 @@ func (f *historyFlags) usesAPIServer() bool {
 // target is a range of keys that a command reads.
 type target struct {
 	key, end string
-	// namespace, if set, limits the target's keys to the Namespace object of that name and the objects in it.
+	// namespace, if set, narrows the range to one Kubernetes namespace: its contents and the Namespace object itself.
 	namespace string
 	// fallback, if not nil, is the key range to read instead if no versions are found in this one.
 	fallback *target
 	// isCustom is set if the resource may be a custom resource. Its name must then be looked up among the
 	// CustomResourceDefinitions.
 	isCustom bool
-	// hasCRD is set if the resource has a CRD. It is a guess if the user cannot read CRDs.
+	// hasCRD is set if a CRD defines the resource. If the user lacks permission to read CRDs, a name such as
+	// widgets.example.com is assumed to have a CRD.
 	hasCRD bool
 	// explicit is set if the user named a resource or a key, rather than whole namespaces.
 	explicit bool
@@ -88,8 +89,9 @@ func prefixTarget(path string) target {
 	return target{key: path, end: path[:len(path)-1] + "0", explicit: true}
 }
 
-// targets parses a command's arguments: keys, or resources and objects as in kubectl. Without arguments it selects
-// whole namespaces.
+// targets converts a command's arguments into the key ranges to read. An argument is an etcd key, or a name as in
+// kubectl, such as "pods" or "pods/web". Without arguments, targets selects everything in the namespaces that
+// --namespace or --all-namespaces specify.
 func (f *historyFlags) targets(args []string) (all []target, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {
@@ -185,7 +187,8 @@ func objectKeyTarget(prefix route.Prefix, key string) target {
 	return t
 }
 
-// namesOf returns the object names that follow the resource in args, as in kubectl. It rejects ambiguous names.
+// namesOf returns the object names in kubectl-style arguments: "pods a b" gives a and b. It returns an error if a name
+// could also mean a built-in resource type.
 func namesOf(args []string) ([]string, error) {
 	resource, names := args[0], args[1:]
 	if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/,") }) {
@@ -237,7 +240,7 @@ func (t *target) setResource(resource string) {
 	}
 }
 
-// String describes the target for messages.
+// String returns a description for the user, such as "pods/web in namespace shop".
 func (t *target) String() string {
 	text := t.key
 	switch {
@@ -305,7 +308,8 @@ type historyReader struct {
 	onlyChanged bool
 	// withAuthors asks the server for the users who wrote each version.
 	withAuthors bool
-	// from and to bound the time range to read. The first response pins them to revisions.
+	// from and to bound the time range to read. After the first response they are replaced by exact revisions, so that
+	// later requests read the same range.
 	from, to *historypb.Moment
 	head     *historypb.Head
 }
@@ -383,7 +387,9 @@ func (hr *historyReader) resolveCustomResource(f *historyFlags, t *target) error
 	isNamed := strings.Contains(t.resource, ".")
 	switch {
 	case isForbidden(err) && isNamed:
-		t.hasCRD = true // The user cannot read CRDs, so assume that t.resource has the form plural.group.
+		// The user lacks permission to read CRDs, but gave a full name such as widgets.example.com. Trust that its CRD
+		// exists.
+		t.hasCRD = true
 		return nil
 	case (isForbidden(err) || err == nil && len(all) == 0) && objects.IsBuiltin(objects.Resource(t.resource)):
 		return f.checkNamed(objects.ScopeOf(objects.Resource(t.resource)), t.object)
@@ -414,7 +420,8 @@ func isForbidden(err error) bool {
 	return status.Code(err) == codes.PermissionDenied || apierrors.IsForbidden(err)
 }
 
-// definitions returns the custom resource types that have had the given name since hr.from.
+// definitions searches the history of CRDs for the custom resources that match name. It includes every CRD that existed
+// at some time between hr.from and now.
 func (hr *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
 	prefix, err := route.ParsePrefix(f.etcdPrefix)
 	if err != nil {

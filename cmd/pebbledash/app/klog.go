@@ -12,7 +12,8 @@ import (
 // routeKlog sends the logs of Kubernetes' libraries and of gRPC to logger. It affects the whole process.
 func routeKlog(logger *slog.Logger) {
 	klog.SetSlogLogger(slog.New(libraryHandler{logger.Handler()}))
-	// Some of gRPC's errors are only a client's mistake, so use LevelInfo, which libraryHandler lowers to debug.
+	// Show gRPC's errors only in the debug log, because some are merely a client's mistake. libraryHandler turns
+	// LevelInfo into the debug level.
 	errs := slog.NewLogLogger(libraryHandler{logger.Handler()}, slog.LevelInfo)
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
@@ -45,7 +46,7 @@ func (h libraryHandler) Enabled(ctx context.Context, level slog.Level) bool {
 func (h libraryHandler) Handle(ctx context.Context, r slog.Record) error {
 	r.Level = libraryLevel(r.Level)
 	if r.Message == retryMessage {
-		// This message repeats on every retry. If a file cannot be loaded, gateway/serving reports that itself.
+		// Lower this message to the debug level, because it repeats on every retry and would flood the log.
 		if r.Level = slog.LevelDebug; !h.Handler.Enabled(ctx, r.Level) {
 			return nil
 		}

@@ -145,7 +145,8 @@ func newTextLogHandler(w io.Writer, level slog.Level) *textLogHandler {
 			// Drop the built-in level and message: textLogHandler.Handle prints them at the start of the line.
 			ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 				_, isLevel := a.Value.Any().(slog.Level)
-				// Keep a caller's own "msg" attribute. Handle leaves the built-in one empty.
+				// Two attributes can have the key "msg": slog's built-in message, and an attribute that the caller
+				// added. Recognize the built-in message by its value, which Handle always leaves empty.
 				isMessage := a.Key == slog.MessageKey && a.Value.Kind() == slog.KindString && a.Value.String() == ""
 				if len(groups) == 0 && (a.Key == slog.LevelKey && isLevel || isMessage) {
 					return slog.Attr{}

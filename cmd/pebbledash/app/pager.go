@@ -80,8 +80,8 @@ func colour(text, code string) string {
 	return style(code) + text + style(uncoloured)
 }
 
-// output passes the command's output stream to the write callback. The stream is buffered and escaped, and uses a pager
-// on a terminal. A closed pipe is not an error.
+// output calls write with a buffered writer for the command's output. The writer escapes control characters. On a
+// terminal, the text is shown in a pager. If the reader quits early, as "head" does, output reports no error.
 func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) error {
 	to := terminal.Raw(cmd.OutOrStdout())
 	withColours := func(out *terminal.Writer) error {
@@ -99,8 +99,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
-	// A closed output, as in "pebbledash ... | head", is not an error. Detect it with flushErr, because an EPIPE in err
-	// may come from a server connection.
+	// Ignore a broken output pipe, as in "pebbledash ... | head". Only flushErr proves that the output is broken: an
+	// EPIPE in err could also come from the connection to the server.
 	flushErr := out.Flush()
 	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		return nil

@@ -61,7 +61,8 @@ func (l *liveLine) show(now time.Time, fraction float64, text string) {
 		text = withBar(fraction, text, columns)
 	}
 	text = terminal.EscapeText(text)
-	// Add a space if the text fills its last row, or \x1b[K (clear to end of row) would erase the last character.
+	// If the text ends exactly at the terminal's right edge, the cursor stays on the last character. The "clear to end
+	// of row" code below would erase that character, so add a space to move the cursor on.
 	if utf8.RuneCountInString(text)%columns == 0 {
 		text += " "
 	}

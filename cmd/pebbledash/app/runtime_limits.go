@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// manyProcessors is the lowest number of processors at which tuneGOMAXPROCS does not double GOMAXPROCS.
+// manyProcessors is the threshold for tuning: GOMAXPROCS is doubled only on machines with fewer processors than this.
 const manyProcessors = 8
 
 // tuneGOMAXPROCS doubles GOMAXPROCS on a machine with few processors. An explicit GOMAXPROCS variable takes
@@ -34,8 +34,8 @@ func tuneGOMAXPROCS(logger *slog.Logger) {
 // thread.
 const minKeepAwakeThreads = 5
 
-// startSysmonKeepAwake saves CPU by keeping the Go runtime's monitor thread awake. Otherwise each sync of the raft log
-// would wake it and make it poll rapidly. See package sysmon.
+// startSysmonKeepAwake keeps the Go runtime's monitor thread from going to sleep. This saves CPU, because the thread
+// polls rapidly after each wake-up, and every sync of the raft log would wake it. See package sysmon.
 func (s *memberServer) startSysmonKeepAwake() {
 	if runtime.GOMAXPROCS(0) >= minKeepAwakeThreads {
 		s.background.Go(func() { sysmon.KeepAwake(s.lifetime, s.env.Clock, s.member.Revision) })
@@ -52,8 +52,9 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 		// including heartbeats.
 		return goDefault, "the control group has a CPU quota"
 	case goDefault < manyProcessors:
-		// Extra threads keep short tasks from waiting behind a list or an LSM compaction. Go preempts only after 10 ms,
-		// but the kernel switches threads much sooner.
+		// Use more threads than processors, so that short requests do not wait behind long work such as a large list.
+		// If all threads are busy, a goroutine can wait 10 ms for Go's scheduler. With a spare thread, it waits only
+		// for the kernel's scheduler, which is much quicker.
 		n = 2 * goDefault
 		if n+1 >= minKeepAwakeThreads {
 			n++ // an extra thread for the goroutine that startSysmonKeepAwake starts
@@ -71,8 +72,8 @@ const (
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables is the memory to reserve for memtables, as a multiple of --memtable-mib: 2 for the state, and 4 for a
-	// raft log in the older Pebble format. Further memtables take their memory from the block cache.
+	// memTables times --memtable-mib is the memory reserved for Pebble's memtables. Two shares are for the state. Four
+	// are for the raft log, which older data directories keep in a second Pebble database.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

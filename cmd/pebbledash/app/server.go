@@ -234,7 +234,8 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	r.notify(env.Logger, "STOPPING=1")
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopGrace)
 	defer cancel()
-	// Keep the shutdown from hanging. [Main] applies stopLimit only after a signal, not after a failure.
+	// Put a time limit on the shutdown, so that it cannot hang. [Main] has such a limit for shutdowns caused by a
+	// signal, but this shutdown may be caused by a failure.
 	err := withStopLimit(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {

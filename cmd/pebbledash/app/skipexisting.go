@@ -38,7 +38,8 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
-			// Clear the unused --wal-dir, or the restore would reject it for being outside the staging directory.
+			// The restore requires --wal-dir to be inside the directory that it writes. That will be a staging
+			// directory instead of dir, so the check would fail. The flag has no other effect, so clear it.
 			_ = flags.Set("wal-dir", "")
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.

@@ -6,7 +6,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// setPrivateUmask makes new files, including Pebble's, accessible only to their owner.
+// setPrivateUmask makes all files that the process creates from now on accessible only to their owner.
 //
-// NB: the server opens its listeners first, so that the operator's umask controls access to Unix sockets.
+// NB: the server must open its Unix sockets before this call, so that they get their permissions from the umask that
+// the operator chose.
 func setPrivateUmask() { syscall.Umask(member.OthersMode) }

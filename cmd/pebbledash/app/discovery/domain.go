@@ -89,8 +89,9 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		if err == nil {
 			continue
 		}
-		// The error may come from an unrelated domain in the resolver's search list. Retry in the domain that had the
-		// other service's records.
+		// Of the two lookups (etcd-server and etcd-server-ssl), one found records and this one failed. The resolver
+		// tries each domain in its search list, so the error may come from an irrelevant domain. Repeat the failed
+		// lookup in exactly the domain where the records were found.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
 			return records, fmt.Errorf("--discovery-srv=%s: an SRV lookup failed "+

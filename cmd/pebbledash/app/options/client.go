@@ -146,7 +146,8 @@ func defaultKeepAlive() KeepAliveConfig {
 // withDefaults returns k with zero values replaced by defaults.
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
-	// Unlike etcd, do not fall back to gRPC's five minutes. kube-apiserver pings more often, and would be disconnected.
+	// In etcd, a MinTime of 0 selects gRPC's default, which disconnects clients that ping more often than every five
+	// minutes. kube-apiserver does ping more often, so use our shorter default.
 	if k.MinTime == 0 {
 		k.MinTime = d.MinTime
 	}

@@ -89,7 +89,9 @@ func (o *ClusterOptions) Validate(name string) []error {
 
 func (o *ClusterOptions) validateInitialCluster(name string) []error {
 	if len(o.AdvertisePeerURLs) == 0 || name == "" || o.InitialCluster == "" {
-		return nil // An empty InitialCluster is left to discovery. Other checks report a missing name or missing URLs.
+		// There is nothing to check here. A missing name or URL is reported elsewhere, and without --initial-cluster
+		// the members are found by discovery.
+		return nil
 	}
 	if strings.ContainsAny(name, ",=") {
 		return []error{fmt.Errorf("--name %q must not contain a comma or an equals sign", name)}

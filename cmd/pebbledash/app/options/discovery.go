@@ -10,7 +10,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// passwordFlag names the flag for the discovery password, which keeps any surrounding blanks and quotation marks.
+// passwordFlag is the name of the flag for the discovery service's password. Values from the environment or a
+// configuration file are normally trimmed, but the password is used exactly as given.
 const passwordFlag = "discovery-password"
 
 // DiscoveryOptions configure how a new cluster finds its members through DNS or a discovery service.

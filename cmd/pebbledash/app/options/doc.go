@@ -1,15 +1,17 @@
 // Package options turns the command line, the ETCD_ variables or a configuration file into a [CompletedConfig]. The
 // flags have etcd's names, defaults and meanings, so a manifest for etcd works unchanged.
 //
-// Each section of flags has a file. A section adds its flags, derives missing values (Complete),
-// checks them (Validate), and writes its part of the configuration (applyTo). The order is
+// The flags are grouped by topic into sections, such as TLS or storage, with one file for each section. A section
+// defines its flags, fills in missing values, checks the values, and copies them into the configuration.
+//
+// A caller uses the package in this order:
 //
 //	o := options.New()
-//	o.Flags() ... parse ...      the command line
-//	options.ApplyEnv(...)        the environment, for flags not given
-//	c := o.Complete(flagWasSet)
-//	c.Validate()                 all errors at once
-//	c.Config()
+//	o.Flags() ... parse ...      parses the command line
+//	options.ApplyEnv(...)        sets the remaining flags from ETCD_ variables
+//	c := o.Complete(flagWasSet)  fills in missing values
+//	c.Validate()                 reports all errors at once
+//	c.Config()                   returns the finished configuration
 //
 // Nothing here touches the disk or the network.
 //

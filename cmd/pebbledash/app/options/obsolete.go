@@ -12,8 +12,8 @@ import (
 // obsoleteFlag describes a flag of etcd 3.4 or later that etcd 3.7 has removed or ignores. Pebbledash still accepts it.
 type obsoleteFlag struct {
 	name string
-	// successor names the flag that receives this flag's value. For a boolean flag it can be "name=value", which is
-	// applied if the flag is true.
+	// successor is the name of the flag that replaces the obsolete flag. It may include a fixed value: the successor of
+	// --debug is "log-level=debug".
 	successor string
 	// gate is the feature gate that has replaced this boolean flag.
 	gate string

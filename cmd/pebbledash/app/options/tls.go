@@ -172,8 +172,9 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns name for peers, and "client-"+name for clients. Adding o.prefix then gives the full flag name, such as
-// peer-crl-file or client-crl-file.
+// flag helps to name the flags that come in pairs such as --client-crl-file and --peer-crl-file. For the client side,
+// it prepends "client-" to name. For the peer side, it returns name unchanged, because the caller prepends "peer-"
+// (o.prefix).
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name

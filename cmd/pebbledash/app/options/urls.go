@@ -60,7 +60,8 @@ func (us *URLs) checkAdvertised(flag string) []error {
 	return errs
 }
 
-// replaceLocalhost advertises host instead of defaultURL if the first listen URL is on 0.0.0.0, as etcd does.
+// replaceLocalhost makes the default advertised URL reachable from other machines, as etcd does. If us equals
+// defaultURL and the member listens on 0.0.0.0, it replaces localhost with host, and uses the listener's port.
 func (us *URLs) replaceLocalhost(host string, listen URLs, defaultURL string) {
 	if us.String() == defaultURL && len(listen) > 0 && listen[0].Hostname() == net.IPv4zero.String() {
 		(*us)[0].Host = net.JoinHostPort(host, listen[0].Port())

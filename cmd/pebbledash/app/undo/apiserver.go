@@ -23,7 +23,8 @@ const (
 	maxRequests = 8
 	// pollInterval is the time between two polls of kube-apiserver.
 	pollInterval = 500 * time.Millisecond
-	// catchUpTimeout is how long to retry the writes of one resource while the control plane is not ready for them.
+	// catchUpTimeout is how long to retry writes that fail because an earlier write, such as a new CRD, has not taken
+	// effect yet. All objects of one resource share this time.
 	catchUpTimeout = 30 * time.Second
 	// stalledDeletionTimeout is how long to wait for a deletion that makes no progress. It exceeds the pods' default
 	// grace period of 30 seconds.
@@ -54,7 +55,7 @@ func updateOptions(dryRun ...string) metav1.UpdateOptions {
 func (p *Plan) clientFor(s *Step) dynamic.ResourceInterface {
 	version := s.old.GroupVersionKind().Version
 	if s.Resource == definitions {
-		version = "v1" // CustomResourceDefinitions are stored in an API version that kube-apiserver does not serve.
+		version = "v1" // Use v1 instead, because kube-apiserver stores CRDs as v1beta1 but serves them only as v1.
 	}
 	return p.Client.Resource(s.Resource.WithVersion(version)).Namespace(s.Namespace)
 }
@@ -88,8 +89,9 @@ func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *St
 	_ = g.Wait() // Each error was already reported.
 }
 
-// AwaitDeletions waits until the namespace and CRD deletions that Resolve found have finished or stalled. It reports
-// whether there were any. If so, the plan is out of date.
+// AwaitDeletions waits for the terminating namespaces and CRDs that block the plan. It returns when they are gone, or
+// when their deletion stops making progress. The result is true if there was anything to wait for; the caller must then
+// make a new plan.
 func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, remaining string)) (bool, error) {
 	left := map[Ref]string{}
 	for _, ref := range p.deleting {

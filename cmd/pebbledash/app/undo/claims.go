@@ -16,7 +16,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
-// Warnings for a restored workload that creates its own claims. The second applies once a claim is known to be lost.
+// These warnings tell the user that a restored workload, such as a StatefulSet, may or will start with empty volumes.
 const (
 	riskMaybeEmptyClaims = "if any of its volume claims are missing, the StatefulSet creates new, empty ones"
 	riskEmptyClaims      = "it will create new volume claims, without the old data"
@@ -26,7 +26,8 @@ const (
 type claimUsers struct {
 	// workloads maps each claim to the workloads that mount it.
 	workloads map[Ref][]*Step
-	// statefulSets maps a claim's name without its ordinal, such as "data-web-", to the StatefulSet that creates it.
+	// statefulSets finds a StatefulSet by the name prefix of the claims that it creates. For the claims data-web-0 and
+	// data-web-1, the prefix is "data-web-".
 	statefulSets map[Ref][]*Step
 	// byOldUID maps the old UID of a deleted object to the step that recreates it.
 	byOldUID map[types.UID][]*Step
@@ -58,8 +59,9 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the steps for the objects that would replace a missing claim with an empty one: its StatefulSet, or
-// else its direct and indirect owners.
+// makers finds the objects that automatically create the given PersistentVolumeClaim when it is missing, and returns
+// their steps. For a StatefulSet's claim, this is the StatefulSet. For other claims, these are the claim's owners, the
+// owners of those owners, and so on.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
@@ -85,7 +87,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// Skip an on-demand claim, unless the plan restores its namespace or a workload that uses it.
+		// A claim marked onDemand is restored only if it is needed. It is needed if the plan restores its namespace, or
+		// a workload that uses the claim. In that case clear the mark; otherwise skip the claim.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -113,8 +116,9 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 	return p.guardUnselectedClaims(ctx, users)
 }
 
-// guardUnselectedClaims applies [Plan.guardDeletingClaim] to terminating claims that the user did not select. Updating
-// a workload that uses such a claim could erase the disk.
+// guardUnselectedClaims protects the disks of terminating PersistentVolumeClaims that the user did not select for the
+// undo. Kubernetes keeps a terminating claim only while pods use it. Updating a workload can replace those pods, and
+// Kubernetes would then delete the claim and perhaps erase its disk. So such updates are refused.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
 	atRisk := map[string][]*Step{} // atRisk holds the plan's updates of workloads with volume claims, by namespace.
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
@@ -143,7 +147,9 @@ func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) erro
 			planned := p.byRef[claim.Ref]
 			all := slices.Concat(users.makers(claim), users.workloads[claim.Ref])
 			if live.GetDeletionTimestamp() == nil || len(all) == 0 || planned != nil && planned.Urgent {
-				continue // The claim is not endangered by the plan, or already has its warning.
+				// Skip a claim that is not terminating, that no workload in the plan uses, or that already has a
+				// warning.
+				continue
 			}
 			switch p.guardDeletingClaim(ctx, claim, all); {
 			case !claim.Urgent:
@@ -176,8 +182,9 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 	}
 }
 
-// guardDeletingClaim checks whether a claim's pending deletion will erase its disk. If so, it warns, and refuses to
-// update the workloads that use the claim.
+// guardDeletingClaim protects the data of a terminating PersistentVolumeClaim. If the disk will be erased along with
+// the claim, it adds a warning to the plan. It also refuses updates of the workloads that use the claim, because
+// restarting their pods would let the deletion finish.
 func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
 	// An empty name means that there is no volume. An invalid one is unsafe to print in the shell command below.
@@ -190,7 +197,7 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	claim.Urgent = true
 	claim.Reason = "it is being deleted, and its disk will be erased once its pods terminate; to keep the data, run this now: " +
 		fmt.Sprintf(`kubectl patch pv %s -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'`, name)
-	// The claim survives only while its pods run, and an update could replace them.
+	// Kubernetes delays the claim's deletion while pods use the claim. So refuse updates, which could stop those pods.
 	for _, s := range users {
 		if isUpdate(s) {
 			s.skip(Refuse, fmt.Sprintf("an update would replace its running pods, and the disk of claim %s would then "+
@@ -199,8 +206,9 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	}
 }
 
-// keepVolumeBinding ensures that s does not switch or shrink a claim's volume. Kubernetes forbids both. isGrowing
-// reports whether an irreversible expansion is under way.
+// keepVolumeBinding prevents two changes to a PersistentVolumeClaim that Kubernetes forbids. If s would switch the
+// claim to another volume, it returns an error. If s would shrink the volume, it makes s keep the current size.
+// isGrowing is true if the volume is being expanded and s cannot undo that.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.keepsVolume = was == "" || was == is; !s.keepsVolume {
@@ -211,7 +219,8 @@ func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
 	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
-	// Kubernetes lets a claim's requested size be lowered only to a value above the volume's current capacity.
+	// Kubernetes accepts the wanted size if it exceeds the volume's actual capacity. Otherwise keep the size that the
+	// claim requests now.
 	if wanted.Cmp(capacity) > 0 {
 		return false, nil
 	}

@@ -111,8 +111,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		}
 		obj := withChanges(is, s.Before, s.After)
 		if s.reserves {
-			// Remove this annotation to keep the volume reserved. Otherwise Kubernetes frees the volume if the claim
-			// binds elsewhere.
+			// The volume must stay reserved for its claim. This annotation would allow Kubernetes to cancel the
+			// reservation if the claim got another volume, so remove it.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())
@@ -121,11 +121,15 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// restoreFieldManagers gives the restored fields back to their former field managers. Otherwise the next server-side
-// apply would conflict, and a later undo would mistake the controllers' fields for a person's.
+// restoreFieldManagers repairs an object's managedFields after the undo has written the object. The write made the undo
+// the manager of every restored field, so this function hands the fields back to their former managers.
+//
+// Without this repair, the next server-side apply would report conflicts. Also, a later undo could not tell which
+// fields belong to controllers.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
-	// A recreated object includes fields that controllers had set. Give those back to the controllers.
+	// Recreating an object makes the undo the manager of all its fields. Collect the controllers' managedFields entries
+	// from the deleted object, so that the controllers get their fields back.
 	var kept []metav1.ManagedFieldsEntry
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)

@@ -4,8 +4,8 @@
 //
 // A [Plan] is made and carried out in three stages:
 //
-//	Add      adds a provisional step for an object that has changed since the target time
-//	Resolve  asks kube-apiserver about the added objects, and pairs PersistentVolumeClaims with their volumes
+//	Add      takes one changed object from the history, and drafts a step: create, update or skip the object
+//	Resolve  checks the steps against the live cluster, and pairs PersistentVolumeClaims with their volumes
 //	Do       writes the objects
 //
 // # Files
@@ -21,14 +21,13 @@
 //	do.go                  Do: writes, retries, and restoration of field managers
 //	apiserver.go           clients for kube-apiserver, parallel calls, waits for deletions
 //
-// gateway/objects makes an object's manifest; this package decides which of its fields to restore.
+// Package gateway/objects turns a stored object into a manifest. This package decides which fields to restore.
 //
 // # Invariants
 //
 //  1. Nothing is deleted.
-//  2. An object is written only if it has not changed since the plan showed it. Changes to its status do not
-//     count.
-//  3. An object that cannot be decoded without loss is not written.
+//  2. An object is written only if it has not changed since the plan was made. Changes to its status are ignored.
+//  3. An object is written only if it can be decoded without losing fields.
 //  4. A volume stays reserved for its former claim, even if Do is interrupted. No claim with another name can
 //     get its data.
 //  5. An object that has not changed since the target time costs no request to kube-apiserver.

@@ -22,7 +22,8 @@ var tools = []string{
 	"curl", "python-*", "before-first-apply", fieldManager,
 }
 
-// toolAnnotations are written by kubectl and Helm. A field manager that owns one counts as a person, whatever its name.
+// toolAnnotations lists annotations that kubectl and Helm add to objects. A field manager that wrote one of these
+// annotations is taken to be a person's tool rather than a controller.
 var toolAnnotations = []string{corev1.LastAppliedConfigAnnotation, "meta.helm.sh/release-name"}
 
 // An owner is a field manager that owns a field or some of its subfields.
@@ -65,9 +66,9 @@ func matchesAny(patterns []string, name string) bool {
 	})
 }
 
-// hasToolAnnotation reports whether o owns one of the [toolAnnotations].
+// hasToolAnnotation reports whether the field manager o wrote one of the annotations that kubectl and Helm add.
 //
-// REQUIRES: o describes the whole object, as the results of ownersOf do.
+// REQUIRES: the paths in o.subfields start at the root of the object, not at a nested field.
 func (o owner) hasToolAnnotation() bool {
 	return slices.ContainsFunc(toolAnnotations, func(name string) bool {
 		return o.subfields.Has(fieldpath.MakePathOrDie("metadata", "annotations", name))
@@ -119,8 +120,8 @@ func (all owners) names(forPerson bool) string {
 
 // isDeclared reports whether a person rather than a controller wrote obj. It is true if obj has no field managers.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
-	// A person who only labels a controller's object is not its author. So metadata and status count only if no other
-	// field has a manager.
+	// Look separately at the managers of the object's content: everything except metadata and status. If controllers
+	// wrote all the content, the object is theirs, although a person may have added a label.
 	var content owners
 	for name := range obj.Object {
 		if name != "metadata" && name != "status" {
@@ -130,8 +131,11 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields removes the undo's field manager from entries, and gives its fields back to their earlier owners. A
-// field goes to its first owner in preferred, or else to all its owners in fallback. Other fields stay unowned.
+// transferFields reassigns the fields that the undo manages to other field managers. It takes an object's managedFields
+// in entries, and returns them without the undo's entry.
+//
+// Each field goes to the first manager in preferred that lists the field. If there is none, it goes to every manager in
+// fallback that lists it. A field that nobody lists gets no new manager.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

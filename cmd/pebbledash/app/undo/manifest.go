@@ -16,7 +16,8 @@ import (
 // manifest returns a copy of obj with only the fields that an undo may change in an existing object.
 func manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	m := objects.Manifest(obj)
-	// Never revert finalizers. A removed finalizer has done its work, and an added finalizer still has work to do.
+	// Leave out the finalizers, so that the undo never changes them. Bringing back a finalizer would repeat a finished
+	// cleanup, and removing one would skip a pending cleanup.
 	m.SetFinalizers(nil)
 	// Keep this annotation: "kubectl apply" uses it to decide which fields to remove.
 	copyField(m, obj, "metadata", "annotations", corev1.LastAppliedConfigAnnotation)
@@ -32,8 +33,9 @@ var assignedFields = map[string][]string{kindService: {"clusterIP", "clusterIPs"
 // forCreation prepares the manifest m for recreating a deleted object. It adds finalizers, and any [assignedFields]
 // that were set explicitly.
 func forCreation(m, old *unstructured.Unstructured, by owners) {
-	// Keep only the values that were set explicitly. In a Service, those are the values with a field manager. In a pod,
-	// the manager must be a person, because controllers also choose nodes.
+	// Restore fields such as a Service's clusterIP or a pod's nodeName only if they were chosen on purpose. Otherwise
+	// let Kubernetes assign new values. A clusterIP counts as chosen if any client set it. A nodeName counts only if a
+	// person set it, because controllers also place pods on nodes.
 	for _, name := range assignedFields[kindOf(old)] {
 		if set := by.field("spec", name); set.hasPerson() || kindOf(old) == kindService && len(set) > 0 {
 			copyField(m, old, "spec", name)
@@ -48,7 +50,8 @@ func forCreation(m, old *unstructured.Unstructured, by owners) {
 	}
 }
 
-// dropControllerAnnotations removes the annotations that only controllers manage. They describe the deleted object.
+// dropControllerAnnotations removes the annotations that controllers wrote from m, the manifest for recreating a
+// deleted object. Controllers keep state in annotations, and that state would be wrong for the new object.
 func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	annotations := m.GetAnnotations()
 	maps.DeleteFunc(annotations, func(name, _ string) bool { return by.field("metadata", "annotations", name).onlyControllers() })
@@ -65,7 +68,8 @@ func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *uns
 	if kindOf(obj) != kindPod {
 		return obj
 	}
-	// Keep the pod's live mounts, which are immutable. The manifests lack the mount of the service account token.
+	// Copy the volume mounts from the live pod, because Kubernetes rejects any change to them. The overlay above may
+	// have dropped the mount of the service account token, which manifests omit.
 	for _, list := range []string{"containers", "initContainers"} {
 		old, now := itemsAt(live, "spec", list), itemsAt(obj, "spec", list)
 		for i := range min(len(old), len(now)) {

@@ -36,7 +36,8 @@ func (m *merger) merge(path string, was, is field) field {
 	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
 		return was
 	}
-	// Merge by element only if managedFields tracks the elements. An atomic map or list counts as one value.
+	// If the elements of this map or list have their own field managers, merge it element by element. Otherwise choose
+	// either the old or the current value as a whole.
 	if element, divided := anyElement(both); divided && both.hasPerson() {
 		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
 			return m.mergeMaps(path, was, is)
@@ -67,8 +68,8 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 
 // choose picks one version of a field: the current one if only controllers changed it, and otherwise the old one.
 func (m *merger) choose(path string, was, is field) field {
-	// The field was last changed by its current owners. A removed field has no owners, so assume that its former owners
-	// removed it.
+	// Find the field managers that changed the field. Normally these are its current owners. Kubernetes does not record
+	// who removed a field, so in that case assume that the former owners did.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners
@@ -96,8 +97,11 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
 }
 
-// mergeLists merges two versions of a list item by item. It returns false if either is not a list or has duplicates.
-// sampleItem is any item's ID from managedFields, such as [name="web"], and shows how to match the items.
+// mergeLists merges the old and the current version of a list, item by item. It returns false if a version is not a
+// list, or has duplicate items.
+//
+// Items of the two versions are paired by their key fields, which are taken from sampleItem. For example, if sampleItem
+// is [name="web"], items with the same name are paired.
 func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
 	before, orderBefore, okBefore := itemsOf(was, sampleItem)
 	after, orderAfter, okAfter := itemsOf(is, sampleItem)
@@ -127,7 +131,8 @@ func itemsOf(list field, sampleItem fieldpath.PathElement) (items map[string]fie
 	values, _ := list.value.([]any)
 	items = make(map[string]field, len(values))
 	for _, v := range values {
-		// Identify the item by the same key fields as sampleItem, or by its value if there are none.
+		// Build the item's ID in the same form as sampleItem. In a list with key fields, an ID looks like [name="web"].
+		// In other lists, the item's value is its ID.
 		element := fieldpath.ValueElement(value.NewValueInterface(v))
 		if sampleItem.Key != nil {
 			fields, _ := v.(map[string]any)

@@ -28,8 +28,8 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the values from the target time up to, but not including, Last. It is set only for
-	// PersistentVolumes.
+	// Between holds the earlier values of a PersistentVolume, oldest first. It covers the period being undone, and
+	// excludes the newest value. It is nil for other kinds of objects.
 	Between [][]byte
 }
 
@@ -41,7 +41,8 @@ type Config struct {
 	// Selector filters the objects by their labels at the undo's target time. If an object did not exist then, its
 	// newest labels are used.
 	Selector labels.Selector
-	// Managers holds name patterns for additional field managers that act for people, as kubectl does.
+	// Managers holds name patterns for extra field managers to treat like kubectl. Their changes count as made by a
+	// person rather than a controller, and so are undone.
 	Managers []string
 }
 
@@ -53,8 +54,8 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// ownersByUID helps to find a claim's indirect owners. It holds the owner references of each deleted object whose
-	// action is [Follow].
+	// ownersByUID maps the UID of a deleted object to its owner references. It covers objects that the undo leaves to
+	// their controllers to recreate. It is used to walk up the chain of owners of a PersistentVolumeClaim.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the undo's target time.
 	releases map[string]bool
@@ -99,7 +100,9 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 	if obj := cmp.Or(s.old, s.newest); obj != nil {
 		s.Resource.Group = obj.GroupVersionKind().Group
 	}
-	// Remember the owners, for tracing volume claims. Skip pods and run-once objects: their claims are temporary.
+	// This deleted object may have owned a PersistentVolumeClaim. Save the object's owner references, so that the plan
+	// can later walk from the claim up to its top-level owner. Skip pods and one-off objects such as Jobs, because the
+	// claims that they own hold only scratch data.
 	if s.Action == Follow && c.Deleted && kindOf(s.old) != kindPod && hazardOf(s.old, nil) != &runsOnce {
 		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
@@ -154,8 +157,9 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Use the old value as s.newest if the two are not comparable. Comparable values have the same API version, and
-	// lose the same fields in decoding.
+	// Decode the object's newest version, to compare it with the old version. The comparison is misleading if their API
+	// versions differ, or if the decoder drops different unknown fields from each. In that case, let the old version
+	// stand in for the newest.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -182,8 +186,11 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 	}
 }
 
-// applyRules skips s if a [rule] excludes its object, or if a controller wrote the object. Most skips do not apply if
-// the user named the object. current is nil for a deleted object.
+// applyRules decides whether the object of s should be restored, and marks s as skipped if not. It skips objects that a
+// controller wrote, and objects that a [rule] excludes, such as Jobs. The user can override most of these decisions by
+// naming the object on the command line.
+//
+// The parameter current is the object's newest version, or nil if the object is deleted.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	r := ruleFor(s.old, current)
 	if r == nil && hasRun(s.newest) {
@@ -240,8 +247,8 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (managed by an autoscaler)")
 	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
-		// A person has scaled the workload to 0, which disables its autoscaler. Restore the old count, even if the
-		// merge kept the 0.
+		// A count of 0 without a field manager means that a person scaled the workload down. An autoscaler will not
+		// scale it up again, so always restore the old count.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}
@@ -292,8 +299,8 @@ func (p *Plan) prepareUpdate(s *Step) {
 	}
 }
 
-// hasStuckRollout reports whether s reverts the pod template of a StatefulSet whose rollout is blocked by an unready
-// pod.
+// hasStuckRollout reports whether s will leave a StatefulSet stuck. This happens if s changes the pod template while a
+// pod is unready, because the StatefulSet waits for that pod instead of replacing it.
 func (s *Step) hasStuckRollout() bool {
 	ready, _ := nested(s.newest, "status", "readyReplicas").(int64)
 	pods, _ := nested(s.newest, "status", "replicas").(int64)

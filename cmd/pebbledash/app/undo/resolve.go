@@ -68,7 +68,8 @@ func (p *Plan) finish() {
 			need.onDemand = false
 		}
 	}
-	// Skip the on-demand objects that no step needs, such as a namespace that would stay empty.
+	// The loop above cleared onDemand on every step that another step needs. Skip the steps that remain marked, such as
+	// the creation of a namespace that would stay empty.
 	for _, s := range p.writeSteps() {
 		if s.onDemand {
 			s.skip(Leave, undeclaredReason(p.owners(s.old)))
@@ -149,8 +150,9 @@ func (s *Step) awaitsDefinition() bool {
 	return slices.ContainsFunc(s.needs, func(need *Step) bool { return need.Resource == definitions })
 }
 
-// findParents links each step to the steps that write its namespace and CustomResourceDefinition. It refuses to create
-// an object if either would be missing.
+// findParents checks the parents of each step's object: its namespace and, for a custom resource, its CRD. If the plan
+// restores a parent, the step is made to wait for that parent. If a parent is missing and will not be restored, the
+// creation of the object is refused.
 func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	live := map[Ref]*unstructured.Unstructured{}
 	for _, s := range steps {
@@ -203,7 +205,8 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 	case p.owners(liveParent).names(true) != fieldManager:
 		s.addRisk("its namespace was recreated, so users of the new namespace can read this object")
 	case s.Resource == claims:
-		// An earlier undo recreated the namespace, but was interrupted before it restored this claim.
+		// The namespace was recreated by an earlier undo, which must have stopped before it reached this claim. Finish
+		// that work: restore the claim whether or not a workload needs it.
 		s.onDemand = false
 	}
 }

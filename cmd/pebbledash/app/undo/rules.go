@@ -20,7 +20,7 @@ const (
 	ByScope    Specificity = iota // selected by namespace, as with "-n shop" or "-A"
 	ByResource                    // selected by resource, as with "rolebindings"
 	ByName                        // selected by name, as with "jobs/pay"
-	never                         // more precise than any selection, for rules that the user cannot override
+	never                         // no selection reaches this level, so a rule that requires it cannot be overridden
 )
 
 // These kinds get special treatment. They are spelled as kindOf returns them.
@@ -35,14 +35,16 @@ const (
 	kindVolume      = "PersistentVolume"
 )
 
-// A rule excludes certain objects from an undo plan, even if a person wrote them.
+// A rule describes a class of objects that an undo skips by default, such as Jobs, which would run again.
 type rule struct {
 	reason string
-	// override is how precisely the user must select an object to restore it despite the rule.
+	// override tells how the user can bypass the rule. For example, ByName means that an object is restored if the user
+	// names it on the command line.
 	override Specificity
 	// risk is the warning to show if the user overrides the rule.
 	risk string
-	// kinds holds patterns for the kinds that the rule applies to. ruleFor also matches objects by content.
+	// kinds holds patterns for the Kubernetes kinds that the rule covers, such as "*.coordination.k8s.io". [ruleFor]
+	// may apply the rule to further objects.
 	kinds []string
 }
 
@@ -88,7 +90,8 @@ var (
 	leaving = rule{reason: "it was being deleted at the requested time", override: ByName}
 )
 
-// schedulerKinds matches the kinds that only schedule jobs, such as CronJob. They are exempt from runsOnce.kinds.
+// schedulerKinds matches the kinds that start jobs on a schedule, such as CronJob. Their names resemble those of
+// one-off jobs, which an undo skips, but they are safe to restore.
 var schedulerKinds = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
 // ruleFor returns the [rule] that excludes an object from a plan, if any. current is nil for a deleted object.
@@ -163,8 +166,9 @@ func (r *rule) advice() string {
 	return r.reason + "; to include it, name it on the command line"
 }
 
-// Caution explains why applying an old manifest of obj may do harm, or returns "". omit is true for objects that users
-// do not write manifests for, such as certificate requests.
+// Caution returns the reason why restoring obj from an old manifest may do harm, or "" if there is none. If omit is
+// true, the caller should leave the object out, because it is of a kind that the system generates, such as a Node or a
+// certificate request.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
 	if r == nil || r == &made {

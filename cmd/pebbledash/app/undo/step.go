@@ -69,9 +69,10 @@ type Step struct {
 	needs []*Step
 	// reserves is set if the step reserves a PersistentVolume for a recreated claim.
 	reserves bool
-	// keepsVolume is set if restoring an existing PersistentVolumeClaim would leave it on its current volume.
+	// keepsVolume is set if the step's PersistentVolumeClaim has not switched volumes in the period being undone.
 	keepsVolume bool
-	// refusal is the error passed to [Step.refuse]. NB: skip(Refuse, reason) does not set it.
+	// refusal is the error for which the step was refused. It is nil if the step was refused with only a text as the
+	// reason, through [Step.skip].
 	refusal error
 	failed  bool
 }

@@ -72,8 +72,11 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if err != nil {
 		return fmt.Errorf("cannot check the claim's volume: %w", err)
 	}
-	// Check that no other client has restored the claim, because reserving the volume would break its binding. This
-	// must follow the read of the volume, so that any later binding makes our write fail.
+	// Give up if another client has recreated the claim meanwhile. The volume may be bound to that new claim, and our
+	// update of the volume would break the binding.
+	//
+	// NB: read the volume first and the claim second. If the claim appears after this check, binding it changes the
+	// volume. Our update then notices that the volume differs from the copy read above, and fails safely.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
 		return fmt.Errorf("cannot check whether another client has restored the PersistentVolumeClaim: %w", err)
@@ -109,8 +112,9 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
 }
 
-// check returns a volume's newest version, or an error if its disk might no longer hold the claim's data. liveVolume is
-// nil if the PersistentVolume was deleted.
+// check verifies that the PersistentVolume with the given name still holds the claim's data, judging by the volume's
+// history. If so, it returns the volume's newest version. liveVolume is the volume as it is in the cluster now, or nil
+// if it was deleted.
 func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
 	v := cmp.Or(past.byName[name], &pastVolume{})
 	versions := v.versions
@@ -164,8 +168,8 @@ func (s *Step) reserve(claim Ref) {
 	}
 }
 
-// rebindSurvivingClaim reconnects a recreated volume to its old claim, if that claim still exists. The claim has been
-// bound before, so Kubernetes binds it again only if the volume's spec.claimRef has the claim's UID.
+// rebindSurvivingClaim handles a PersistentVolume that was deleted while its claim lived on. It writes the claim's UID
+// into spec.claimRef of the volume that s recreates, because Kubernetes needs the UID to bind the two again.
 func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 	ref := claimOf(s.After)
 	if ref == (Ref{}) {
@@ -186,8 +190,9 @@ func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 	return unstructured.SetNestedField(s.After.Object, uid, "spec", "claimRef", "uid")
 }
 
-// checkClaimSurvives returns errChanged if s recreates a volume for a claim that is now gone or being deleted.
-// Kubernetes would treat the volume as released, and might erase its disk.
+// checkClaimSurvives checks that a PersistentVolume's claim still exists, just before s recreates the volume. It
+// returns errChanged if the claim is gone or terminating, because Kubernetes may erase the disk of a volume whose claim
+// is deleted.
 func (p *Plan) checkClaimSurvives(ctx context.Context, s *Step) error {
 	uid := text(s.After, "spec", "claimRef", "uid")
 	if s.Resource != volumes || uid == "" {
