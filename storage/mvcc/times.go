@@ -10,10 +10,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// The sequencer stamps a write only if its group's last timestamp is at least a second old. So an unstamped revision
-// was created within a second of the previous timestamp.
+// This file stores the times at which revisions were created. Only some revisions have a timestamp, because the
+// sequencer adds at most one per second in each group. Every other revision was created within a second after the
+// timestamp that precedes it.
 //
-// All members agree on the timestamps, but they may go backwards when the sequencer changes.
+// All members store the same timestamps. The times can jump backwards when a new sequencer's clock takes over.
 
 // Moment is a revision and the time of its creation.
 type Moment struct {
@@ -61,8 +62,8 @@ func momentAt(it *engine.Iterator, valid bool) (m Moment, ok bool, err error) {
 	return m, err == nil, err
 }
 
-// Moments returns up to n moments in revision order. It starts with the last one at or below rev, or else with the
-// oldest.
+// Moments returns up to n stored timestamps, in revision order. The list starts with the last timestamp at or before
+// revision rev. If there is none, the list starts with the oldest timestamp.
 func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -115,8 +116,10 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack is how long ForgetTimes lets expired timestamps accumulate, so that it can delete many at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes the timestamps older than t, even if their revisions can still be read. It keeps the last old
-// timestamp, because the unstamped revisions after it depend on it.
+// ForgetTimes deletes the timestamps that are older than t. It does not wait for their revisions to be compacted.
+//
+// The last timestamp before t is kept, because a revision without its own timestamp takes its time from the preceding
+// one.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()

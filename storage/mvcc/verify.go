@@ -42,7 +42,8 @@ type verifier struct {
 	compacted int64
 	// isAheadOfCore is set if the group has applied a multi-group change that the core group has not.
 	isAheadOfCore bool
-	// isUndecided is set if core is too far behind to tell whether a gap in a key's versions is legal.
+	// isUndecided is set if a key's versions have a gap while isAheadOfCore is set. The check is then inconclusive:
+	// gaps are allowed in compacted revisions, and core may have a compaction left to apply.
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
@@ -88,7 +89,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// The index has orphaned rows only if the counts differ.
+			// Look for index rows that belong to no version. Skip the search if every row was already matched with a
+			// version.
 			if revs == v.revsFound {
 				return nil
 			}
@@ -223,8 +225,8 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// This gap may be legal. A migration can skip versions, and covers the gap with a compaction. Core might
-			// not have applied that compaction yet.
+			// Do not report damage yet. Missing versions are allowed in compacted revisions, where a migration can skip
+			// them. Core is lagging here, so the latest compacted revision is unknown.
 			v.isUndecided = true
 			return
 		}
@@ -232,7 +234,7 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	switch {
 	case newer.rev.Main <= v.compacted:
-		// The older version is compacted. A migration may have skipped versions between the two.
+		// Skip the check in compacted revisions. A migration from another cluster can leave out versions there.
 	case newer.tombstone && older.tombstone:
 		at("is deleted twice")
 	case newer.tombstone:
@@ -415,8 +417,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	defer func() { _ = it.Close() }()
 	// last is the version that was most recently passed to fn.
 	var last *Head
-	// maybeEmitTombstone calls fn with a tombstone if a pending BulkDelete deleted the key in (last.Mod, upTo]. The
-	// tombstone has no sub-revision yet.
+	// maybeEmitTombstone reports a deletion whose tombstone a bulk delete has not written yet. If the key was deleted
+	// that way in the revisions (last.Mod, upTo], fn gets a tombstone with only the main revision set.
 	maybeEmitTombstone := func(upTo int64) error {
 		if last == nil {
 			return nil

@@ -8,11 +8,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Versions calls fn for every stored version in span, compacted or not, by key and then newest first. The Version is
-// valid only during the call. filter, if not nil, selects versions before their values are read.
+// Versions calls fn for every stored version in span, including compacted ones. It visits the keys in order, and each
+// key's versions newest first. A Version is valid only during the call of fn. The optional filter can skip a version
+// before its value is read.
 //
-// Versions first finishes the bulk deletes up to revision upTo. If that fails with ErrBulkDiffers, no callback has run,
-// and the caller may retry.
+// Before it starts, Versions writes the pending tombstones of bulk deletes up to revision upTo. This step can fail with
+// ErrBulkDiffers. A retry is then safe, because neither filter nor fn has been called.
 func (s *Store) Versions(
 	ctx context.Context, span Span, upTo int64, filter func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {
@@ -24,8 +25,10 @@ func (s *Store) Versions(
 // ErrNoTombstones means that a [BulkDelete] has not yet written the tombstones of all the keys that it deleted.
 var ErrNoTombstones = errors.New("mvcc: cannot read key versions until a bulk delete has written its tombstones")
 
-// VersionsIn is like [Store.Versions], but reads from db, which is the store's database or a copy of it. If span lacks
-// tombstones up to revision upTo, it returns ErrNoTombstones without calling fn.
+// VersionsIn is like [Store.Versions], but reads from db, which is the store's database or a copy of it.
+//
+// The bulk deletes up to revision upTo must have written all their tombstones in span. Otherwise VersionsIn returns
+// ErrNoTombstones without calling fn.
 func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo int64, fn func(*Version) error) error {
 	return s.versionsIn(ctx, func(opts *engine.IterOptions) (*engine.Iterator, error) {
 		it, err := db.NewIter(opts)
@@ -75,8 +78,8 @@ func (s *Store) versionsIn(
 	})
 }
 
-// Skim calls fn for the keys in span that have a stored version. fn returns the key to seek to next. Its argument is
-// valid only during the call.
+// Skim visits the stored keys in span in order, and lets fn skip ahead: the scan continues at the key that fn returns.
+// The key passed to fn is valid only during that call.
 func (s *Store) Skim(ctx context.Context, span Span, fn func(key []byte) (from []byte)) error {
 	return s.eachRow(ctx, s.db.NewIter, span, func(it *engine.Iterator) (bool, error) {
 		user, _, err := splitDataKey(it.Key())
@@ -110,10 +113,12 @@ func (s *Store) eachRow(
 	return errors.Join(err, it.Error())
 }
 
-// viewWithTombstones opens a view with all tombstones in span up to revision upTo. It first writes any missing ones.
+// viewWithTombstones opens an iterator that sees a tombstone for each deletion in span up to revision upTo. Bulk
+// deletes write their tombstones in the background, so it first finishes any that are pending.
 func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions, span Span, upTo int64) (*engine.Iterator, error) {
 	for {
-		// NB: check again after FinishDeletes. A raft snapshot can make a finished bulk delete pending again.
+		// NB: repeat until no bulk delete is pending. Right after FinishDeletes, a raft snapshot can replace the store
+		// with the data of a member that has not written the tombstones yet.
 		it, pending, err := s.view(opts)
 		if err != nil || len(pending.in(span, upTo)) == 0 {
 			return it, err

@@ -9,9 +9,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// View is a consistent view of several stores at one revision, for a snapshot file. The stores share one database.
+// View reads several stores at one revision, in order to write a snapshot file. The stores must share one database.
 //
-// A View can be read repeatedly, but not concurrently. Until it is closed, it pins files on disk but no memtables.
+// A View can be read many times, by one goroutine at a time. An open View keeps Pebble from deleting the files that it
+// reads. It does not keep memtables in memory.
 type View struct {
 	walk walk
 	// core is an iterator over the core group's store, which is walk.stores[0].
@@ -73,7 +74,8 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		if IngestCount(stores) == replaced {
 			return its, nil
 		}
-		// A raft snapshot may have brought back pending bulk deletes. Start over.
+		// A raft snapshot has replaced a store in the meantime. Start over, because the new data may contain unfinished
+		// bulk deletes.
 		for _, it := range its {
 			if err := it.Close(); err != nil {
 				return nil, fmt.Errorf("mvcc: cannot close an outdated read view: %w", err)
@@ -99,7 +101,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// NB: read these revisions after opening the view. In the other order, a scrub in between would go unnoticed.
+		// NB: read the compacted revision after the iterators are open, so that it covers every compaction that has
+		// removed versions from their view.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
@@ -133,7 +136,8 @@ func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
 	return int64(binary.BigEndian.Uint64(row)), nil
 }
 
-// Applied returns core's applied position, which may be behind or ahead of v.Revision.
+// Applied returns how far core had applied its log when the view was opened. That position can be older or newer than
+// v.Revision.
 func (v *View) Applied() Applied { return v.applied }
 
 // ConfState returns the core group's raft configuration, or nil if there is none.

@@ -24,7 +24,7 @@ const (
 // rowBatch holds versions in revision order. For each version it holds the key, and the encoded metadata and value.
 type rowBatch struct {
 	rows []batchRow
-	// data holds the keys and the rows.
+	// data holds the bytes of all keys and encoded versions, concatenated. Each batchRow has offsets into it.
 	data []byte
 }
 
@@ -43,7 +43,7 @@ type batcher struct {
 	// backlog[next:] holds the revisions that were read from the index but are not in a batch yet.
 	backlog []batchRow
 	next    int
-	// keys holds the changed key of each row in backlog, concatenated. A row's key is keys[row.key:row.rec].
+	// keys is one buffer for the user keys of all rows in backlog. Each row has the start and end offsets of its key.
 	keys  []byte
 	ended bool
 	// rows is the target number of rows for the next batch. It adapts to the size of the rows.
@@ -169,12 +169,15 @@ func (b *rowBatch) each(fn func(*Version) error) error {
 
 // eachVersion calls fn for each version that w visits, while another goroutine reads ahead.
 func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
-	caller := ctx // Keep the parent context, because it may report a cancellation before its child does.
+	// Keep the caller's context for cancellation checks, because the derived context below can be canceled slightly
+	// later.
+	caller := ctx
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx
 	free, full := make(chan *rowBatch, 2), make(chan *rowBatch)
 	for range cap(free) {
-		// Allocate the full capacity, to avoid copying on growth. Unused pages are never touched.
+		// Allocate the maximum size now, so that appends need not copy the buffer. This is cheap, because the OS
+		// provides memory only for the pages that get written.
 		free <- &rowBatch{data: make([]byte, 0, maxBatchBytes)}
 	}
 	var failed error // The goroutine below sets failed before it closes the channel.

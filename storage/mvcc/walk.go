@@ -39,15 +39,18 @@ type storeWalk struct {
 	sortKey []byte
 	// number is the index of this storeWalk in walk.stores.
 	number int
-	// bulk holds the BulkDeletes that are pending in the view.
+	// bulk holds the store's bulk deletes that had tombstones left to write when the walk began.
 	bulk bulkDeletes
-	// keys, if set, takes the place of revs. It yields the unwritten tombstones of a [BulkDelete].
+	// keys is set if this storeWalk reads a pending [BulkDelete] instead of the revision index. It iterates over the
+	// deleted keys that have no tombstone yet.
 	keys *bulkKeys
 	sub  int64
 }
 
-// newWalk begins a walk over the changes to all keys in the main revisions [from, to]. span filters only the unwritten
-// tombstones of bulk deletes.
+// newWalk returns an iterator over the changes in the main revisions [from, to].
+//
+// The span argument is only an optimization: it limits the search for keys that pending bulk deletes have removed. The
+// walk returns all other changes whatever their key.
 //
 // After newWalk returns, the caller must check that these revisions are not compacted.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
@@ -72,7 +75,8 @@ func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*
 	return w, nil
 }
 
-// addBulk adds the unwritten tombstones of w.stores[i] to the walk, for keys in span and revisions in [from, to].
+// addBulk makes the walk include the pending bulk deletes of w.stores[i], whose tombstones are not all stored yet. It
+// adds only deletions of keys in span, at revisions in [from, to].
 func (w *walk) addBulk(i int, span Span, from, to int64) error {
 	s := w.stores[i].store
 	view, err := s.viewBulk(w.stores[i].revs)
@@ -92,8 +96,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: use these sub-revisions only for ordering. They can be too low, because the walk skips the keys before
-		// span.
+		// NB: the walk gives the deleted keys sub-revisions by counting them. It counts only the keys in span, so the
+		// numbers can be lower than the real sub-revisions. Use them only for ordering.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
@@ -167,7 +171,6 @@ func (w *walk) moveBulk(s *storeWalk) {
 // rewind restarts the iteration at the first change.
 func (w *walk) rewind() { w.cur, w.err = nil, nil }
 
-// data returns an iterator over the versions in the store that holds the walk's current change.
 func (w *walk) data() (*engine.Iterator, error) { return w.dataOf(w.cur) }
 
 func (w *walk) dataOf(s *storeWalk) (*engine.Iterator, error) {
@@ -190,8 +193,8 @@ func (w *walk) event() (*mvccpb.Event, error) {
 	return makeEvent(w.key, rec, w.rev)
 }
 
-// record returns the encoded version of the current change, which is empty for a deletion. The result is valid until
-// the next call on w.
+// record returns the value and metadata that the current change wrote, as stored on disk. The result is empty for a
+// deletion, and is valid until the next call on w.
 func (w *walk) record() ([]byte, error) {
 	if w.cur.keys != nil {
 		return nil, nil

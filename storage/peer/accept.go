@@ -41,8 +41,9 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Tolerate silence twice as long as the dialing side does, so that a paused caller can still get its answers.
-		// This does not delay reconnecting: a new connection replaces a dead one at once.
+		// Drop a silent connection after twice the timeout that the dialing side uses. A member that freezes briefly
+		// can then receive its replies when it resumes. The long timeout does not delay reconnecting, because a new
+		// connection replaces the old one at once.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -111,7 +112,8 @@ func (sc *serverCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.
 	info.SecurityLevel = credentials.NoSecurity
 	if t, ok := inner.(*tls.Conn); ok {
 		if err := t.Handshake(); err != nil {
-			// Throttle by errHandshake, because the text of err contains times and ports and would rarely repeat.
+			// Limit how often this warning is logged. The limiter recognizes repeats by their text, so give it a
+			// constant error. The text of err varies, because it contains times and ports.
 			if skipped, ok := sc.t.refusals.allow(sc.t.clock.Now(), c.RemoteAddr(), errHandshake); ok {
 				sc.t.log.Warn("a member's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
 					slog.Any("error", err), slog.Int("suppressed", skipped))
@@ -230,11 +232,12 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 			member: from,
 			stream: st,
 			cut: func() {
-				// Close the connection first, or a canceled handler's error could reach the caller as its answer.
+				// Close the connection before canceling the handlers, so that their "context canceled" errors are never
+				// sent as replies.
 				_ = raw.Close()
 				cancel()
 			},
-			// The other member has at most 1<<slotBits calls pending. Make room for twice as many answers.
+			// Size the reply queue generously: twice the most calls that a member can have pending (1<<slotBits).
 			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
@@ -383,12 +386,14 @@ func (s *inbound) answer(answers []record) {
 	s.mu.Unlock()
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
-		// pushAll has already tried the first answer. A later one may still fit.
+		// pushAll stopped at the answer that did not fit in the queue (i == 0). Try the answers after it one by one,
+		// because they may be smaller.
 		if i > 0 && s.out.push(r, false) == nil {
 			continue
 		}
 		if r.kind == recordFailure {
-			s.cut() // Not even an error fits in the queue, so close the connection. The calling member gets ErrUnknown.
+			// This error reply cannot be queued. Close the connection instead, so that the call fails with ErrUnknown.
+			s.cut()
 			continue
 		}
 		// The reply does not fit in the queue, or the connection is closed.
@@ -406,7 +411,8 @@ func (s *inbound) fail(id uint64, f failure) error {
 	return err
 }
 
-// repliesTaken stops counting calls against Config.MaxCalls once the writer has dequeued their answers.
+// repliesTaken is called when a batch leaves the send queue. Each answer in the batch ends one call, which makes room
+// for a new call under Config.MaxCalls.
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -441,7 +447,8 @@ type limitedConn struct {
 	slot *entrance.Slot
 }
 
-// SetDeadline also marks the connection as established when gRPC clears the deadline, at the end of the handshake.
+// SetDeadline sets the deadline, and detects the end of the handshake. gRPC clears the deadline when the handshake is
+// done, so a zero t marks the connection as established.
 func (c *limitedConn) SetDeadline(t time.Time) error {
 	if t.IsZero() {
 		c.slot.MarkEstablished()

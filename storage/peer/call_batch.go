@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 )
 
-// This file makes and handles calls in batches, because a goroutine per call would double the cost. On the wire, they
-// are ordinary calls.
+// This file lets one goroutine send or handle many calls at once, which costs half as much as a goroutine per call.
+// Batching does not change the wire format.
 
 // AsyncCall is a call that does not block its caller. See [Transport.CallAsync].
 type AsyncCall struct {
@@ -69,8 +69,8 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 	t.answered(failed)
 }
 
-// Cancel gives up on a call. If the call is not answered yet, the other side is notified, and Config.Answered does not
-// receive the call.
+// Cancel aborts a pending call, and tells the other member to stop working on it. No outcome is reported for an aborted
+// call. Cancel does nothing if the call has already finished.
 func (c *AsyncCall) Cancel() {
 	s := c.via.Load()
 	if s == nil || s.calls.remove(c.id) == nil {
@@ -107,7 +107,8 @@ func (c *Incoming) Payload() []byte { return c.payload }
 // Serve passes c to Handler.Call on a worker goroutine. REQUIRES: c has not been answered.
 func (c *Incoming) Serve() { c.in.t.workers.do(c) }
 
-// Answers batches the answers to calls from Config.HandleBatch. It is not safe for concurrent use.
+// Answers collects replies so that they can be sent together. Use it for the calls that Config.HandleBatch receives. It
+// is not safe for concurrent use.
 type Answers struct{ of []answersTo }
 
 type answersTo struct {

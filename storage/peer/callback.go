@@ -15,7 +15,7 @@ import (
 // certificate that lacks A's source address. A then asks B to call back, and both use the new connection as if A had
 // dialed it.
 
-// callbackURL is the placeholder URL of a [callback].
+// callbackURL stands in for the peer's URL when the peer has called back, because this member then dialed no URL.
 const callbackURL = "(callback)"
 
 var errNoCallback = errors.New("peer: the other member did not open a connection back to this member")
@@ -69,7 +69,8 @@ func (p *peer) askForCallback(ctx context.Context, method string) (*callback, er
 	return c, nil
 }
 
-// acceptCallback serves a CallBack stream by passing it to askForCallback.
+// acceptCallback handles a stream that another member has opened because this member asked it to. It hands the stream
+// to the goroutine that made the request, which waits in askForCallback.
 func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
@@ -121,7 +122,8 @@ func (t *Transport) bypassesTLS(rawURL string) bool {
 	return t.cfg.TLSOnly && (err != nil || !isSecure(u))
 }
 
-// serveCallback dials the peer, and serves the gRPC method named in the peer's first message.
+// serveCallback opens a connection for a peer that cannot dial this member. The roles are then swapped: the peer sends
+// the name of a gRPC method, and this member acts as the server.
 func (p *peer) serveCallback() error {
 	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.routes()), p.t.bypassesTLS), callBackMethod)
 	if err != nil {

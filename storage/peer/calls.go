@@ -23,8 +23,8 @@ type pendingCall struct {
 	withdrawn bool
 }
 
-// finish wakes the caller of a synchronous call, or appends an asynchronous call to finished. Pass the result to
-// Transport.answered.
+// finish signals that c is done. If c is synchronous, finish wakes the waiting goroutine. If c is asynchronous, finish
+// only appends it to the given slice. The caller must pass the returned slice to Transport.answered.
 func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 	if c.async != nil {
 		return append(finished, c.async)
@@ -33,8 +33,8 @@ func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 	return finished
 }
 
-// callTable assigns IDs to a connection's calls. An ID combines a slot's index and use count, so that a late reply
-// cannot match a newer call.
+// callTable tracks the calls that await a reply on one connection. Each call occupies a slot, and slots are reused. A
+// call's ID includes how often its slot has been used, so a late reply is never mistaken for the reply to a newer call.
 type callTable struct {
 	// max limits the concurrent calls. It must not exceed 1 << slotBits.
 	max int
@@ -108,9 +108,10 @@ func (t *callTable) find(matchMethod func(method byte) bool) (ids []uint64) {
 	return ids
 }
 
-// close fails all pending calls, and returns the asynchronous ones for Transport.answered.
+// close fails all pending calls. It returns the asynchronous calls, which the caller must pass to Transport.answered.
 //
-// REQUIRES: the [outbox] is closed. An open one could still send a call that failed with ErrNotSent.
+// REQUIRES: the connection's send queue is already closed. Queued calls fail with ErrNotSent here, so they must never
+// be sent afterwards.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

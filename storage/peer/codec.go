@@ -48,7 +48,8 @@ func (codec) Marshal(v any) (mem.BufferSlice, error) {
 	return m.buffers, nil
 }
 
-// Unmarshal stores the received buffers in v. It takes its own references, because gRPC still owns data.
+// Unmarshal stores the received buffers in v without copying them. It increments their reference counts, because gRPC
+// releases the buffers when Unmarshal returns.
 func (codec) Unmarshal(data mem.BufferSlice, v any) error {
 	m, ok := v.(*message)
 	if !ok {

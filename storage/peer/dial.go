@@ -71,8 +71,8 @@ type carrier interface {
 	cut()
 	// close ends the stream and releases the connection's resources.
 	close()
-	// watch ends the stream if the other member stops responding. It calls answered for each reply to a ping, and
-	// returns at the latest when ctx ends.
+	// watch monitors the connection, and ends the stream if the other member stops responding. It passes the round-trip
+	// time of each ping to the given function. Canceling ctx stops the monitoring.
 	watch(ctx context.Context, cfg *Config, answered func(roundTrip time.Duration))
 }
 

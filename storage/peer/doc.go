@@ -1,21 +1,25 @@
-// Package peer carries bytes between the members of a cluster: raft messages of all groups, calls
-// and their replies, notices, and snapshots. A notice is a message that supersedes all earlier
-// notices. This package does not interpret the bytes. storage/member sends them through a
-// Transport and receives them through a Handler. For client connections, see gateway/transport.
+// Package peer is the network layer between the members of a cluster. storage/member sends through a [Transport], and
+// receives through a [Handler]. For client connections, see gateway/transport.
 //
-// Each member dials every other member, so each pair of members has two connections. A member sends
-// its messages, and receives the replies to its calls, over the connection that it dialed. All
-// groups share that connection. A snapshot has a connection of its own, so that it delays nothing
-// else. If member A cannot dial member B, A asks B to call back. The request travels over the
-// connection that B has dialed.
+// The package carries four kinds of traffic, all as opaque bytes: raft messages, snapshots, calls and notices. A call
+// is a request that gets a reply. A notice is a one-way status update, such as the sequencer's promise. Only the latest
+// notice matters, so older ones may be dropped.
+//
+// Each member dials every other member, so each pair has two connections. A member uses the connection that it dialed
+// to send the messages of all groups, and to receive the replies to its calls. Each snapshot gets an extra connection,
+// so that it delays nothing else.
+//
+// Sometimes A cannot dial B, although B can dial A. A then uses B's connection to ask B to "call back": B opens another
+// connection, and A uses it as its own.
 //
 //	                    dialed by A
 //	A: Send, Notify ──▶ outbox ─▶ writer ══ stream ══▶ reader ─▶ B: Handler.Raft, Notice
 //	   Call ──────────▶                                       └▶ workers ─▶ Handler.Call
 //	   reply ◀──────────────────── reader ◀══ stream ══ writer ◀─ outbox ◀───┘
 //
-// A stream carries frames. Each message, call or reply is a record in a frame. A frame holds all records that were
-// queued when the writer ran, up to about a MiB. The streams run over gRPC, with TLS if the URL begins with https.
+// Each connection carries a gRPC stream, with TLS if the URL begins with https. Messages wait in a send queue, the
+// outbox. The writer goroutine packs the waiting messages into one gRPC message of up to about a MiB. Such a batch is
+// called a frame, and each message in it is called a record.
 //
 // # Files
 //
@@ -82,9 +86,9 @@
 //
 // A long chunk is split into several messages. The last message has kind 2 (chunk), and the others have kind 4 (part).
 //
-// Method CallBack is a stream that is opened in response to record 7. After the greeting, the accepting side
-// sends the full method name of Talk or Snapshot. The stream then continues as that method, with a new
-// greeting and with the roles swapped.
+// Method CallBack is the stream that B opens when A asks it to call back (record 7). After the greeting, A sends the
+// full name of the method that it wants, Talk or Snapshot. The stream then continues as if A had dialed that method,
+// starting with a new greeting.
 //
 // The methods Ask and Ping are unary. Ask takes a method byte and a payload, and returns an answer. Ping
 // carries no data. An answer has one of two forms:

@@ -8,13 +8,16 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// outbox is the send queue of one stream. Notices are stored separately, so that a new one can replace an unsent one.
+// outbox is the send queue of one stream.
+//
+// It also holds notices, the messages of [Transport.Notify]. Only the latest notice matters, so notices are kept
+// outside the queue, where they are easy to overwrite.
 type outbox struct {
 	// maxMessages and maxBytes limit the queue. See hasRoomLocked for the exceptions.
 	maxMessages, maxBytes int
 	lazyDelay             time.Duration
-	// timer fires when records that can be delayed (see outbox.push) have waited for lazyDelay. Only the writer
-	// goroutine receives from it.
+	// timer wakes the writer goroutine when a non-urgent message has waited for lazyDelay. No other goroutine receives
+	// from it.
 	timer clock.Timer
 	// wake wakes the idle writer goroutine. It has a buffer of one.
 	wake chan struct{}
@@ -22,8 +25,8 @@ type outbox struct {
 	// The total size and the number of the queued [record] values. Both fields are written under mu.
 	bytes, messages atomic.Int64
 
-	// mu guards the fields below, pendingCall.sent and pendingCall.withdrawn. Only a test clock's lock is taken under
-	// it.
+	// mu guards the fields below. It also guards pendingCall.sent and pendingCall.withdrawn of the queued calls. No
+	// other lock is taken while mu is held, except inside the fake clock that tests use.
 	mu sync.Mutex
 	// queue[head:] holds the queued records.
 	queue []record
@@ -33,10 +36,14 @@ type outbox struct {
 	// nextNotice is the next [Transport.Notify] payload to send. A newer payload replaces it, unless noticePinned is
 	// set.
 	nextNotice notice
-	// newerNotice holds the latest notice that could not replace nextNotice, because noticePinned was set.
+	// newerNotice holds the latest payload that arrived while noticePinned was set. It is next in line after
+	// nextNotice.
 	newerNotice notice
-	// noticePinned keeps nextNotice from being replaced. It is set when a frame leaves without that notice. This
-	// prevents starvation on a busy connection, because each replacement starts at the back of the queue.
+	// noticePinned protects nextNotice from being replaced. It is set once the writer has sent a batch and left
+	// nextNotice waiting.
+	//
+	// Each new payload waits behind all messages queued before it. So on a busy connection, unlimited replacing could
+	// keep any payload from ever being sent.
 	noticePinned bool
 	// urgent is set if something must be sent at once. armed is set while the timer runs.
 	urgent, armed bool
@@ -46,7 +53,7 @@ type outbox struct {
 // notice is an unsent payload of [Transport.Notify].
 type notice struct {
 	payload []byte
-	// after is the value that outbox.numTaken must reach before the notice is sent.
+	// after is the number of messages that were ever queued before this notice. They must all be sent first.
 	after uint64
 	there bool
 }
@@ -114,7 +121,8 @@ func (o *outbox) pushAll(rs []record) (queued int, err error) {
 
 func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	n := o.messages.Load()
-	// An empty queue accepts any record. Cancels and failures get leeway, because they are few and small.
+	// An empty queue accepts a message of any size. Cancellations are exempt from both limits, and error replies from
+	// the byte limit, because they are rare and small.
 	if n == 0 || r.kind == recordCancel {
 		return true
 	}
@@ -147,7 +155,8 @@ func (o *outbox) unlockAndWake() {
 	}
 }
 
-// notify schedules a notice to follow everything that is queued now. It replaces an unsent notice that is not pinned.
+// notify schedules payload to be sent after all messages that are now queued. Only the latest payload matters, so it
+// may replace an earlier one that is still unsent.
 func (o *outbox) notify(payload []byte) error {
 	o.mu.Lock()
 	if o.closed {
@@ -234,14 +243,16 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// Nothing is left to send. When the queue is empty, takeNoticeLocked leaves no [notice] behind.
+		// The queue is empty, so reset it and let the writer sleep. No notice can be pending either, because a notice
+		// waits only for queued messages.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}
 	return batch
 }
 
-// takeNoticeLocked removes and returns the newest [notice] that has reached the front of the queue, if any.
+// takeNoticeLocked removes and returns a [Transport.Notify] payload that is ready to send, if any. A payload is ready
+// once all messages ahead of it have left the queue. If two are ready, the older one is dropped.
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
 	case o.newerNotice.there && o.newerNotice.after <= o.numTaken:

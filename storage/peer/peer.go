@@ -29,8 +29,8 @@ type peer struct {
 	// callbacks receives the streams that the other member opens when it calls this member back. askForCallback reads
 	// from this channel.
 	callbacks chan *callback
-	// callingBack is a semaphore that limits the concurrent connections that this member opens at the other member's
-	// request. See [peer.callBack].
+	// callingBack is a semaphore. A peer that cannot dial this member asks to be dialed instead, and callingBack limits
+	// how many such connections are open.
 	callingBack chan struct{}
 
 	// session is the current connection, or nil if there is none. It is written under mu.
@@ -96,7 +96,8 @@ func (p *peer) drop(why string, n int) {
 	}
 }
 
-// setURLs changes the member's URLs. It keeps the current connection, which may be carrying the call that changed them.
+// setURLs sets the URLs for future connections to the peer. The current connection stays open, because the request to
+// change the URLs may be waiting for its reply there.
 func (p *peer) setURLs(urls []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -131,8 +132,9 @@ func (p *peer) run() {
 		pause time.Duration
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
-		// graceDeadline delays Handler.Lost for a peer that was connected by callback. A refused dial does not prove
-		// that such a peer is down.
+		// graceDeadline is the earliest time at which to report the peer as lost. It is set if the peer had to open the
+		// last connection because this member's dials failed. Dials to such a peer can be refused while it is up, so it
+		// gets some time to reconnect.
 		graceDeadline time.Time
 	)
 	for {
@@ -170,13 +172,14 @@ func (p *peer) run() {
 	}
 }
 
-// sleep pauses for d, or less after a kick. It returns false if the peer is removed.
+// sleep waits for d between connection attempts. A signal on p.kicks shortens the wait. It returns false if the peer is
+// removed.
 func (p *peer) sleep(d time.Duration) bool {
 	select {
 	case <-p.kicks:
 	default:
 	}
-	// Wait for the minimum even after a kick, or failing connections could cause a tight redial loop.
+	// Ignore wake-up signals until RedialMin has passed, so that frequent signals cannot cause a tight redial loop.
 	least := min(d, p.t.cfg.RedialMin)
 	timer := p.t.clock.NewTimer(least)
 	defer timer.Stop()
@@ -199,8 +202,8 @@ func (p *peer) hello() hello {
 	return hello{version, oldestVersion, p.t.cfg.ClusterID, p.t.cfg.MemberID, p.id, p.t.cfg.FirstState}
 }
 
-// connect tries each of the peer's URLs, and then asks for a callback. It returns nil if all attempts fail. allRefused
-// then reports whether every URL refused the connection.
+// connect dials the peer's URLs in turn. If none works, it asks the peer to dial this member instead. On failure, s is
+// nil, and allRefused reports whether every URL refused the connection.
 func (p *peer) connect() (s *outbound, allRefused bool) {
 	urls := p.routes()
 	allRefused = len(urls) > 0

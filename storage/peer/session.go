@@ -16,7 +16,8 @@ type stream interface {
 	RecvMsg(m any) error
 }
 
-// session is one end of a connection that carries frames: gRPC messages that each hold a batch of [record] values.
+// session is this member's end of a connection to another member. It sends and receives messages in batches, over one
+// gRPC stream.
 type session struct {
 	t *Transport
 	// member is the ID of the member at the other end.

@@ -26,8 +26,8 @@ const (
 	snapshotPart = 4
 )
 
-// maxPartsBytes limits a chunk that arrives in parts. Any key's value must fit in one chunk, and protobuf allows values
-// of up to 2 GiB.
+// maxPartsBytes limits the total size of a snapshot chunk that is split over several messages. The limit is high
+// because a chunk must be able to hold the largest possible value, which is 2 GiB.
 const maxPartsBytes = 4 << 30
 
 // SendSnapshot sends a snapshot over a separate connection. It returns the result of the receiver's Handler.Snapshot,
@@ -112,7 +112,7 @@ func sendingFailed(ctx context.Context, err error) error {
 // dialForSnapshot opens a connection for sending a snapshot. It dials the peer, or asks the peer to dial this member.
 func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 	s := p.session.Load()
-	// First try the direction that worked for the main connection.
+	// If the peer had to dial this member for the current session, first ask it to do the same for the snapshot.
 	viaCallback := s != nil && s.url == callbackURL
 	if viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {

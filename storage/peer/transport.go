@@ -25,13 +25,15 @@ import (
 type Handler interface {
 	// Raft receives a raft message, and owns the payload. It must not block. Calls for one sender are never concurrent.
 	Raft(from uint64, group uint16, payload []byte)
-	// Notice receives a payload of [Transport.Notify], in order with the sender's raft messages. It owns the payload,
-	// and must not block.
+	// Notice receives a payload that another member sent with [Transport.Notify]. A payload never overtakes that
+	// member's earlier raft messages. Notice owns the payload, and must not block.
 	Notice(from uint64, payload []byte)
-	// Call answers a call. The sender ID is 0 for a call made with Ask. ctx ends when the caller gives up or becomes
-	// unreachable. The handler owns the payload, and must not modify the reply after returning it.
+	// Call handles a request from another member, and returns the reply. The sender's ID is 0 if the sender is
+	// anonymous (see [Ask]). ctx ends when the sender gives up or becomes unreachable. The handler owns the payload,
+	// and must not modify the reply after returning it.
 	//
-	// A *RemoteError or ErrBusy reaches the caller unchanged. Any other error arrives as a *RemoteError with code 0.
+	// If Call returns a *RemoteError or ErrBusy, the sender gets the same error. Any other error is converted to a
+	// *RemoteError with code 0.
 	Call(ctx context.Context, from uint64, method byte, payload []byte) ([]byte, error)
 	// Snapshot receives a snapshot. Its result goes to the sender. The handler owns each chunk. nextChunk returns
 	// io.EOF only if the snapshot is complete.
@@ -46,8 +48,9 @@ type Handler interface {
 	// Lost is called when a member's process is gone: the connection has broken, and nothing listens at the member's
 	// URLs. It is called at most once for each broken connection.
 	Lost(member uint64)
-	// Refused is called each time a member refuses this member's connection. err is ErrClusterMismatch, or the result
-	// of that member's Admit as a *RemoteError or ErrBusy.
+	// Refused is called each time another member rejects a connection from this member. err is ErrClusterMismatch if
+	// the two belong to different clusters. Otherwise the other member's Handler.Admit has failed, and err is a
+	// *RemoteError or ErrBusy.
 	Refused(by uint64, err error)
 }
 
@@ -66,7 +69,8 @@ type Config struct {
 	HandleBatch func(from uint64, calls []*Incoming)
 	// Answered receives the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
-	// TLSOnly is set if all Listeners use TLS. This member then calls peers back only over TLS.
+	// TLSOnly is set if all Listeners use TLS. Connections that this member dials at a peer's request must then use TLS
+	// as well.
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener
@@ -82,8 +86,8 @@ type Config struct {
 	PingInterval time.Duration
 	// MaxSilence is how long a member may be silent without losing its connections. The minimum is twice PingInterval.
 	MaxSilence time.Duration
-	// LazyDelay is how long a lazy message (see Transport.Send) waits for other messages to share a gRPC message with
-	// it.
+	// LazyDelay is how long a non-urgent message may be held back, so that it can be sent together with later messages.
+	// See Transport.Send.
 	LazyDelay time.Duration
 
 	// MaxQueuedMessages and MaxQueuedBytes limit the send queue to one member.
@@ -91,11 +95,12 @@ type Config struct {
 	// MaxCalls limits the concurrent calls per member and direction. An incoming call counts until its reply is sent.
 	// MaxCalls must not exceed 65536.
 	MaxCalls int
-	// MaxCallBytes limits the total payload of one member's calls in progress and, separately, of the queued replies.
+	// MaxCallBytes limits the total size of the calls from one member that are being handled. The replies queued for
+	// that member have a separate limit of the same size.
 	MaxCallBytes int
 	// MaxIdleWorkers limits the number of idle goroutines that are kept for handling calls.
 	MaxIdleWorkers int
-	// MaxAsks limits the number of anonymous calls (see [Ask]) that this member serves at the same time.
+	// MaxAsks limits the concurrent calls from senders that give no member ID, such as a joining member. See [Ask].
 	MaxAsks int
 	// MaxSnapshots limits the concurrent incoming snapshots.
 	MaxSnapshots int
@@ -267,14 +272,16 @@ func (t *Transport) SetPeer(id uint64, urls []string) {
 // maxPeers is the number of peers at which addUnknownPeer stops adding new ones.
 const maxPeers = 256
 
-// addUnknownPeer adds a peer whose URLs are not known yet, so that this member can reach it by callback.
+// addUnknownPeer adds a member that has connected to this one, but whose URLs are unknown. To send to such a peer, this
+// member asks it to open a second connection.
 //
-// The peer may have joined and become the leader while this member was down. Its URLs are then in the raft log, which
-// this member cannot get without answering the leader.
+// This is needed when the peer joined and became the leader while this member was down. This member must answer the
+// leader to receive the log entry with the leader's URLs.
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// A member without peers is still joining, and will soon learn all URLs.
+	// Do nothing if this member has no peers yet (n == 0). It is then joining the cluster, and will soon learn the URLs
+	// of all members.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)

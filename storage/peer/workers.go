@@ -23,7 +23,8 @@ func newWorkers(maxIdle int) *workers {
 	return &workers{work: make(chan *Incoming), maxIdle: int32(maxIdle)}
 }
 
-// do runs c on a worker, without blocking. If the pool is closed, c's connection has ended too, and c is dropped.
+// do hands the call c to a worker goroutine, without blocking. A closed pool drops the call. That is safe, because the
+// call's connection has ended by then.
 func (w *workers) do(c *Incoming) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()

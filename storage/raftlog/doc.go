@@ -1,24 +1,25 @@
 // Package raftlog stores the raft logs of a member's groups in append-only files.
 //
-// Its main caller, storage/group, makes one synced write at a time, and reads only the entries that are
-// not in its own cache. A file is called a segment, and holds the entries of all groups.
+// All groups append to the same file, called a segment. When it is full, a new segment is started. The main caller,
+// storage/group, makes one synced write at a time. It caches recent entries, and reads only the others from here.
 //
-// When a segment is full, a new one is started. The new segment reuses the file of the oldest obsolete
-// segment, because a sync takes half as long if the file does not grow.
+// A segment becomes obsolete once every group has dropped its entries in that segment. The file is then reused for a
+// new segment, because overwriting a file syncs twice as fast as growing one.
 //
-// A segment is obsolete only when no group needs it, so an idle group could keep it forever. If such a
-// group has few entries, they are copied to the new segment. If it has many, they stay in place.
+// An idle group drops no entries, so it could keep an old segment in use forever. To free that segment, the group's
+// entries are copied to the newest segment, provided that they are few.
 //
 // # Format
 //
-// The name of a segment is NUMBER-ID.log, both with 16 hexadecimal digits. Numbers ascend by one.
-// The ID is random. A segment is a sequence of records, one for each write; the bytes after the
-// last record are garbage. An unsynced write that only truncates becomes part of the next record.
-// All numbers are big-endian.
+// A segment's file is named NUMBER-ID.log. NUMBER counts up by one, ID is random, and each has 16 hexadecimal digits.
+//
+// A segment is a sequence of records, followed by garbage. Each write adds one record. The exception is a log
+// truncation that needs no sync: it is saved with the next record. Below, sizes in bytes are in parentheses. All
+// numbers are big-endian.
 //
 //	record   ID (8), items, 'z', checksum (4)
 //	item     kind (1), group (2), and by kind:
-//	  'f'    number (8): the oldest segment that is needed; group is 0
+//	  'f'    number (8): the number of the oldest segment that is still needed. The group field is 0
 //	  's'    index (8), term (8), last index (8), last term (8), length (2), hard state:
 //	         the state of a log, which begins after index and ends at last index.
 //	         Each segment begins with an 'f' item, and then one 's' item per group

@@ -91,8 +91,8 @@ type groupLog struct {
 	truncatedOnDisk uint64
 	// oldestNeeded is the number of the oldest log file that is needed to load this log from disk.
 	oldestNeeded uint64
-	// entries holds the location of each entry, in index order. The segment numbers never decrease, except during
-	// loading, when 0 marks an entry that has not been read yet.
+	// entries holds the location of each entry on disk, in index order. A later entry is never in an older file. While
+	// the log is being loaded, the entries that have not been read yet have segment number 0.
 	entries []place
 }
 

@@ -92,7 +92,8 @@ func (f *Files) openForAppend(start, end int64) error {
 
 // firstNeeded returns the index in f.segments of the oldest log file that is not obsolete.
 func (f *Files) firstNeeded() (int, error) {
-	// Each file's first record names the oldest file needed. Use the newest such record that is intact.
+	// Each file begins with the number of the oldest file that was needed when it was started. Read that number from
+	// the newest file whose first record is intact.
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
 		_, _, err := f.eachRecord(s, func(items []item) error {
@@ -105,8 +106,8 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
-			// Stop at a gap in the file numbers. Files are removed oldest first, so those before a gap are leftovers
-			// from a crash.
+			// Walk back to the oldest needed file, but stop if a file number is missing. Files are deleted oldest
+			// first, so any file older than a missing one is obsolete. A crash has merely left it behind.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--

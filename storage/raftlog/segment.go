@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	// minCopyAge is the age, in segments, at which a group's entries are copied forward (see entriesToCopy).
+	// minCopyAge is how many files old a group's first entry must be before the group's log is copied to the newest
+	// file. The copy lets the old files be reused.
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).
@@ -57,8 +58,8 @@ func parseName(name string) (*segment, bool) {
 	return s, n == 2 && err == nil && len(name) == len("0123456789abcdef-0123456789abcdef.log")
 }
 
-// beginRecord begins a record of about the given size, in a new segment if needed. It also writes any deferred
-// truncations.
+// beginRecord starts a log record of about the given size. It opens a new segment if the current one is full. The
+// record begins with any log truncations that so far exist only in memory.
 func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes {
 		if err := f.beginSegment(); err != nil {
@@ -83,7 +84,8 @@ func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	return s, nil
 }
 
-// writeStates writes the items that begin a segment: the oldest needed segment, and the state of each log.
+// writeStates writes the header of a new segment. The header has the number of the oldest segment that is still needed,
+// and then each group's log bounds and raft hard state.
 func (f *Files) writeStates() {
 	f.mu.Lock()
 	from := f.segments[f.countObsolete()].number
@@ -98,16 +100,17 @@ func (f *Files) writeStates() {
 	}
 }
 
-// fill extends the file with zeros if a record of the given size would grow it. Syncs take half as long when the file's
-// size does not change.
+// fill preallocates space by appending zeros to the file when the next record does not fit. Later records overwrite the
+// zeros and leave the file's size unchanged, which makes their syncs twice as fast.
 func (f *Files) fill(s *segment, bytes int64) error {
 	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
-	// For a long record, filling the segment with zeros would cost more time than the faster syncs save.
+	// Skip preallocation if the record fits, if the record is large, or if the file has its full size. Large records
+	// use up the zeros too quickly to repay the cost of writing them.
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
-	// Write one page at a time. The kernel would cache a large write as one unit (a folio), and flush all of it for
-	// each small record.
+	// Write the zeros one page at a time, to keep later syncs small. Linux caches a large write as one block of memory,
+	// and writes the whole block to disk whenever any part of it changes.
 	page := make([]byte, 4<<10)
 	for end := s.size + zeros; s.size < end; s.size += int64(len(page)) {
 		if _, err := f.w.file.WriteAt(page, s.size); err != nil {
@@ -153,8 +156,8 @@ func (f *Files) beginSegment() error {
 	return nil
 }
 
-// entriesToCopy returns the entries to copy to the new segment, so that idle groups do not pin old segments. It selects
-// only short logs.
+// entriesToCopy returns old log entries that should be written again in the new segment. Moving them frees old segments
+// that an idle group is keeping in use. Groups with long logs are skipped, to limit the copying.
 func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 	left := int64(float64(f.cfg.SegmentBytes) * maxCopyFraction)
 	for _, l := range f.groups {

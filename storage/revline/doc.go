@@ -1,13 +1,13 @@
-// Package revline tracks the revision line, which is the store's sequence of revisions, on one member.
-// While the member is the sequencer, the package hands out revisions. Each revision is outstanding until
-// it is applied. On every member the package computes the closed revision, and merges the changes of all
-// groups into one stream of events.
+// Package revline joins the changes of all raft groups into the single sequence of revisions that clients see.
+//
+// On the sequencer, it assigns a revision to each write, and tracks that revision as "outstanding" until the write is
+// applied. On every member, it computes the closed revision, and publishes the events of all groups in revision order.
 //
 // The package is step 6 in the diagram of a write in gateway/doc.go. docs/protocol.md has the protocol, its
 // terms and its safety argument.
 //
-// The package writes no log, and depends on neither raft nor evaluation. storage/sequencer begins
-// and ends epochs, and storage/group reports what is applied.
+// The package only keeps track of things in memory. storage/sequencer tells it when an epoch begins or ends, and
+// storage/group tells it which entries have been applied.
 //
 // # Invariants
 //
@@ -20,6 +20,6 @@
 //  4. Events are published once, in revision order, in whole revisions, and only up to the closed revision.
 //     Events can be missing, for example after a group is restored from a snapshot. Sink.Restored reports the gap.
 //
-// All methods may be called concurrently. A callback runs on the goroutine whose call caused it,
-// and must not block. No lock is held during a callback, except that calls of the Sink are serialized.
+// All methods may be called concurrently. They run callbacks on the calling goroutine, so a callback must not block.
+// The methods of the [Sink] run under a lock, one at a time. All other callbacks run without locks.
 package revline

@@ -15,8 +15,9 @@ type Sink interface {
 	// Publish receives the next events up to closedRev, in revision order. There may be none. A revision is never split
 	// between calls.
 	Publish(events []*mvccpb.Event, closedRev int64)
-	// PublishBulk is like Publish, for one revision with bulk deletes in spans. events holds only the other changes;
-	// the delete events must be read from the stores.
+	// PublishBulk publishes a single revision that contains bulk deletes. It receives only the key ranges of those
+	// deletes, so the sink must read the deleted keys from the stores. The revision's other changes are passed as
+	// events.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
 	// Restored tells the sink to skip to the given closed revision, without receiving the events up to it.
 	Restored(revision int64)
@@ -36,8 +37,10 @@ type Config struct {
 	Advanced func()
 	// Tell, if set, is called on the sequencer when it has a new [Promise] for the other members.
 	Tell func()
-	// MaxHeldBytes limits the size of the events that wait for a slower group. Above the limit they are dropped, and
-	// the sink must skip them. The revision with the most bytes does not count. The default is 64 MiB.
+	// MaxHeldBytes limits the memory of the events that are buffered until their revision is closed. If the buffer
+	// overflows, all its events are dropped, and the Sink is told about the gap. The default is 64 MiB.
+	//
+	// The biggest buffered transaction is not counted, so a single transaction of any size fits.
 	MaxHeldBytes int
 	// Forgot, if set, is called when unpublished events are dropped for exceeding MaxHeldBytes.
 	Forgot func()
@@ -48,8 +51,8 @@ const defaultMaxHeldBytes = 64 << 20
 // Line tracks, on one member, the sequence of revisions that all raft groups share.
 type Line struct {
 	cfg Config
-	// These revisions can be read without a lock. present and closed are written under mu. published is written under
-	// publishMu, or under mu if there is no sink.
+	// These fields hold the current, closed and published revisions. Reading them needs no lock. Writing the first two
+	// requires mu. Writing the third requires publishMu, or mu if Config.Sink is nil.
 	present, closed, published atomic.Int64
 	// forgotten counts how often unpublished events were dropped because they exceeded Config.MaxHeldBytes.
 	forgotten atomic.Int64
@@ -63,8 +66,9 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is the greatest applied revision from this member's last epoch or earlier. It is 0 while this member
-	// is the sequencer.
+	// ownRevision is used after this member has stopped being the sequencer, and is 0 until then. It is the revision
+	// that the member's own epoch has reached. The member knows of every write up to that revision, so it can serve
+	// reads there without asking the new sequencer.
 	ownRevision int64
 	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]).
 	seenRevision int64
@@ -77,7 +81,8 @@ type Line struct {
 	merge       merge
 	waiters     waiters
 
-	// publishMu keeps the calls of the sink in order. Lock it before unlocking mu, and take no other lock under it.
+	// publishMu is held while calling Config.Sink. Acquire it before releasing mu, so that events are published in
+	// revision order. Take no other lock while holding it.
 	publishMu sync.Mutex
 }
 
@@ -88,8 +93,9 @@ type groupLine struct {
 	index    uint64
 	revision int64
 	epoch    uint64
-	// outstanding holds the revisions in flight, in increasing order. They outlast this member's epoch, because they
-	// can still be applied until the next fence.
+	// outstanding holds the revisions that this member has assigned to the group's writes but has not applied yet, in
+	// increasing order. The list is kept when the member stops being the sequencer, because those writes may yet
+	// commit.
 	outstanding []int64
 }
 
@@ -112,7 +118,8 @@ func New(cfg Config) *Line {
 	return l
 }
 
-// Present returns this member's current revision, which is at least Closed. A response must not report a greater one.
+// Present returns the current revision: the highest revision that this member may report to clients. It is never below
+// the closed revision.
 func (l *Line) Present() int64 { return l.present.Load() }
 
 // Closed returns the closed revision: this member has applied every change up to that revision, in all groups.
@@ -164,14 +171,15 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 			}
 		}
 		if l.seenRevision > l.revisionLocked() {
-			// A newer sequencer exists: l.seenRevision is above all revisions of earlier epochs. Beginning the epoch
-			// would close that revision before it is applied here.
+			// This member has applied everything from earlier epochs, yet it has heard of a higher revision. Only a
+			// newer sequencer can have created that revision. So give up: as the sequencer, this member would wrongly
+			// treat that revision as applied here.
 			return
 		}
 		ok = true
 		l.epoch, l.lastEpoch, l.lastRevision = epoch, epoch, l.revisionLocked()
 		l.promises = nil
-		// Forget any revisions that Line.Next handed out after this member's previous epoch had ended.
+		// Start with no revisions in flight. Any that are left from this member's previous epoch will never be applied.
 		l.clearLocked()
 	})
 	return ok
@@ -203,15 +211,16 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastRevision++
-	// Make reads wait for this revision, unless the group has a newer fence and so will never apply it.
+	// Track the revision as in flight, so that reads wait for it. Skip this if the group has moved on to a newer epoch,
+	// because the group will then drop the write.
 	if s := &l.groups[l.groupIndex(g)]; s.epoch == l.lastEpoch {
 		s.outstanding = append(s.outstanding, l.lastRevision)
 	}
 	return l.lastRevision
 }
 
-// SetMultiGroupScope sets the groups whose reads must wait for outstanding multi-group requests. It also applies to
-// requests that are already outstanding.
+// SetMultiGroupScope declares which groups the multi-group requests in flight may change. Only reads of these groups
+// wait for those requests. The setting covers both current and future requests.
 func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -228,9 +237,9 @@ func (l *Line) NextMultiGroup() int64 {
 	return l.lastRevision
 }
 
-// NextMultiGroupAt is like NextMultiGroup, but moves the counter to the given revision.
+// NextMultiGroupAt is like NextMultiGroup, but the caller chooses the revision. Later revisions continue from there.
 //
-// REQUIRES: revision is above all applied revisions, and every revision handed out to a group has been applied.
+// REQUIRES: revision is above all applied revisions, and no single-group write is in flight.
 func (l *Line) NextMultiGroupAt(revision int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -251,10 +260,10 @@ func (l *Line) SettleMultiGroup() {
 	})
 }
 
-// Applied records that group g has applied a batch of log entries. Call it after the batch is readable and before its
-// requests are answered.
+// Applied records that group g has applied a batch of log entries. Call it after the changes become readable, and
+// before the clients are answered.
 //
-// REQUIRES: if the batch changes the epoch, its first entry is the fence.
+// REQUIRES: a fence that starts a new epoch is the first entry of its batch.
 func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) {
 	l.mu.Lock()
 	at := l.groupIndex(g)
@@ -262,7 +271,8 @@ func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) 
 	l.settleAndUnlock(at, out)
 }
 
-// Restored records that group g was restored from a snapshot. The [Sink] does not receive the skipped events.
+// Restored records that group g has jumped ahead by installing a raft snapshot. A snapshot carries no events, so none
+// are published for the revisions that it skips.
 func (l *Line) Restored(g mvcc.GroupID, applied mvcc.Applied) {
 	l.update(func() {
 		l.appliedLocked(&l.groups[l.groupIndex(g)], applied)
@@ -274,7 +284,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// NB: end the epoch now, or this member could close revisions that the newer sequencer has in flight.
+		// A newer sequencer has taken over. NB: step down at once. This member does not know the new sequencer's writes
+		// in flight, so it can no longer compute the closed revision by itself.
 		l.endLocked()
 	}
 	if fenced {
@@ -296,8 +307,9 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// appliedAfterEpochLocked records a write that was applied after this member's epoch ended. The client still gets the
-// write's revision, so later responses must not report a lower one.
+// appliedAfterEpochLocked handles a write that this member evaluated as the sequencer, but applied after losing that
+// role. It raises the current revision to the write's revision, so that the client never sees the revision go
+// backwards.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
@@ -384,8 +396,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer exists. Leave it to endLocked to raise l.present. Raising it during this member's epoch
-		// would close revisions that are not applied here.
+		// This member acts as the sequencer, yet it has heard of a revision above its own. So it has been replaced.
+		// Keep l.present unchanged until the member steps down (endLocked). A sequencer computes the closed revision
+		// from l.present, and the new revision is not applied here yet.
 		return
 	}
 	l.raisePresent(revision)

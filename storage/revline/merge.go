@@ -17,15 +17,15 @@ type merge struct {
 	queuedBytes int
 	// maxBytes is Config.MaxHeldBytes.
 	maxBytes int
-	// last is a running total of the bytes queued for one revision: the revision of the most recently added event.
+	// last adds up the sizes of the events of the revision that is currently being queued.
 	last heldRevision
-	// largest is the queued revision with the most bytes. It is not recomputed when that revision leaves, so it can be
-	// an underestimate.
+	// largest is the queued revision whose events take the most bytes. It is approximate: when that revision is
+	// dequeued, the field is reset to zero without searching for the next largest.
 	largest heldRevision
 	// bulk holds the bulk deletes in revision order. Their events are not in merge.queues.
 	bulk []mvcc.BulkDelete
-	// missingRev, if not 0, is the greatest revision whose events are unavailable. The queues hold no events up to
-	// that revision.
+	// missingRev marks a gap in the events, caused for example by a raft snapshot. Publishing resumes after this
+	// revision, so only later events are queued. It is 0 if there is no gap.
 	missingRev int64
 }
 
@@ -65,8 +65,9 @@ func (m *merge) missed(revision, closed int64) {
 	m.resetLargestUpTo(m.missingRev)
 }
 
-// addAndTake queues a group's new events, and returns the updates up to the closed revision, in order. dropped reports
-// whether the remaining events were discarded for exceeding the limit.
+// addAndTake queues a group's new events. It then dequeues everything up to the closed revision, and returns it in
+// order for publishing. If the events left in the queues exceed m.maxBytes, it discards them and returns dropped =
+// true.
 func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&
@@ -116,7 +117,8 @@ func (m *merge) hold(e *mvccpb.Event) {
 	}
 }
 
-// resetLargestUpTo clears m.largest if it is at or below removedRev. Call it after removing the events up to there.
+// resetLargestUpTo clears m.largest if that revision is no longer queued. Call it after dequeuing all events up to
+// removedRev.
 func (m *merge) resetLargestUpTo(removedRev int64) {
 	if m.largest.revision <= removedRev {
 		m.largest = heldRevision{}
@@ -125,9 +127,10 @@ func (m *merge) resetLargestUpTo(removedRev int64) {
 
 // enforceLimit drops all queued events if they exceed m.maxBytes, and reports whether it did.
 //
-// NB: take the events of closed revisions first, or they are dropped too.
+// NB: the caller must first dequeue the events that are ready to publish, so that they are not lost.
 func (m *merge) enforceLimit() (dropped bool) {
-	// Do not count the revision with the most bytes, so that a revision of any size can be published.
+	// Leave the biggest transaction out of the total, so that a single huge transaction never exceeds the limit by
+	// itself.
 	if m.queuedBytes-m.largest.bytes <= m.maxBytes {
 		return false
 	}
@@ -151,12 +154,13 @@ type publication struct {
 	// bulk holds the spans of the revision's bulk deletes.
 	bulk     []mvcc.Span
 	revision int64
-	// missingRev, if not 0, tells the sink to skip to this revision first.
+	// missingRev, if not 0, means that the events up to this revision are unavailable. The Sink is told about the gap
+	// before it gets the events above.
 	missingRev int64
 }
 
-// takeBulk dequeues the bulk deletes up to the closed revision, and the events that precede them. Each revision with a
-// bulk delete gets its own update.
+// takeBulk dequeues the bulk deletes up to the closed revision, together with the events before them. It returns a
+// separate publication for each revision that has a bulk delete, because Sink.PublishBulk takes one revision at a time.
 func (m *merge) takeBulk(closed int64) (all []publication) {
 	for len(m.bulk) > 0 && m.bulk[0].Rev.Main <= closed {
 		main := m.bulk[0].Rev.Main
@@ -174,7 +178,8 @@ func (m *merge) takeBulk(closed int64) (all []publication) {
 	return all
 }
 
-// take removes and returns the events up to closedRev. If missingRev is not 0, the sink must skip to it first.
+// take dequeues and returns the events up to closedRev. A non-zero missingRev means that the events up to that revision
+// are unavailable. The caller must report this gap before it publishes the returned events.
 func (m *merge) take(closedRev int64) (events []*mvccpb.Event, missingRev int64) {
 	if m.missingRev > 0 {
 		missingRev = min(m.missingRev, closedRev)

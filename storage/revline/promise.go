@@ -44,15 +44,17 @@ func (l *Line) AddPromise(p Promise) {
 			return
 		}
 		if n := len(l.promises); n == maxPromises {
-			// Drop the newest promise, not the oldest, or a member that always lags might never reach one.
+			// The list is full, so replace its newest promise. Keep the old promises, because a lagging member reaches
+			// their log indexes first, and needs them to advance its closed revision.
 			l.promises = l.promises[:n-1]
 		}
 		l.promises = append(l.promises, p)
 	})
 }
 
-// closedByPromisesLocked returns the highest promised revision whose log indexes are applied, or 0 if there is none. It
-// drops the promises up to that revision.
+// closedByPromisesLocked computes the closed revision from the sequencer's promises. A promise takes effect once this
+// member has applied the log indexes that it names. The result is 0 if no stored promise has taken effect. Used
+// promises are removed.
 func (l *Line) closedByPromisesLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {

@@ -129,24 +129,26 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasAppliedOwnChanges reports whether this member is a former sequencer that can read the given groups at revision
-// without waiting.
+// HasAppliedOwnChanges lets a former sequencer check whether it can serve a read at once. It reports whether the
+// member's own epoch reached revision, and the given groups have applied all writes up to there. It returns false on
+// the current sequencer.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Above l.ownRevision, a later sequencer may have writes in flight that this member does not know of.
+	// This member knows the writes in flight only up to l.ownRevision, where its own epoch ended. Higher revisions may
+	// belong to a newer sequencer.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 
-// CompleteRevision returns a revision up to which this member has applied every change in the given groups. It lies
-// between [Line.Closed] and [Line.Present].
+// CompleteRevision is like [Line.Closed], but considers only the given groups: this member has applied all their
+// changes up to the returned revision. The result is at least the closed revision, and at most the current revision.
 func (l *Line) CompleteRevision(groups mvcc.GroupSet) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	rev := l.present.Load()
 	for i := range l.groups {
 		if groups.Has(l.groups[i].id) {
-			// A group applies changes in revision order, so it has every change up to its last one.
+			// Each group applies its changes in revision order, so nothing is missing below its last applied revision.
 			rev = min(rev, l.groups[i].revision)
 		}
 	}

@@ -7,8 +7,9 @@
 //
 // # Keys
 //
-// The route of /registry/pods owns every key that begins with /registry/pods/ and the one key
-// /registry/pods. A group therefore owns several separate spans, because keys sort by bytes:
+// The route for pods covers the exact key /registry/pods, and every key that begins with /registry/pods/. Other keys
+// sort between these two, so a group's keys do not form one contiguous range. Here are some keys in byte order, with
+// their owners:
 //
 //	/registry/podr                 core
 //	/registry/pods                 pods, this one key
@@ -21,8 +22,9 @@
 //
 // # Resources
 //
-// kube-apiserver keeps a resource at <prefix>/<path>/, where <prefix> is --etcd-prefix. In this section, "group"
-// means a Kubernetes API group. Resource names follow kube-apiserver's --etcd-servers-overrides, and have three forms:
+// The flags name resources in the style of kube-apiserver's --etcd-servers-overrides. This package translates each name
+// to the key prefix under which kube-apiserver stores the resource: <etcd-prefix>/<path>/. A name has one of three
+// forms. In this list, "group" means a Kubernetes API group, not a raft group.
 //
 //  1. <group>/<resource>, for a group that is built into Kubernetes (builtinGroups). The group may be
 //     empty, as in "/nodes". The path is <resource>, with a few historical exceptions (builtinPaths).
@@ -31,7 +33,7 @@
 //  2. <group>/<resource>, for any other group. The group must contain a dot. The path is
 //     <group>/<resource>. This form covers custom resources, and also
 //     "apiextensions.k8s.io/customresourcedefinitions" and "apiregistration.k8s.io/apiservices".
-//     NB: a group that ends in k8s.io need not be built in; gateway.networking.k8s.io has custom resources.
+//     NB: some groups that end in k8s.io, such as gateway.networking.k8s.io, hold custom resources and belong here.
 //  3. <resource> alone, for a built-in resource of any group. The path is the same as in form 1. For
 //     example, "ingresses" has the path "ingress". This form also works for groups that are newer than
 //     builtinGroups.

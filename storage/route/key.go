@@ -40,7 +40,8 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	}
 	path = key[n:]
 	i := bytes.IndexByte(path, '/')
-	// A path has two segments if it starts with "services" or with an API group, which contains a dot.
+	// Most resource paths have one segment, such as "pods". Include a second segment for paths such as "services/specs"
+	// and "example.com/widgets".
 	if i >= 0 && (bytes.IndexByte(path[:i], '.') >= 0 || string(path[:i]) == "services") {
 		j := bytes.IndexByte(path[i+1:], '/')
 		if j < 0 {

@@ -7,23 +7,23 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources assigns a number to each resource that a [Table] routes outside core, for metrics. All other keys share
-// [Other], so clients cannot add counters by inventing keys. It is immutable.
+// Resources numbers Kubernetes resources, so that metrics can keep a counter for each. Only the resources listed in the
+// routing [Table] get their own number. All remaining keys are counted together, which keeps the number of counters
+// fixed. A Resources value is immutable.
 type Resources struct {
 	table *Table
 	names []string
-	// numbers[i] is the resource number for the keys in [table.borders[i], table.borders[i+1]). A resource number is an
-	// index into Resources.names.
+	// numbers maps each key range of the table to its resource: the i-th range belongs to names[numbers[i]].
 	numbers []int
 }
 
-// Other and OtherName are the number and name that [Resources] gives to all of core's keys.
+// Other and OtherName identify the catch-all resource in metrics. It covers every key that the core group owns.
 const (
 	Other     = 0
 	OtherName = "other"
 )
 
-// Resources returns a numbering of the Kubernetes resources that t routes to groups other than core.
+// Resources assigns a number to each Kubernetes resource that has a route in t, for use in metrics.
 func (t *Table) Resources() *Resources {
 	r := &Resources{table: t, names: []string{OtherName}, numbers: make([]int, len(t.borders))}
 	for i, border := range t.borders {

@@ -12,15 +12,13 @@ import (
 // maxTextBytes bounds the text of a routing [Table], which must fit into the data directory's VERSION file.
 const maxTextBytes = 32 << 10
 
-// A routing [Table] is encoded as one line of space-separated fields:
+// A routing [Table] is encoded as one line of space-separated fields, for example:
 //
 //	etcd-prefix=/registry core=1 events=2:/registry/events,/registry/events/
-//	|                     |      |      | |                |
-//	|                     |      |      | one key          all keys with this prefix
-//	|                     |      |      group ID: at least 2, and increasing
-//	|                     |      group name
-//	|                     the core group, which is always listed
-//	for information only: it does not affect routing
+//
+// The first field is for information only. The second is always "core=1". Each further field describes one group, as
+// NAME=ID:KEY,KEY,... These IDs are at least 2, and increase. A KEY that ends in a slash stands for all keys with that
+// prefix.
 //
 // Each group's keys are listed in byte order. A table without routes is encoded as "core=1". Each table has exactly one
 // encoding. The encoding is part of the file format, and should not be changed.

@@ -21,22 +21,26 @@ type StoredReplica struct {
 
 // Findings is the result of [FindAbandoned].
 type Findings struct {
-	// FirstAbandoned holds, for each replica, the log index from which entries were provably never committed, or 0.
+	// FirstAbandoned holds one log index for each replica: the first entry that is proven never to have been committed.
+	// The index is 0 if there is no such entry.
 	FirstAbandoned []uint64
 	// NewestEpoch is the highest epoch in the applied state or the raft log of any of this member's replicas.
 	NewestEpoch uint64
-	// MissingDecision is the index of the first committed decision that core's local log lacks, or 0. A completion in
-	// another group reveals such a decision. Core's local entries from that index on were never committed.
+	// MissingDecision is non-zero if another group has its part of a committed multi-group change, but this member's
+	// copy of core's log lacks the decision. The value is the log index where the first such decision belongs. Any
+	// entries that the copy has from that index on were never committed.
 	MissingDecision uint64
-	// Unverified is set if a compaction prevented a check, so that a missing decision may have been overlooked.
+	// Unverified is set if the search for missing decisions is incomplete, because the versions that it needed to
+	// compare were compacted.
 	Unverified bool
 }
 
-// FindAbandoned searches one member's raft logs for entries that were still uncommitted when the next epoch began.
-// Their revisions may have been reused, so --force-new-cluster must not commit them. replicas[0] must be core's.
+// FindAbandoned searches one member's raft logs for abandoned entries: entries that a sequencer logged, but failed to
+// commit before it was replaced. --force-new-cluster must discard them, because the next sequencer may have given their
+// revisions to other writes. replicas[0] must be core's.
 //
-// NB: it reports only entries that are provably abandoned. An entry above the stored commit index may still have been
-// acknowledged before a crash.
+// NB: an entry is reported only if there is proof. Lying above the stored commit index is no proof, because that index
+// can be out of date after a crash.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
 	s := survey{
 		replicas: replicas, decidedBy: map[int64]uint64{},
@@ -75,8 +79,9 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// The committed decision at s.lastCompleted is missing if core's local entry at that index is abandoned. This holds
-	// even if both have the same effects.
+	// Another group has a completion for the decision at core's index s.lastCompleted, so the cluster committed that
+	// decision. If the never-committed tail of core's local log starts at or before that index, the local log lacks the
+	// decision. An entry there that looks the same is a different entry.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -87,21 +92,24 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 type survey struct {
 	Findings
 	replicas []StoredReplica
-	// firstWrites holds each epoch's first write in each group's unapplied log. Completions do not count, because they
-	// can carry an older epoch's revisions.
+	// firstWrites shows at which revision each sequencer started writing. It holds the first unapplied write for each
+	// pair of group and epoch. Completions are left out, because an earlier sequencer may have assigned their
+	// revisions.
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
-	// decision holds the revisions that the change with decisionID has in each group other than core.
+	// decision describes the last multi-group change that core has applied. It maps each other group to the revisions
+	// that the change writes there.
 	decision map[mvcc.GroupID][]int64
-	// decidedBy maps revisions to the IDs of the committed decisions that are known to own them.
+	// decidedBy maps a revision to the ID of the committed multi-group change that created it, where that is known.
 	decidedBy map[int64]uint64
-	// lastCompleted is the ID of the newest decision with a logged or applied completion. A decision's ID is its index
-	// in core's log.
+	// lastCompleted identifies the newest multi-group change that has reached the log or state of a group other than
+	// core. It is the index of that change's decision in core's log.
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
-	// parts holds the possibly uncommitted decisions in core's log, split by group.
+	// parts holds the effects of decisions, with one element per decision and affected group. It covers the entries of
+	// core's log that are not known to be committed.
 	parts map[partID]loggedPart
 }
 
@@ -130,18 +138,21 @@ func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	return err
 }
 
-// noteMismatch records that a group's completion of decision id has no matching entry in core's log.
+// noteMismatch records that core's local log lacks the decision that belongs at index id. Only the lowest such index is
+// kept. Indexes up to s.coreCommitted are ignored, because the log is known to be correct there.
 func (s *survey) noteMismatch(id uint64) {
 	if id > s.coreCommitted && (s.MissingDecision == 0 || id < s.MissingDecision) {
 		s.MissingDecision = id
 	}
 }
 
-// checkAppliedCompletion checks that core's log has the decision that the store last completed.
+// checkAppliedCompletion looks up the last multi-group change that store has applied. It records a mismatch if core's
+// local log lacks the decision for that change.
 func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
-	// A newer sequencer may have committed a different decision at the same index, so compare the effects.
+	// A matching log index is not enough if the sequencer has changed since, because the new one may have reused the
+	// index for another decision. So check that the store contains this decision's effects.
 	if matches && applied.Epoch > part.epoch {
 		matches, err = store.HasApplied(ctx, part.effects)
 	}
@@ -166,7 +177,8 @@ func (s *survey) noteDecided(id uint64, revisions []int64) {
 type loggedWrite struct {
 	group        mvcc.GroupID
 	index, epoch uint64
-	// completed is the ID of the last multi-group change that the group's log completes before this entry.
+	// completed identifies the last completion that precedes this entry in the group's log. It is the index of the
+	// matching decision in core's log.
 	completed uint64
 	// byGroup holds the revisions at which the entry changes each group's keys. Only a [group.KindDecision] entry
 	// changes several groups.
@@ -175,10 +187,10 @@ type loggedWrite struct {
 	revisions []int64
 }
 
-// readLog adds the unapplied entries of a replica's raft log to the survey. It returns the writes that might be
-// uncommitted.
+// readLog scans the unapplied entries of r's raft log, and records its findings in s. It returns the writes that are
+// not known to be committed.
 //
-// REQUIRES: core's log is read first.
+// REQUIRES: the first call is for core's replica.
 func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	applied := r.Store.Applied()
 	completed, lastWriteEpoch := applied.Completed, uint64(0)
@@ -194,7 +206,7 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 		if err != nil {
 			return err
 		}
-		// A completion is never abandoned, because its decision is already committed.
+		// A completion is always safe to keep, because it is written only after core has committed its decision.
 		if e.Kind == group.KindCompletion {
 			completed = max(completed, e.Completes)
 			s.noteDecided(e.Completes, own)
@@ -231,8 +243,10 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // (docs/protocol.md, 8).
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
-	// cand is abandoned if a newer epoch has ignored it. An epoch uses only revisions above all committed ones. It also
-	// completes any committed decision in a group before it writes there.
+	// A new sequencer builds on everything that was committed. So cand was never committed if a newer sequencer carried
+	// on without it. There are two signs of this. Either the newer sequencer wrote at a revision no higher than cand's.
+	// Or cand is a multi-group change, and the newer sequencer wrote to one of its groups without first completing cand
+	// there.
 	for _, first := range s.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index
@@ -240,13 +254,14 @@ func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error
 			return true, nil
 		}
 	}
-	// cand is abandoned if it would make its group apply revisions out of order. For example, cand writes revision 9,
-	// but the group has yet to log its part of a committed multi-group change at revision 8.
+	// A group commits its changes in revision order. So cand was never committed if it jumps ahead of a committed
+	// multi-group change. For example, that change has revision 8 and cand has revision 9, but the group's log has no
+	// revision 8 before cand.
 	if part := s.decision[cand.group]; cand.completed < s.decisionID && len(part) > 0 && part[0] <= highest {
 		return true, nil
 	}
-	// cand is abandoned if it shares a revision with a different, committed multi-group change. Committed changes never
-	// share a revision.
+	// Each revision belongs to only one committed change. So cand was never committed if another change was committed
+	// with one of cand's revisions. Check the multi-group changes first.
 	for _, revision := range cand.revisions {
 		if id, decided := s.decidedBy[revision]; decided && (cand.group != mvcc.CoreGroup || id != cand.index) {
 			return true, nil
@@ -265,13 +280,16 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 	applied := other.Applied()
 	part, isPart := w.byGroup[other.Group()]
 	switch {
-	case applied.Epoch <= w.epoch: // No conflict: only a later sequencer could have reused w's revisions.
+	case applied.Epoch <= w.epoch:
+		// Proof can come only from the writes of a sequencer newer than w's, and this store has applied none.
 		return false, nil
 	case isPart && applied.Completed >= w.index:
-		// The group may have applied its part of w, so it proves nothing.
+		// w is a multi-group change, and this store has applied w or a later such change. So w may well have been
+		// committed.
 		return false, nil
 	case len(part) > 0 && applied.Revision >= part[0]:
-		// The group has skipped its part of w, so w was not committed.
+		// w should have changed this store at revision part[0], but the store has reached that revision without
+		// applying w. Committed changes are never skipped, so w was not committed.
 		return true, nil
 	}
 	for _, revision := range w.revisions {
@@ -282,7 +300,7 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 	return false, nil
 }
 
-// revisionsByGroup returns the revisions, by group, in a result of encodeEffects.
+// revisionsByGroup decodes the effects of a multi-group change, and returns the revisions that it writes in each group.
 func revisionsByGroup(encoded []byte) (map[mvcc.GroupID][]int64, error) {
 	effects, err := decodeEffects(encoded)
 	if err != nil {

@@ -1,23 +1,23 @@
-// Package sequencer begins and ends the epochs in which a member is the sequencer, and coordinates transactions over
-// several groups. Such a transaction is committed by a decision, an entry in the core group's log. The decision is
-// complete once every group has applied its part.
+// Package sequencer lets a member take over as the sequencer, and runs the transactions that span several groups.
 //
-// To begin an epoch, the sequencer writes a fence to each group's log. After the fence, the group drops entries of
-// earlier epochs. The sequencer then completes the last decision, if its predecessor did not. Sections 3, 5 and 6 of
-// docs/protocol.md describe the protocol and its safety argument.
+// Such a transaction takes two steps. First, one entry in core's log, the decision, commits the whole transaction. Then
+// each affected group applies its part. When all have done so, the decision is called complete.
 //
-// The package has no long-lived goroutine. It is called by requests and by the groups' loops. A call from a
-// loop never blocks. storage/evaluate evaluates the requests, and storage/group writes the log.
+// To take over, a member writes a fence to each group's log, so that the group drops any further entries from earlier
+// sequencers. If the previous sequencer left a transaction half done, the new one finishes it. Sections 3, 5 and 6 of
+// docs/protocol.md explain why this is safe.
 //
-// Two functions are used while no group runs. [FindAbandoned] examines the logs for --force-new-cluster. [LastDecision]
-// serves storage/inspect, which reads the state of a stopped member.
+// The package only coordinates: storage/evaluate evaluates the requests, and storage/group writes the log. It has no
+// long-lived goroutine. The groups call it from their event loops, and those calls never block.
+//
+// Two functions work on the data of a stopped member: [FindAbandoned] for --force-new-cluster, and [LastDecision] for
+// storage/inspect.
 //
 // # Invariants
 //
-//  1. Revisions are handed out only while every group is fenced with the epoch, and every decision
-//     of an earlier epoch is complete.
-//  2. At most one decision is incomplete.
-//  3. Each request gets one answer. After group.ErrLeaderChanged or the context's error, the request may
-//     still take effect. After group.ErrNotSequencer, group.ErrTooManyRequests or an evaluation error, it
-//     never does.
+//  1. A sequencer assigns revisions only while all groups are in its epoch, and after all decisions of earlier
+//     sequencers are complete.
+//  2. At most one decision is incomplete at a time.
+//  3. Each request gets one answer. group.ErrLeaderChanged and context errors mean that the outcome is unknown.
+//     group.ErrNotSequencer, group.ErrTooManyRequests and evaluation errors mean that the request has no effect.
 package sequencer

@@ -19,7 +19,8 @@ const (
 	maxQueued     = 5000
 	maxRound      = 512
 	maxRoundBytes = 4 << 20
-	// maxRoundChangeBytes keeps rounds short, because a round blocks all other requests to its groups.
+	// maxRoundChangeBytes limits the size of the changes that one batch makes. A batch must finish quickly, because all
+	// other writes to its groups wait for it.
 	maxRoundChangeBytes = 1 << 20
 )
 
@@ -43,7 +44,8 @@ func (c *call) fail(err error) {
 	close(c.done)
 }
 
-// round is a batch of multi-group requests. While it runs, its groups are on hold: they evaluate no other requests.
+// round is a batch of multi-group requests that are evaluated and committed together. The groups that it touches are
+// put on hold, which means that their other requests wait for the batch.
 type round struct {
 	epoch uint64
 	// groups is the set of raft groups that are still on hold for this [round].
@@ -62,7 +64,7 @@ type round struct {
 	// evalCtx is the context for evaluating the requests. It is cancelled when the [round] ends.
 	evalCtx context.Context
 	stop    context.CancelFunc
-	// startTime is when this [round] began to block its groups. It is zero if Config.Clock is nil.
+	// startTime is when this batch of requests started. It is zero if Config.Clock is nil.
 	startTime time.Time
 	// pause is the call of [Sequencer.Pause] that this round serves, or nil.
 	pause *call
@@ -137,14 +139,16 @@ func (s *Sequencer) maybeStartRoundLocked() {
 		if c.isPause {
 			break
 		}
-		// NB: determine the request's groups only now, between rounds, because an earlier round can add to them. For
-		// example, a lease revocation needs every group that uses the lease.
+		// NB: look up the request's groups now, because they can change while the request is queued. For example,
+		// revoking a lease touches every group with keys on that lease, and the previous batch may have attached a key
+		// in a new group.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
 	s.round = rd
 	s.noteRoundLocked(rd)
-	// Hold core last, so that it keeps working while the other groups drain.
+	// Pause the groups other than core first, and wait for their writes in flight. Core is paused afterwards, so that
+	// it can serve requests during that wait.
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	for _, g := range s.groups {
 		if rd.groups.Has(g.ID()) {
@@ -176,7 +180,8 @@ func (s *Sequencer) callbackDone(rd *round, nextStep func(*round)) {
 	}
 }
 
-// evaluateLocked starts to evaluate a round, once all its groups are on hold.
+// evaluateLocked starts evaluating the batch of requests in rd. It is called once all affected groups are paused and
+// have no writes in flight.
 func (s *Sequencer) evaluateLocked(rd *round) {
 	if rd.pause != nil {
 		rd.answer()
@@ -231,7 +236,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The round's epoch has ended. A new epoch may be waiting for the evaluator.
+		// The epoch ended during the evaluation, so discard the results. A new epoch cannot begin while an evaluation
+		// runs, so check whether one can begin now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
@@ -280,9 +286,11 @@ func (s *Sequencer) proposeLocked(rd *round) {
 	}
 }
 
-// answerUnchangedLocked answers a round that changed nothing, once raft confirms that this member still leads core.
+// answerUnchangedLocked answers a batch of requests that wrote nothing. It first has raft confirm that this member is
+// still the sequencer, to be sure that the requests read current data.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// Leave s.round set, so that endLocked can fail the requests if the epoch ends first.
+	// The batch stays in s.round while raft confirms. If the epoch ends in the meantime, endLocked finds the batch
+	// there and fails its requests.
 	s.groups[0].ConfirmLeadership(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
@@ -331,8 +339,8 @@ func (s *Sequencer) releaseCoreLocked(rd *round) {
 	s.groups[0].Release(rd.epoch)
 }
 
-// finishLocked answers a batch of multi-group requests and releases its groups. Call it once all these groups have
-// applied the changes.
+// finishLocked answers a batch of multi-group requests, and lets the groups that were paused for the batch resume. Call
+// it after all these groups have applied the changes.
 func (s *Sequencer) finishLocked(rd *round) {
 	s.cfg.Line.SettleMultiGroup()
 	rd.mark(tracing.Applied)
@@ -364,8 +372,8 @@ func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	return dst
 }
 
-// LastDecision returns the ID of core's last applied decision, and the other groups that it affects. The ID is 0 if
-// there is none.
+// LastDecision describes the last multi-group change that core has applied. It returns the change's ID, and the
+// affected groups other than core. The ID is 0 if there is no such change.
 func LastDecision(core *mvcc.Store) (id uint64, groups []mvcc.GroupID, _ error) {
 	id, others, err := core.Decision()
 	if err != nil {

@@ -58,12 +58,13 @@ type Sequencer struct {
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int
-	// completionsProposed is set once this epoch has proposed any missing completions. Until then, pendingCompletions
-	// is not meaningful.
+	// completionsProposed is set once pendingCompletions is valid. By then, the new sequencer has proposed the last
+	// multi-group change to every group that lacks its part.
 	completionsProposed bool
 	queue               []*call
 	round               *round
-	// evaluating is set while a [round] is being evaluated, even one from an earlier epoch.
+	// evaluating is set while a goroutine evaluates a batch of multi-group requests. That goroutine can outlive the
+	// epoch that started it.
 	evaluating bool
 
 	counts counts
@@ -235,8 +236,9 @@ func (s *Sequencer) endLocked() {
 	}
 }
 
-// ReadPoint calls fn with the point for a linearizable read of the groups (docs/protocol.md, 5). If this member is not
-// the sequencer, fn gets [group.ErrNotSequencer].
+// ReadPoint prepares a linearizable read of the given groups (docs/protocol.md, 5). It calls fn with the revision to
+// read at, and the log indexes that must be applied first. If this member is not the sequencer, fn gets
+// [group.ErrNotSequencer].
 func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error)) {
 	epoch, begun := s.Epoch()
 	if !begun {

@@ -10,7 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Collect assembles a streamed read of r into one result, and checks it against the announced [evaluate.Extent].
+// Collect runs a streaming read of the range r, and gathers all keys into one result. A stream announces its size
+// before the first key, and Collect checks that the announcement was right.
 func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, error)) (evaluate.Result, error) {
 	var said *evaluate.Extent
 	var kvs []*mvccpb.KeyValue

@@ -25,7 +25,8 @@ func DefaultWeights() Weights {
 
 // Keys returns the default keys. Some are prefixes of others, and some contain the boundary bytes 0x00 and 0xff.
 func Keys() [][]byte {
-	// Do not add a thirteenth key. Unlike the model's sort, etcd's is stable only for up to twelve elements.
+	// Keep this list to at most twelve keys. With more, etcd's sort becomes unstable, so etcd and the model could order
+	// ties differently.
 	return [][]byte{
 		[]byte("\x00"), []byte("a"), []byte("a\x00"), []byte("a\x00\x00b"), []byte("aa"), []byte("b\xff"),
 		[]byte("b\xff\xff"), []byte("c/"), []byte("c/1"), []byte("c/10"), []byte("c/2"), []byte("\xff"),
@@ -290,8 +291,10 @@ func (g *Generator) branch(s State, depth int) []evaluate.Op {
 	return ops
 }
 
-// writes returns the keys that ops could put and the spans that ops could delete. ok is false if etcd would refuse ops
-// for writing a key twice. Like etcd, it allows [Txn{Put k}, Txn{Delete k}], but not the reverse.
+// writes returns the puts and deletes in ops, including those in both branches of nested transactions. ok is false if
+// ops fails etcd's check for duplicate keys.
+//
+// That check depends on the order: [Txn{Put k}, Txn{Delete k}] passes, but [Txn{Delete k}, Txn{Put k}] fails.
 func writes(ops []evaluate.Op) (puts []string, dels []*evaluate.DeleteRange, ok bool) {
 	hit := func(k string) bool {
 		return slices.ContainsFunc(dels, func(d *evaluate.DeleteRange) bool { return within(k, d.Key, d.End) })

@@ -20,8 +20,8 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
-	// At the compacted revision, etcd may return a hash that it saved while compacting. That hash depends on the
-	// previous compacted revision, so try every past one.
+	// etcd caches a hash during each compaction, and may return it when asked for exactly the compacted revision. The
+	// cached hash depends on the revision of the compaction before. Accept a match with any past compaction.
 	if revision == m.compacted {
 		before = m.compactions
 	}
@@ -40,9 +40,11 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	case revision <= 0:
 		revision = m.revision
 	}
-	// A compacted change is hashed only if it is still its key's current version at anchorRev.
+	// Of the versions at or below the compacted revision, etcd hashes at most one per key: the version that a read at
+	// anchorRev sees.
 	anchorRev := revision
-	// A quirk of etcd: if no key exists at the requested revision, it hashes everything that the compaction has left.
+	// Imitate a quirk of etcd: if the store is empty at the requested revision, etcd hashes the versions that were
+	// current at the compacted revision instead.
 	if len(m.live([]byte{0}, []byte{0}, revision)) == 0 {
 		anchorRev = compacted
 	}
@@ -50,7 +52,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// Skip the changes after the requested revision, and the compacted changes that are not current at anchorRev.
+		// Skip a change if it is newer than the requested revision. Also skip a compacted change if its key was
+		// overwritten or deleted by revision anchorRev.
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchorRev) != c.kv {
 			continue
 		}

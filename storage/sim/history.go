@@ -34,7 +34,8 @@ type Target interface {
 	Crash(rng *rand.Rand) error
 }
 
-// Chances sets how often a History runs each extra action: once in n requests on average, or never if n is 0.
+// Chances sets how often a random test runs each check, restart or crash between requests. For example, Crash: 120
+// means one crash per 120 requests on average. 0 means never.
 type Chances struct {
 	Stream, Pages, Changes, Hash, Leases, Restart, Crash int
 }
@@ -86,14 +87,15 @@ type History struct {
 	Tally     Tally
 
 	rng *rand.Rand
-	// trace holds a description of the most recent requests and extra actions.
+	// trace describes the most recent steps of the test. It is printed on failure.
 	trace []string
 }
 
 // traceLines is the number of entries of History.trace that a failure prints.
 const traceLines = 40
 
-// NewHistory returns a [History], a random test of target against the model, with the default settings.
+// NewHistory returns a test that sends the same random requests to target and to the model, and compares their answers.
+// It uses the default settings.
 func NewHistory(seed uint64, target Target) *History {
 	return &History{
 		Target:    target,

@@ -101,7 +101,8 @@ func (m *Model) Do(op evaluate.Op) (evaluate.Result, error) {
 	case *evaluate.Txn:
 		return m.run(op)
 	case *evaluate.Range, *evaluate.Put, *evaluate.DeleteRange:
-		// Run the op as a txn, with one difference: outside a txn, a negative revision means the latest.
+		// Run the request as a transaction with one operation. A standalone Range treats a negative revision as
+		// "latest", but a transaction does not, so change such a revision to 0 first.
 		if r, ok := op.(*evaluate.Range); ok && r.Revision < 0 {
 			head := *r
 			head.Revision = 0
@@ -161,7 +162,8 @@ func (m *Model) live(key, end []byte, revision int64) []*mvccpb.KeyValue {
 	return kvs
 }
 
-// now returns the revision at which the running txn reads. It advances with the txn's first change.
+// now returns the revision at which the running transaction reads. This is m.revision before the transaction's first
+// write, and one more afterwards, so that the transaction sees its own writes.
 func (m *Model) now() int64 {
 	if n := len(m.history); n > 0 {
 		return max(m.revision, m.history[n-1].kv.ModRevision)
@@ -496,7 +498,8 @@ func (m *Model) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 
 // Changes returns the events of a span in the revisions [from, to], in order and with PrevKv.
 func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
-	// The compacted revision itself is allowed: each key's last change in it survives, even a deletion.
+	// Reading may start exactly at the compacted revision, because a compaction keeps each key's last event at that
+	// revision.
 	if from < m.compacted {
 		return nil, mvcc.ErrCompacted
 	}

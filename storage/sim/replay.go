@@ -67,22 +67,28 @@ func (r *Recorder) Do(worker int, op evaluate.Op, fn func(evaluate.Op) (evaluate
 // REQUIRES: recording has ended.
 func (r *Recorder) Calls() []*Call { return slices.Concat(r.calls...) }
 
-// A Replay runs concurrent calls through the model in revision order, and compares every response. A failed call has no
-// revision, and may be placed wherever its start and end times allow.
+// A Replay checks a recording of concurrent calls. It runs them on the model in revision order, and compares the
+// responses. A failed call has no revision, so the model must give the same error at some revision that could have been
+// current during the call.
 //
-// REQUIRES: workers share no leases, and only worker 0 compacts.
+// REQUIRES: each lease is used by only one worker, and only worker 0 compacts.
 type Replay struct {
 	Model *Model
 	Calls []*Call
-	// UpTo is the revision at which the replay stops, or 0 for no limit. Calls that may come later are ignored.
+	// UpTo is the last revision to replay, or 0 for no limit. A call need not match the model if it could have run at a
+	// higher revision.
 	UpTo int64
-	// Witness returns the store's events at a revision. It may be nil if acknowledged calls account for all revisions.
+	// Witness returns the store's events at a revision. The replay uses them to find out which unanswered call created
+	// that revision. Witness may be nil if every write was answered.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
-	// Crash is the logical time of a crash, or 0. In a crash, one group may lose an unacknowledged change while another
-	// keeps a later one. If Crash is set, the replay tolerates such a gap, and excuses calls that may have seen the
-	// lost change.
+	// Crash is the logical time at which the store crashed, or 0 if it did not.
+	//
+	// A crash can leave a gap in the revisions: one group loses the unacknowledged revision 8, while another keeps
+	// revision 9. If Crash is set, the replay skips lost revisions, and ignores mismatches in calls that may have read
+	// them.
 	Crash int64
-	// Compacted is the store's compacted revision, or 0. It shows whether an unanswered Compact took effect.
+	// Compacted is the store's compacted revision after the calls, or 0. If a Compact call got no response, the replay
+	// uses this value to tell whether the call succeeded.
 	Compacted int64
 
 	// queues holds, for each worker, the calls that have not been run through the model yet.
@@ -94,8 +100,8 @@ type Replay struct {
 	gap bool
 	// compacted lists the compactions so far, oldest first.
 	compacted []compaction
-	// unansweredCompact is the Compact call for revision r.Compacted, if that call got no response. Otherwise it is
-	// nil.
+	// unansweredCompact is the call that caused the store's last compaction but got no response, or nil if there is
+	// none.
 	unansweredCompact *Call
 }
 
@@ -169,7 +175,8 @@ func (r *Replay) sort() error {
 	return nil
 }
 
-// changes reports whether the result of op shows that a key was changed. A LeaseRevoke's result never does.
+// changes reports whether op modified a key, judging by its result. It returns false for a LeaseRevoke, because that
+// result does not tell whether keys were deleted.
 func changes(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:
@@ -190,7 +197,8 @@ func changes(op evaluate.Op, res evaluate.Result) bool {
 	return false
 }
 
-// advance runs the call that created the next revision. done is true if there is no next revision.
+// advance moves the model forward by one revision, by replaying the call that created that revision. It returns done =
+// true when no revisions are left.
 func (r *Replay) advance() (done bool, err error) {
 	revision := r.Model.revision + 1
 	if lost, err := r.lost(revision); lost || err != nil {
@@ -240,7 +248,8 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// Discard the remaining calls of each worker that saw the lost revision. None of them ended before the crash.
+	// The revision was lost, so the model cannot follow a worker that saw it. Drop the remaining calls of such workers.
+	// That is safe, because those calls ended after the crash and so need not be durable.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
@@ -260,7 +269,8 @@ func (r *Replay) confirmRevision(c *Call, revision int64) error {
 	return nil
 }
 
-// witnessed replays the unanswered call that created the revision. done is true if the store has no events there.
+// witnessed handles a revision that no response accounts for. It finds the unanswered call that created the revision,
+// and runs that call on the model. It returns done = true if the store has no events at that revision.
 func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	events, err := r.Witness(revision)
 	if err != nil || len(events) == 0 {
@@ -284,8 +294,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no recorded call explains the store's events at revision %d:\n%s", revision, want)
 }
 
-// place replays and dequeues the calls that fit the model's current revision. A failed call is placed at the first
-// revision where the model agrees.
+// place checks and dequeues the calls that ran at the model's current revision without changing it, such as reads. A
+// failed call has no known revision, so it stays queued until the model returns the same error.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -308,7 +318,9 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	case c.Unknown:
 		return !Writes(c.Op), nil
 	case r.gap && c.End > r.Crash && r.changed[c.Result.Revision] != c && (c.Err != nil || c.Result.Revision <= now):
-		_ = r.try(c) // Ignore a mismatch with the model: the call may have seen a change that the crash lost.
+		// Run the call, but accept any result. It may have read a write that was lost in the crash, which the model
+		// does not have.
+		_ = r.try(c)
 		return true, nil
 	case c.Err != nil:
 		if now < low {
@@ -388,8 +400,9 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt copies from target the state that a replay cannot determine: the compacted revision and the uncertain leases.
-// An unanswered compaction or grant leaves no revision to show whether it took effect.
+// Adopt updates the model after compactions and lease requests that got no response. Such requests need not create a
+// revision, so only the store can tell whether they took effect. Adopt copies target's compacted revision, and the
+// leases for which isUncertain returns true.
 func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 	if m.compacted = target.Compacted(); m.compacted == 0 {
 		m.compacted = -1
@@ -407,7 +420,8 @@ func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 		}
 	}
 	for _, id := range ids {
-		// Copy even a known lease. Unanswered calls may have granted it again with another TTL.
+		// Overwrite the model's TTL with the store's, because unanswered calls may have revoked the lease and granted
+		// it again with a different TTL.
 		if isUncertain(id) {
 			if m.leases[id], _, err = target.Lease(id); err != nil {
 				return err
@@ -419,7 +433,8 @@ func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 
 // bounds computes the lowest and the highest revision at which a call could have taken effect.
 type bounds struct {
-	// byEnd holds the running maximum of the calls' revisions, in the order of Call.End.
+	// byEnd has one element per call, sorted by end time. Each element holds the highest revision that any call had
+	// returned by then.
 	byEnd []bound
 	// byBegin is like byEnd, but sorted by Call.Begin.
 	byBegin []bound

@@ -46,8 +46,8 @@ func sameMarks(t Target, m *Model) error {
 		fmt.Sprintf("revision %d, compacted %d", m.Revision(), max(0, m.Compacted())))
 }
 
-// sameChanges compares a key range's events in the revisions [from, to], including their previous values. It returns
-// the number of events.
+// sameChanges checks that the store and the model have the same events for a key range in the revisions [from, to]. It
+// also compares each event's PrevKv. It returns the number of events.
 func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, error) {
 	want, wantErr := m.Changes(key, end, from, to)
 	got, gotErr := t.Changes(key, end, from, to)
@@ -70,7 +70,8 @@ func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, erro
 	return len(want), nil
 }
 
-// dropSuperseded keeps only each key's last event at the compacted revision. A store may have removed the earlier ones.
+// dropSuperseded filters out the events that a compaction is free to remove. If a key was changed several times within
+// the compacted revision, only the last of those events is kept.
 func dropSuperseded(events []*mvccpb.Event, compacted int64) []*mvccpb.Event {
 	var kept []*mvccpb.Event
 	for i, e := range events {

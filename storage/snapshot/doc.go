@@ -1,5 +1,5 @@
-// Package snapshot writes and reads copies of the store in etcd's own file format, which "etcdctl snapshot save" writes
-// and "etcdutl snapshot restore" reads. So data can move from etcd to Pebbledash and back.
+// Package snapshot reads and writes etcd's snapshot files, the kind that "etcdctl snapshot save" produces. These files
+// let data move from etcd to Pebbledash and back.
 //
 // A file is a bbolt database (storage/bolt), followed by the SHA-256 of all bytes before it. NB: in most other
 // packages, "snapshot" means a raft snapshot.
@@ -21,17 +21,19 @@
 //	cluster           clusterVersion                       such as 3.6.0
 //	alarm, auth, authUsers, authRoles                      see Tables
 //
-// Integers are big-endian. The store's revision can be higher than that of its last change, for example after a restore
-// with --bump-revision. To record the store's revision, the bucket "key" then ends with a tombstone of an empty key.
+// Numbers in parentheses are sizes in bytes. Integers are big-endian. "main" and "sub" are the two parts of a revision.
+//
+// A reader takes the store's revision from the last row of the bucket "key". But a store's revision can be higher than
+// that of its last change, for example after a restore with --bump-revision. In that case the bucket ends with a
+// placeholder row at the store's revision: a tombstone with an empty key.
 //
 // # Invariants
 //
 //  1. A written file contains the store at one revision, with its history from the compacted
 //     revision on.
 //  2. Restoring a file and writing it again preserves the rows of the buckets "key" and "lease".
-//  3. Writing and reading need memory only for a few pages, for the leases and for the small buckets. Writing also
-//     holds two batches of versions (storage/mvcc/view_readahead.go). ReadStatus and File.HashKV are
-//     exceptions: they hold all live keys.
+//  3. Keys and values are streamed. Memory holds only a few pages, the leases, the small buckets and, when writing, two
+//     batches of versions. The exceptions are ReadStatus and File.HashKV, which hold all live keys in memory.
 //
 // A restore ignores the list of cluster members in a file.
 //

@@ -24,7 +24,8 @@ func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint3
 		if err := decodeVersion(key, value, &v); err != nil {
 			return err
 		}
-		// Unlike etcd, skip the row with an empty key (see doc.go), because a member has no such row.
+		// Skip the row with an empty key, a placeholder that only records the file's revision. etcd hashes that row,
+		// but this hash must match that of a Pebbledash member, which does not store it.
 		if len(v.Key) > 0 && v.Rev.Main <= revision && (v.Rev.Main > compacted || live[string(v.Key)] == v.Rev) {
 			sum = crc32.Update(crc32.Update(sum, table, key), table, value)
 		}

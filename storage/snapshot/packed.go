@@ -50,8 +50,9 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 	return plain, cleanup, nil
 }
 
-// unlinkEarly unlinks f, so that a killed process leaves no copy of the store behind. It returns a path that still
-// opens the file. Without /proc, the file stays until cleanup is called.
+// unlinkEarly deletes the temporary file f while it is open, so that nothing stays on disk if the process is killed. It
+// returns a path under /proc through which the file can be opened. On systems without /proc, it returns the normal
+// path, and cleanup deletes the file.
 func unlinkEarly(f *os.File) (path string, cleanup func()) {
 	path = fmt.Sprint("/proc/self/fd/", f.Fd())
 	if _, err := os.Stat(path); err == nil && os.Remove(f.Name()) == nil {

@@ -235,7 +235,7 @@ func (f *File) Versions(ctx context.Context, fn func(*mvcc.Version) error) (maxR
 		}
 		maxRevision = max(maxRevision, v.Rev.Main)
 		if len(v.Key) == 0 {
-			return nil // This row only records a revision that changed no key.
+			return nil // Skip the placeholder row whose only purpose is to record the store's revision.
 		}
 		return fn(&v)
 	})

@@ -5,7 +5,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// enableReadahead turns on the readahead that bbolt has turned off, because the whole file will be read.
+// enableReadahead asks the kernel to read ahead in db's file, which speeds up reading the whole file. bbolt turns
+// readahead off when it opens a file.
 func enableReadahead(db *bbolt.DB, size int64) {
 	_, _, _ = unix.Syscall(unix.SYS_MADVISE, db.Info().Data, uintptr(size), unix.MADV_NORMAL) // A failure is harmless.
 }

@@ -114,7 +114,8 @@ func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 	return nil
 }
 
-// revokedTTL is the TTL that a snapshot records for a revoked lease. The lease's real TTL is no longer known.
+// revokedTTL is the TTL, in seconds, for a lease that keys in the snapshot use, but that has since been revoked. Its
+// real TTL was deleted with it.
 const revokedTTL = 1
 
 // count adds v to wr.rows and wr.bytes, the totals of the bucket "key". Versions arrive in key order.
@@ -136,7 +137,8 @@ func (wr *Writer) noteLease(id int64) {
 		return
 	}
 	wr.leaseIDs[id] = true
-	// The lease was revoked after the snapshot's revision. Recreate it, so that its keys expire.
+	// A key uses this lease, but the store no longer has it, because it was revoked after the snapshot's revision. Add
+	// the lease with a short TTL, so that its keys expire soon after a restore.
 	at, _ := slices.BinarySearchFunc(wr.leases, id, func(l Lease, id int64) int {
 		return cmp.Compare(uint64(l.ID), uint64(id))
 	})
