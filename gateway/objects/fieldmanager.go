@@ -35,8 +35,8 @@ func managerOf(e metav1.ManagedFieldsEntry) Manager {
 const (
 	// placeholderManager is not a real writer. Kubernetes assigns it the existing fields on an object's first apply.
 	placeholderManager = "before-first-apply"
-	// maxCreateDelay is how long a managedFields entry can predate its object's creation. An older entry was presumably
-	// copied from a manifest.
+	// maxCreateDelay is the longest time that a create request is assumed to take. If a managedFields entry predates
+	// its object by more than this, the entry was probably copied from a manifest, and is ignored.
 	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.
@@ -58,8 +58,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 			since = e.Time.Time
 		}
 	}
-	// Keep the entries that this write could have made. Include those without a timestamp: the scale subresource sets
-	// none.
+	// Drop the managedFields entries that are too old to come from this write. Keep entries without a timestamp,
+	// because a write to the scale subresource records no time.
 	recent := slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == placeholderManager || e.Time != nil && e.Time.Time.Before(since)
 	})
@@ -81,8 +81,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	if obj.GetKind() == "Pod" && nodeOf(prev) != nodeOf(obj) {
 		return nil // Binding a Pod to a node records no manager, so do not guess one.
 	}
-	// No entry has a new timestamp, as when two writes fall in the same second. Look for the owner of the changed
-	// fields instead.
+	// The timestamps do not reveal the writer, for example because two writes fell in the same second. So assume that
+	// the writer is the manager that owns the changed fields.
 	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, prev, obj) })
 	if len(all) > 1 {
 		return nil
@@ -110,7 +110,7 @@ func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstruc
 	return changedIn(&owned, before.Object, after.Object)
 }
 
-// changedIn reports whether any leaf field of the given set differs between the two versions.
+// changedIn compares two versions of a value, and reports whether any of the owned fields has changed.
 func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	old, _ := before.([]any)
 	items, _ := after.([]any)

@@ -41,12 +41,12 @@ var (
 		"foregroundDeletion", "orphan", "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection",
 		"batch.kubernetes.io/job-tracking", "service.kubernetes.io/load-balancer-cleanup",
 	}
-	// ownFields is like serverMade, but for single kinds. Its keys are "kind/API group".
+	// ownFields lists extra fields to remove from the manifests of certain kinds. Its keys are "kind/API group".
 	ownFields = map[string][][]string{
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},
 		"Service/":   {{"spec", "clusterIP"}, {"spec", "clusterIPs"}, {"spec", "healthCheckNodePort"}},
-		// Keep the claim's name, or any other claim could bind the volume.
+		// Remove only these parts of claimRef. The claim's name must stay, so that the volume remains reserved for it.
 		"PersistentVolume/": {{"spec", "claimRef", "uid"}, {"spec", "claimRef", "resourceVersion"}},
 		// If the manifest kept the field "operation", Argo CD would repeat the sync that was under way.
 		"Application/argoproj.io": {{"operation"}},
@@ -174,8 +174,8 @@ func IsAutoCreated(obj *unstructured.Unstructured) bool {
 	case "APIService/apiregistration.k8s.io":
 		return obj.GetLabels()["kube-aggregator.kubernetes.io/automanaged"] != ""
 	case "Endpoints/":
-		// Accept either mark of the endpoints controller: the label is new in Kubernetes 1.33, and the annotation is
-		// not always set.
+		// Detect Endpoints that the endpoints controller manages. Check both its annotation and its label, because the
+		// annotation is sometimes missing and the label exists only since Kubernetes 1.33.
 		_, triggered := obj.GetAnnotations()["endpoints.kubernetes.io/last-change-trigger-time"]
 		return triggered || obj.GetLabels()["endpoints.kubernetes.io/managed-by"] != ""
 	case "ClusterTrustBundle/certificates.k8s.io":

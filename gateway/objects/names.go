@@ -86,8 +86,8 @@ func IsBuiltin(path string) bool {
 	return ok || slices.Contains(clusterWide, path) || slices.Contains(route.EphemeralResources(), path)
 }
 
-// IsExperimental reports whether a built-in resource has only alpha and beta versions. Such a resource is off by
-// default, so a user who names it usually means a custom resource.
+// IsExperimental reports whether a built-in resource has only alpha and beta versions. Kubernetes disables such
+// resources by default. So a user who types that name probably means a custom resource with the same name.
 func IsExperimental(path string) bool {
 	r, ok := Resources()[path]
 	for kind := range scheme.Scheme.AllKnownTypes() {

@@ -51,8 +51,9 @@ func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 // credentials.
 func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Exempt proxied requests, which carry the Origin of kube-apiserver's client. A web page cannot forge
-		// X-Remote-User.
+		// Skip the Origin check for requests that kube-apiserver has proxied, because they were addressed to its host,
+		// not ours. We recognize them by the X-Remote-User header. This is safe, because browsers do not let a foreign
+		// page set that header.
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
@@ -64,8 +65,8 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 // AuthenticateRequest implements authenticator.Request.
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// Never treat a proxied user as a user of the store. A proxied request gets here if this member does not trust
-		// its kube-apiserver.
+		// The request was proxied by a kube-apiserver that this member does not trust. Leave it unauthenticated, so
+		// that a Kubernetes user is never mistaken for a Pebbledash user.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)

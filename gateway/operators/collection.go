@@ -39,8 +39,10 @@ type collection struct {
 	gone    []object
 }
 
-// newCollection returns a collection whose resource versions start at firstVersion. That must exceed every version from
-// before a restart, so that watching clients list again.
+// newCollection returns a collection whose resource versions start at firstVersion.
+//
+// firstVersion must be higher than any version handed out before the server restarted. A client that resumes an old
+// watch is then told that its version has expired, and lists again.
 func newCollection(firstVersion uint64, load func(context.Context) ([]object, error)) *collection {
 	return &collection{load: load, version: firstVersion, oldest: firstVersion, objects: map[string]object{}}
 }

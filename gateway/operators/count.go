@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// The pause after a count is restFactor times its duration, and at least minRest if it succeeded.
+	// Counting all keys is expensive, so the server rests between counts. It rests restFactor times as long as the last
+	// count took. After a successful count, it rests for at least minRest.
 	restFactor = 30
 	minRest    = 10 * time.Second
 	// maxShares is how many namespaces and how many field managers are shown for each resource.
@@ -39,7 +40,7 @@ type counter struct {
 	clock    clock.Clock
 	// paths maps the name of each resource to the prefix of its keys.
 	paths sync.Map
-	// shares holds the last count's totals per namespace and field manager, by resource name.
+	// shares maps each resource's name to its latest usage figures, broken down by namespace and by field manager.
 	shares atomic.Pointer[map[string]shares]
 
 	// mu guards the fields below, and is held during a count.
@@ -56,10 +57,10 @@ type tally struct {
 	managers   map[string]*v1alpha1.Share
 }
 
-// load counts the keys, and returns a StoredResource for each resource. Until the next count is due, it repeats its
-// last result.
+// load counts the stored keys, and returns a StoredResource for each resource. If the last count is recent, load
+// returns that result instead.
 //
-// It ignores the request's context. Otherwise a count that outlasts the clients' timeout would start over forever.
+// The count continues if the request is canceled, so that a client that times out gets the result when it retries.
 func (c *counter) load(context.Context) ([]object, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -71,7 +72,7 @@ func (c *counter) load(context.Context) ([]object, error) {
 	now := c.clock.Now()
 	c.last, c.err = nil, err
 	if err != nil {
-		// minRest does not apply, so that a count that fails at once can be retried at once.
+		// Pause in proportion to the time spent, so that a quick failure can be retried quickly.
 		c.again = now.Add(restFactor * now.Sub(began))
 		return nil, err
 	}
@@ -118,8 +119,8 @@ func (c *counter) nameOf(path string) string {
 func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	since := c.source.Compacted() + 1
 	tallies := map[string]*tally{}
-	// prevVer is a copy of the version scanned just before v. If it has the same key, it is the newer version that
-	// replaced v.
+	// prevVer is a copy of the version that the scan visited last. The scan visits each key's versions from the newest
+	// to the oldest.
 	var prevVer mvcc.Version
 	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, prevVer.Key)
@@ -165,7 +166,8 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	return tallies, err
 }
 
-// tally returns the tally of key's resource, creating it if needed, and key's namespace, if any.
+// tally finds or creates the entry in tallies for the resource that key belongs to. It also returns the key's
+// namespace, or "" if there is none.
 func (c *counter) tally(tallies map[string]*tally, key []byte, since int64) (t *tally, namespace string) {
 	path := c.prefix.ResourcePath(key)
 	if t = tallies[string(path)]; t == nil {

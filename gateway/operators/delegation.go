@@ -34,8 +34,8 @@ const (
 	kubeBurst = 400
 )
 
-// delegate returns a [gate] for kube-apiserver's users. The gate follows kube-apiserver's authentication settings until
-// ctx is done.
+// delegate returns a [gate] that relies on kube-apiserver to authenticate and authorize users. It watches
+// kube-apiserver's authentication settings for changes until ctx is done.
 func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gate, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {
@@ -66,8 +66,8 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	}
 	logger.Info("the operators' API delegates authorization to kube-apiserver", "server", config.Host)
 	return &gate{
-		// Add all users to system:authenticated, or RBAC would deny kube-aggregator's OpenAPI requests, whose user has
-		// no groups.
+		// Add every user to the group system:authenticated. kube-aggregator needs this: it requests our OpenAPI schema
+		// as a user without groups, and RBAC denies such a user.
 		authenticator: group.NewAuthenticatedGroupAdder(headerrequest.NewDynamicVerifyOptionsSecure(authorities.VerifyOptions,
 			headerrequest.StringSliceProviderFunc(headers.AllowedClientNames),
 			headerrequest.StringSliceProviderFunc(headers.UsernameHeaders),

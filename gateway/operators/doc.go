@@ -1,6 +1,6 @@
-// Package operators serves a Kubernetes-style API for the operators of the store. With it, kubectl lists, watches and
-// explains the cluster's members, its raft groups, and the stored resources. It also lists the versions of their
-// objects. The package is built on k8s.io/apiserver.
+// Package operators serves a Kubernetes-style API, so that operators can inspect Pebbledash with kubectl. The API shows
+// the cluster's members, its raft groups, the stored resources, and past versions of objects. It is built on
+// k8s.io/apiserver.
 //
 // # Files
 //
@@ -20,14 +20,15 @@
 //
 // # Access
 //
-//  1. A direct caller is a user of the store, identified by a password, a token, or a certificate's
-//     common name. Every user may see members and groups, as with etcd's API. A user may see a stored
-//     resource if they may read its keys.
-//  2. A kube-apiserver that has an APIService for this API forwards the requests of its own users. It
-//     identifies itself with its front proxy certificate. That kube-apiserver also decides which
-//     objects its users may see (delegation.go).
-//  3. While the store's authentication is off, direct callers may be anonymous. But if forwarding by kube-apiserver is
-//     configured, they need a client certificate, so that they cannot bypass its RBAC.
+// Callers connect either directly or through kube-apiserver.
+//
+//  1. A direct caller logs in as a Pebbledash user, with a password, a token or a client certificate. Every user may
+//     see members and groups, as with etcd's API. To see a stored resource, a user needs permission to read its keys.
+//  2. kube-apiserver forwards the requests of Kubernetes users if an APIService points to this API. It proves its
+//     identity with its front proxy certificate. The member asks kube-apiserver which objects these users may see
+//     (delegation.go).
+//  3. Anonymous direct calls are allowed only if Pebbledash's authentication is off and access through kube-apiserver
+//     is not configured. The second condition keeps users from bypassing RBAC by connecting directly.
 //  4. To see the versions of an object, a caller needs the right to read the object. The member checks
 //     this right for each key as it reads the key (versionauthorizer.go).
 //  5. A watch is authenticated and authorized again before each batch of events (recheck.go).
@@ -38,7 +39,7 @@
 //  1. Requests of etcd clients do not pass through this API. The API causes no load unless it is called.
 //  2. The server spends at most 1/30 of its time counting the store's contents, however often users ask for
 //     the counts.
-//  3. Stored values appear only in versions of objects, and are never cached.
+//  3. The API returns stored values only as part of an object's versions. It never caches these values.
 //
 // A [Server] may be used concurrently. Its Source must outlive it.
 package operators

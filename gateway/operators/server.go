@@ -58,8 +58,8 @@ type Config struct {
 	CheckHost func(http.ResponseWriter, *http.Request) bool
 	Routes    *route.Table
 	Prefix    route.Prefix
-	// Kubeconfig is the optional path of a kubeconfig file. If it is set, the API also accepts requests proxied by that
-	// kube-apiserver, and asks it to authorize them.
+	// Kubeconfig is the optional path of a kubeconfig file for reaching kube-apiserver. If it is set, users can also
+	// call this API through kube-apiserver, which then decides their permissions.
 	Kubeconfig string
 	Logger     *slog.Logger
 	Clock      clock.Clock

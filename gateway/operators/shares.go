@@ -13,10 +13,10 @@ func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {
 	return all
 }
 
-// Shares returns the namespaces with the most bytes and the field managers with the most writes. It covers the given
-// resources, as last counted.
+// Shares returns two rankings for the given resources: the namespaces that store the most bytes, and the field managers
+// that write most often. The figures come from the latest count of the stored keys.
 //
-// REQUIRES: the caller is permitted to see these resources.
+// REQUIRES: the user is permitted to see these resources.
 func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Share) {
 	return s.counter.sum(resources)
 }

@@ -135,8 +135,9 @@ func (s *storage) Watch(ctx context.Context, options *internalversion.ListOption
 	var err error
 	initial := options != nil && options.SendInitialEvents != nil && *options.SendInitialEvents
 	if options == nil || options.ResourceVersion == "" || options.ResourceVersion == "0" || initial {
-		// NB: k8s.io/apiserver panics on a bookmark that the client has not allowed. It sets SendInitialEvents even for
-		// such clients.
+		// SendInitialEvents asks for the current objects, followed by a bookmark. Send that bookmark only if the client
+		// allows bookmarks, because k8s.io/apiserver panics otherwise. The check is needed because that library can
+		// turn on SendInitialEvents by itself.
 		first, err = w.begin(ctx, initial && options.AllowWatchBookmarks)
 	} else {
 		version, bad := strconv.ParseUint(options.ResourceVersion, 10, 64)

@@ -35,10 +35,10 @@ func newVersionAuthorizer(prefix route.Prefix, kube authorizer.Authorizer) *vers
 	return &versionAuthorizer{prefix: prefix, kube: kube, resources: objects.Resources()}
 }
 
-// resource returns the resource whose permissions guard a storage path, or allResources if the path is unknown.
+// resource returns the Kubernetes resource that is stored under path, or allResources if the path is unknown.
 //
-// Check permissions against the result, not against the name in the request. That name could resolve to another
-// resource's keys.
+// Permission checks must use this result. The resource name that the user typed is unsafe for them, because it may be
+// an alias for a different resource.
 func (a *versionAuthorizer) resource(path string) schema.GroupResource {
 	if known, ok := a.resources[path]; ok {
 		return known
@@ -49,8 +49,8 @@ func (a *versionAuthorizer) resource(path string) schema.GroupResource {
 	return allResources
 }
 
-// check fails unless the user may read the resource or object that q names. The returned function reports whether they
-// may read a key.
+// check returns an error if the user lacks permission to read the resource or object that q asks for. On success it
+// returns a filter, which reports whether the user may read a given key.
 func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
 	who, ok := request.UserFrom(ctx)
 	if !ok {
@@ -87,13 +87,13 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	return visible, err
 }
 
-// enclosingRefs returns the scopes that contain an object, such as all Pods and the Pods in its namespace. Permission
-// for any of them makes the object visible.
+// enclosingRefs returns the scopes in which to check the user's permission to read an object. For a Pod, these might be
+// "all Pods" and "the Pods in its namespace". Permission in one scope is enough.
 func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 	if at == nil {
 		return nil
 	}
-	// Put the widest scope first, because its cached decision covers the most objects.
+	// Put the widest scope first. Permission checks are cached, so one check of "all Pods" can serve for every Pod.
 	wide := objectRef{path: at.path}
 	if q.name != "" {
 		wide.name = at.name
@@ -110,8 +110,8 @@ func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
 	return all
 }
 
-// maxReviews limits the SubjectAccessReviews for one page. They run one at a time, while the request holds one of the
-// few history slots.
+// maxReviews limits the SubjectAccessReviews sent for one page of results. The reviews are slow, and a member serves
+// only a few history requests at once, so a request with many reviews would hold up the others.
 const maxReviews = 2000
 
 // A kubeUser represents a user of kube-apiserver for the duration of one request.

@@ -351,8 +351,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// First finish the key at which the previous page stopped.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// In a query of all resources, do not let one key without history set the start of the whole result's
-			// history. Its h.Since is merely the last compaction.
+			// h.Since tells the client how far back the history goes. If history is turned off for this key (h.Partly),
+			// the value holds for this key alone. So clear it if the query covers all resources.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
@@ -396,8 +396,8 @@ func (p *page) span() member.VersionsRequest {
 	return r
 }
 
-// visible reports whether the query selects key and the caller may read it. Other keys never reach the page, so the
-// continue token cannot reveal them.
+// visible reports whether key matches the query and the user may read it. The scan skips all other keys, so they cannot
+// leak through the page's continue token.
 func (p *page) visible(key []byte) (bool, error) {
 	if at := objectRefOf(p.prefix, key); at == nil || !p.wants(at) {
 		return false, nil
@@ -421,8 +421,8 @@ func microTime(t time.Time) *metav1.MicroTime {
 	return &metav1.MicroTime{Time: t}
 }
 
-// wants reports whether the query selects an object. The key range is not enough, because a forged continue token can
-// move the start of the scan.
+// wants reports whether an object matches the query. Every scanned object needs this check, because a client can forge
+// a continue token to make the scan start outside the query's key range.
 func (q *query) wants(at *objectRef) bool {
 	switch {
 	case q.path == "" && historyclient.IsHeartbeat("", at.path),

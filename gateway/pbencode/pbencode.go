@@ -60,8 +60,8 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the smallest value size for which [Event] allocates with append(). Unlike make(), it does not zero the
-// memory first.
+// largeValue is the size from which [Event] stops preallocating room for a value, and lets append grow the buffer. This
+// is faster for large values, because make zeroes the memory first and append does not.
 const largeValue = 16 << 10
 
 // Event encodes the fields of ev, except PrevKv. It also returns a copy of ev.Kv that shares no memory with ev.

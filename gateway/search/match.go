@@ -87,10 +87,10 @@ func (m *matcher) needsValue(key []byte) bool {
 	return len(m.missingWords) > 0 || !m.selector.Empty()
 }
 
-// matches reports whether a value satisfies the label selector and contains all of m.missingWords. A Secret's value
-// never matches a word.
+// matches reports whether a stored value satisfies the label selector and contains the search words that were not found
+// in its key (m.missingWords). The contents of Secrets never count as a match for a word.
 //
-// REQUIRES: the value comes from objects.Decompress.
+// REQUIRES: plain is a result of objects.Decompress.
 func (m *matcher) matches(plain []byte) bool {
 	if !m.selector.Empty() {
 		if slices.ContainsFunc(m.required, func(text []byte) bool { return !bytes.Contains(plain, text) }) {

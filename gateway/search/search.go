@@ -36,7 +36,7 @@ const (
 	maxWait     = 15 * time.Second
 	// maxSearches limits the number of concurrent searches, regardless of the number of processors.
 	maxSearches = 4
-	// maxShares limits how many resources, and how many namespaces, a response lists with their match counts.
+	// maxShares limits the length of two lists in a response: the matches per resource, and the matches per namespace.
 	maxShares = 10
 	// maxTallyBytes limits the memory of each tally, which counts matches by resource or by namespace.
 	maxTallyBytes = 4 << 20
@@ -61,7 +61,8 @@ type Searcher struct {
 
 // New returns a Searcher. prefix is kube-apiserver's --etcd-prefix.
 func New(source Source, prefix route.Prefix, c clock.Clock) *Searcher {
-	// GOMAXPROCS reflects a CPU quota, but on a small machine it exceeds the number of processors.
+	// Estimate the usable processors. NumCPU is too high under a container's CPU quota. GOMAXPROCS is too high on small
+	// machines, where the server doubles it at startup. So take the lower number.
 	processors := min(runtime.GOMAXPROCS(0), runtime.NumCPU())
 	slots := min(max(1, processors/2), maxSearches)
 	return &Searcher{source: source, prefix: prefix, clock: c, running: make(chan struct{}, slots)}
@@ -231,7 +232,8 @@ func (f *finder) addResult(plain []byte) {
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		o.Created = metadata.Created.UnixMilli()
 	}
-	// Add an excerpt if a word was found only in the value. That never happens for a Secret.
+	// If a search word was found in the value rather than the key, show an excerpt of the value. This cannot expose a
+	// Secret, because words never match a Secret's value.
 	if missing := f.matcher.missingWords; len(missing) > 0 && f.explainedBytes+len(plain) <= maxExplainedBytes {
 		f.explainedBytes += len(plain)
 		o.Match = text([]byte(explain(plain, missing[0].text)))

@@ -83,7 +83,8 @@ type source struct {
 	run func(context.Context)
 	// pair holds the loaded certificate and key. It is nil for other kinds of files.
 	pair *dynamiccertificates.DynamicCertKeyPairContent
-	// loggedNotAfter identifies the last chain that was logged as expired.
+	// loggedNotAfter is the expiry time of the last certificate that was logged as expired. It prevents repeated
+	// warnings.
 	loggedNotAfter time.Time
 	// loggedNotBefore identifies the last chain that was logged as not yet valid.
 	loggedNotBefore time.Time
@@ -278,8 +279,8 @@ func (t *TLS) ServerRequestingCert() *tls.Config {
 	return c
 }
 
-// Verify checks the client certificate of an HTTP request as [TLS.Server] would in a handshake, and sets
-// r.TLS.VerifiedChains.
+// Verify checks the client certificate of an HTTP request, and sets r.TLS.VerifiedChains. It is for connections whose
+// TLS handshake left the certificate unchecked. It applies the same rules as [TLS.Server].
 func (t *TLS) Verify(r *http.Request) error {
 	if t.ca == nil {
 		return nil

@@ -5,10 +5,12 @@ import (
 	"time"
 )
 
-// HandleBatch registers a batch handler for the given methods. Calls that arrive in one socket read form a batch.
+// HandleBatch registers a handler that receives several calls of the given methods at once: all those that arrived in
+// the same read from the socket.
 //
-// The handler must not block. It must either pass each call on with Call.Serve, or answer it exactly once through
-// Answers. It may answer later, on another goroutine.
+// The handler must not block. For each call, it must do one of two things. It can pass the call to the method's regular
+// handler, with [Call.Serve]. Or it can answer the call exactly once, using [Answers], possibly later and on another
+// goroutine.
 //
 // REQUIRES: Server.Serve has not been called.
 func (s *Server) HandleBatch(handler func(calls []*Call), methods ...string) {
@@ -37,10 +39,12 @@ func (s *Call) Serve() { s.conn.server.assign(s) }
 // ErrTimeLimit means that a call has exceeded the time limit that was passed to [Call.OnEnd].
 var ErrTimeLimit = errors.New("transport: the call exceeded its time limit")
 
-// OnEnd arranges to call onEnd at most once: with the context's error when the context ends, or with ErrTimeLimit at
-// timeLimit. The time limit does not end the call. If the context has already ended, onEnd runs at once.
+// OnEnd registers a callback that runs when the call's context ends or timeLimit passes, whichever comes first. The
+// callback receives the context's error or ErrTimeLimit. It runs immediately if the context has already ended. After
+// ErrTimeLimit, the call stays open and needs an answer.
 //
-// NB: onEnd can race with the normal answer. The caller must ensure that only one of them answers the call.
+// NB: the callback may run while another goroutine is answering the call. The caller must ensure that only one answer
+// is sent.
 func (s *Call) OnEnd(onEnd func(error), timeLimit time.Time) {
 	c := s.conn
 	c.mu.Lock()
@@ -56,7 +60,7 @@ func (s *Call) notifyEnded(err error) {
 	s.conn.mu.Lock()
 	if err == ErrTimeLimit && !s.timeLimit.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
 		s.conn.mu.Unlock()
-		return // Ignore the expiry of an old time limit. OnEnd has already set a new one.
+		return // s.timeLimit is cleared when it expires. So a new limit has been set since, and this expiry is stale.
 	}
 	onEnd := s.onEnd
 	s.onEnd = nil

@@ -15,15 +15,15 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total size of the active uploads. The rest of maxIncompleteBytes is left for waiting
-	// uploads, which hold up to streamWindow bytes each.
+	// maxUploadBytes limits the total size of the uploads that are received at once. It leaves a quarter of the memory
+	// for the uploads that have to wait, because their first bytes have already arrived.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// An upload loses its turn if its next 16 KiB do not arrive within uploadStallTicks. A single tick would not do: it
-	// may come right after the turn begins.
+	// uploadStallTicks is how many clock ticks an upload may take to deliver its next 16 KiB. A slower upload must give
+	// way to a waiting one. Counting two ticks ensures that at least one full tick interval has passed.
 	uploadStallTicks = 2
 	// callBytes is the approximate memory of a call without its message.
 	callBytes = 1 << 10
@@ -34,17 +34,18 @@ const (
 	maxOrphans = 1000
 	// maxUnsent is the size of the unwritten output above which the server stops reading from the connection.
 	maxUnsent = 1 << 20
-	// maxUnreadBytes limits the memory of the unread answers in each [budget].
+	// maxUnreadBytes limits the memory of the answers that the client has not read yet. It applies separately to each
+	// kind of answer (see budget.go).
 	maxUnreadBytes = 64 << 20
 	// maxCharge caps how much one answer counts toward maxUnreadBytes, so that one large list cannot delay other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit on unread answers (see errUnread). Answers to writes are queued even beyond
-	// maxUnreadBytes, because a write cannot be run again.
+	// maxOverdrawn is the hard limit on the memory of unread answers. Beyond it, the client gets an error instead of a
+	// large answer. maxUnreadBytes is only a soft limit, which the answers to completed writes may exceed.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10
-	// The server closes a connection that sends more than maxIdleFrames idle frames in a row within idleTime. See
-	// conn.idleFrames.
+	// maxIdleFrames guards against floods of useless frames, such as empty DATA frames. A client that sends more than
+	// this many in a row within idleTime is disconnected.
 	maxIdleFrames = 1000
 	idleTime      = time.Minute
 	// largestFrame limits the size of outgoing frames, even if the client accepts larger ones.

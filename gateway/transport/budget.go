@@ -7,36 +7,39 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// This file limits the memory of unread answers. If the answer to a read does not fit, the server drops it, waits for
-// room, and runs the call again. It cannot wait beforehand, because the answer's size is not known yet.
+// This file limits the memory of answers that the client has not read yet. An answer's size is known only after its
+// handler has run. So if there is no room for the answer to a read-only call, the server discards the answer, waits for
+// room, and runs the handler again.
 
-// A budget limits the memory of a connection's unread unary answers of one kind. conn.mu guards it.
+// A budget limits the memory of unary answers that the client has not read yet. Each connection has several budgets,
+// for different kinds of answers. conn.mu guards them.
 //
-// Invariant: on an open connection, budget.waiting is empty unless the budget is full.
+// Invariant: while the connection is open, calls wait only if the budget is full.
 type budget struct {
-	// bytes is the memory charged for queued answers, or reserved for calls that are running again.
+	// bytes is how much of the budget is in use. It counts queued answers, and room reserved for upcoming answers.
 	bytes   int
 	waiting list.List // of *Call
 }
 
 func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 
-// Each kind of answer has its own [budget], because clients may share a connection through a proxy. One client's unread
-// lists must not hold up the others' writes and small reads.
+// These are the kinds of answers. Each kind has a separate memory [budget], so that large unread lists cannot block
+// writes and small reads. This matters when several clients share one connection through a proxy.
 const (
-	// keptAnswers are short, or belong to calls that are unsafe to repeat. If their budget is full, they are still
-	// queued, but new calls wait.
+	// keptAnswers is the kind for small answers and for answers to writes. When their budget is full, the server keeps
+	// these answers anyway, and delays new calls instead.
 	keptAnswers = iota
-	// fittingReads belong to read-only calls, and fit into their stream's send window.
+	// fittingReads is the kind for large answers to reads that fit into the stream's flow-control window.
 	fittingReads
-	// wideReads are like fittingReads, but exceed the window. They stay queued until the client reads the stream.
+	// wideReads is the kind for large answers to reads that exceed the stream's flow-control window. These answers stay
+	// in memory until the client reads from the stream.
 	wideReads
 	answerKinds
 )
 
-// errUnread replaces a large answer if the unread answers exceed maxOverdrawn.
+// errUnread is sent instead of a large answer when the client has left too many answers unread (see maxOverdrawn).
 //
-// NB: its code must not suggest that the call was refused, or clients would retry a write that has taken effect.
+// NB: the request may be a write that has taken effect. So the status code must not be one that makes clients retry.
 var errUnread = status.Error(codes.Unknown,
 	"transport: the request was executed, but its response was dropped because the client has too many unread responses on this connection")
 
@@ -44,7 +47,7 @@ var errUnread = status.Error(codes.Unknown,
 func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	switch {
 	case s.budget != nil:
-		// The call is running again, and room for its answer is reserved.
+		// The call has already waited once, and room for its answer was reserved then.
 		return s.budget, false
 	case !repeatable || s.headerSent:
 		return &s.conn.budgets[keptAnswers], false
@@ -60,7 +63,7 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 // may still pin its whole buffer.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
-// chargeLocked counts the call's answer against b, replacing any reservation.
+// chargeLocked sets the number of bytes that the call's answer takes up in budget b.
 func (s *Call) chargeLocked(b *budget, charge int32) {
 	b.bytes += int(charge - s.charge)
 	s.budget, s.charge = b, charge
@@ -78,13 +81,12 @@ func (c *conn) dischargeLocked(s *Call) {
 	c.resumeLocked(b)
 }
 
-// postponeLocked makes a call wait for room in b. If there is no memory to hold its request, it resets the call and
-// returns false.
+// postponeLocked puts a call on b's waiting list. If the connection lacks the memory to keep the call's request
+// meanwhile, postponeLocked resets the call instead, and returns false.
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
 	c.releaseLocked(s)
 	s.copyBody()
-	// The request stays in memory while the call is postponed. So count it against maxIncompleteBytes, like a partly
-	// received message.
+	// The request stays in memory while the call waits, so count it toward the connection's limit on buffered requests.
 	s.heldBytes = int32(len(s.body) + callBytes)
 	if c.unfinished += int(s.heldBytes); c.unfinished > maxIncompleteBytes {
 		c.removeLocked(s)

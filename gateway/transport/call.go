@@ -70,13 +70,13 @@ type Call struct {
 	queueArray [2]piece
 	// prefix holds the gRPC prefix of a unary answer. It saves an allocation.
 	prefix [messagePrefix]byte
-	// answerDropped is set if the answer did not fit into its budget, so the handler must run again.
+	// answerDropped is set if the answer was discarded for lack of memory. The handler then runs again later.
 	answerDropped bool
-	// budget is the budget in which the call has room or waits for room, or nil.
+	// budget is the memory allowance that the call's answer counts against. It is nil until one is chosen.
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
 	budgetElem *list.Element
-	// charge is the number of bytes that the call holds or needs in its budget.
+	// charge is the number of bytes that the call's answer counts for in its memory budget.
 	charge int32
 	// lineElem is the call's element in conn.line, or nil.
 	lineElem *list.Element
@@ -86,13 +86,14 @@ type Call struct {
 	lastDataEnd int64
 	// movedAt is the time, in Server.ticks, at which the call last made progress in receiving or sending.
 	movedAt uint32
-	// heldBytes is the memory reserved for the request while it is incomplete or postponed.
+	// heldBytes is the memory that buffers the request while it is arriving, or while the call waits to run.
 	heldBytes int32
-	// neededWindow is how much more window the client needs to send the whole request.
+	// neededWindow is how many bytes of flow-control window the server has yet to grant for the rest of the request.
 	neededWindow int
 	// uploadElem is the call's element in uploads.waiting, or nil.
 	uploadElem *list.Element
-	// drained is signaled when queue shrinks or the call ends. A unary call has it only after SendLong.
+	// drained wakes blocked senders when the send queue shrinks or the call ends. It is nil for a unary call, unless
+	// the answer is sent in parts ([SendLong]).
 	drained *sync.Cond
 	// corked is set between [Corker.Cork] and [Corker.Uncork]. It may be read without the lock.
 	corked atomic.Bool
@@ -166,8 +167,10 @@ func (s *Call) decode(v any) error {
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
 }
 
-// answer ends a unary call with a message or an error. If a repeatable answer does not fit into its [budget], the call
-// stays open and runs again later.
+// answer ends a unary call with a message or an error.
+//
+// There is one exception, to save memory. If the client has too many unread answers, a large answer to a read-only call
+// is discarded. The call then stays open, and its handler runs again later.
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {
 		s.end(context.Canceled)

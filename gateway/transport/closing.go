@@ -23,7 +23,7 @@ type closing struct {
 	step closingStep
 	// last is the ID of the last stream that was accepted.
 	last uint32
-	// waitStart is the start of the current closing step's timeout, in units of Server.ticks.
+	// waitStart is when the current step began to wait for the client, on the server's coarse clock (Server.ticks).
 	waitStart uint32
 }
 
@@ -77,7 +77,8 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 	if c.writing || c.backlogBytes > 0 {
 		cl.waitStart = now // Keep waiting for pending output; conn.tick detects a stall.
 	}
-	// Double lingerTime, because the first tick may come right after the wait starts.
+	// Give the client at least lingerTime to close its side. The factor 2 makes up for the coarse clock, which can
+	// overstate the elapsed time by one tick.
 	if now-cl.waitStart >= c.server.inTicks(2*lingerTime) {
 		go c.close(errDrained)
 	}

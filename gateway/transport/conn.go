@@ -15,8 +15,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// lingerBytes and lingerTime limit the draining of input after GOAWAY. Closing the socket with unread input could lose
-// the GOAWAY.
+// After sending GOAWAY, the server reads and discards input, up to lingerBytes and for at most lingerTime. Closing a
+// socket with unread input causes a TCP reset, which could keep the client from receiving the GOAWAY.
 const (
 	lingerBytes = 1 << 20
 	lingerTime  = time.Second
@@ -54,10 +54,10 @@ type conn struct {
 	idleFrames int
 	// freeResets is how many more RST_STREAM frames are exempt from maxIdleFrames.
 	freeResets int
-	// idleSince is when the first frame counted in idleFrames arrived, as a value of Server.ticks.
+	// idleSince is when the idleFrames count began, on the server's coarse clock (Server.ticks).
 	idleSince uint32
 	pings     pings
-	// newCalls holds the calls that the last socket read opened.
+	// newCalls holds the calls whose headers arrived in the latest read from the socket.
 	newCalls []*Call
 	// ready holds the calls that have received enough to start.
 	ready []*Call
@@ -75,7 +75,8 @@ type conn struct {
 	orphans int
 	// httpRequests counts the plain HTTP requests, which Config.HTTP serves.
 	httpRequests int
-	// unfinished counts the bytes held by incomplete messages and postponed requests, up to maxIncompleteBytes.
+	// unfinished is the memory, in bytes, of the requests that are partly received or are waiting to run.
+	// maxIncompleteBytes limits it.
 	unfinished int
 	large      uploads
 	budgets    [answerKinds]budget
@@ -84,7 +85,8 @@ type conn struct {
 	closing    closing
 	// pingedAt is the tick at which the unanswered keepalive ping was sent, or 0 if there is none.
 	pingedAt uint32
-	// lastAnswers is the [Answers] that last listed this connection, and so need not list it again.
+	// lastAnswers is the latest batch of answers to put this connection on its list of connections to flush. The batch
+	// checks this field to avoid adding the connection twice.
 	lastAnswers *Answers
 
 	sender

@@ -23,7 +23,8 @@ func (c *conn) handleWindowUpdate(stream uint32, p []byte) error {
 		if c.sendWindow += n; c.sendWindow > maxWindow {
 			return errWindow
 		}
-		c.progressAt = c.server.ticks.Load() // A WINDOW_UPDATE counts as progress, even if the socket shows none.
+		// A WINDOW_UPDATE shows that the client is reading, so restart the write timeout.
+		c.progressAt = c.server.ticks.Load()
 		c.pumpLocked()
 		return nil
 	}
@@ -123,8 +124,8 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 		return errFrameSize
 	}
 	if stream > c.lastID {
-		// gRPC's C core resets a stream that it never opened if a call is canceled before it is sent. Tolerate that as
-		// long as the stream IDs increase.
+		// The client is resetting a stream that it never opened. gRPC's C library does this when a call is canceled
+		// early, so ignore the reset. But if the stream IDs fail to increase, count the frame toward the flood limit.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil
@@ -134,7 +135,7 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
 	}
-	// Each stream that the client opens earns it one free RST_STREAM frame. Further resets count toward maxIdleFrames.
+	// Allow the client one reset for each stream that it has opened. Count any extra resets toward the flood limit.
 	if c.freeResets > 0 {
 		c.freeResets--
 		return nil

@@ -5,8 +5,10 @@ import "time"
 // maxCorkDelay limits how long a message may wait to share a write with the messages of other streams.
 const maxCorkDelay = 5 * time.Millisecond
 
-// Corker is implemented by a Server's streams. It saves writes when one event causes messages on many streams of a
-// connection. Cork them all first, and their messages go out in one write after the last Uncork.
+// Corker combines messages on several streams of a connection into one socket write, much like TCP_CORK. Call Cork on
+// each stream, send the messages, and call Uncork on each stream. The last Uncork does the write.
+//
+// All streams of a Server implement Corker.
 type Corker interface {
 	// UseCorks makes SendMsg hold back small messages while any stream of the connection is corked.
 	//
@@ -41,7 +43,8 @@ func (ss *serverStream) Cork() {
 	}
 	s.conn.mu.Lock()
 	defer s.conn.mu.Unlock()
-	// Do not cork a stream that is waiting for its client. It will not send soon, and would hold up the others.
+	// Skip a stream that has a backlog of unsent data. It cannot send soon, so corking it would only delay the
+	// connection's other streams.
 	if s.running && !s.over && s.queued == 0 && !s.corked.Swap(true) {
 		s.conn.corks.count++
 	}

@@ -11,7 +11,7 @@ import (
 type deadlines struct {
 	// next is the time at which the timer fires. It is zero if the timer is not set.
 	next time.Time
-	// rest is the end of the pause between two scans for expired deadlines (see scanPause).
+	// rest is the earliest time at which the calls may be scanned for expired deadlines again (see scanPause).
 	rest    time.Time
 	timer   *time.Timer
 	stopped bool
@@ -92,7 +92,7 @@ func (c *conn) expire() {
 		s.cancelHandler(context.DeadlineExceeded)
 	}
 	for _, s := range late {
-		// The call stays open. The caller of OnEnd must still answer it.
+		// Only run the callback that was registered with OnEnd. Answering the call remains the handler's job.
 		s.notifyEnded(ErrTimeLimit)
 	}
 	c.flushAsync()

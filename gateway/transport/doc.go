@@ -65,11 +65,7 @@
 //  3. Incomplete messages: 128 MiB, plus 8 MiB for messages that fit into one frame. A call that would exceed
 //     this limit is reset. Messages that exceed a stream's flow-control window take turns: at most 64 are
 //     received at a time, with at most 96 MiB in total. A message above 96 MiB is received alone.
-//  4. Unread answers: unary calls have three budgets of 64 MiB each (budget.go). Two hold the large answers of
-//     read-only calls. An answer that does not fit is dropped, and its call reruns later. The third holds the rest.
-//     While it is full, new calls wait, but running calls still add their answers. Once it holds 256 MiB, an error
-//     replaces each large answer. Streams have no budget, and queue one message each. Stalled streams are reset when
-//     they queue more than 64 MiB in total, counting at most 8 MiB per stream.
+//  4. Answers that the client has not read: 64 MiB for each kind of answer. See the next section.
 //  5. Unwritten output: 1 MiB. Above this limit, the server stops reading from the connection. If the client
 //     reads nothing for Config.WriteTimeout, the connection is closed. A client that reads slowly stays
 //     connected, because the server sees the client's progress in the socket's send queue (keepalive.go).
@@ -77,7 +73,21 @@
 //     acknowledgements do not count. The server tolerates at most two early pings. A ping is early if it follows the
 //     previous ping within Config.KeepaliveMinTime, and the server has sent nothing in between.
 //
-// A slow reader delays only its own connection. Goroutines that answer other clients never wait for it.
+// A slow client delays only its own connection. Goroutines that answer other clients never wait for it.
+//
+// # Unread answers
+//
+// An answer stays in memory until the client reads it. A budget is a soft limit of 64 MiB on this memory (budget.go).
+// The server's response to a full budget depends on the kind of answer:
+//
+//   - A large answer to a read is discarded, and the call runs again when there is room. Answers that exceed their
+//     stream's flow-control window have a separate budget, because they can stay queued for long.
+//   - A small answer, or an answer to a write, is queued anyway, and new calls wait instead. If these answers reach a
+//     hard limit of 256 MiB, the server sends an error in place of each further large answer.
+//
+// Streaming calls have no budget, because each queues only about one message. If the streams that the client has
+// stopped reading hold more than 64 MiB together, the server resets some of them. Each stream counts as at most 8 MiB
+// in this sum, so that a single huge message cannot cause a reset.
 //
 // # Waits
 //
@@ -89,8 +99,8 @@
 // timeout is a twelfth of that. A tick is a step of the server's coarse clock, and lasts at most a second. The reader
 // and the writer are the goroutines that read and write the connection.
 //
-//  1. A new call waits while the third budget (keptAnswers) is full. dischargeLocked starts the call. If the client
-//     never reads, see wait 3. TestPostponedCallsResume.
+//  1. A new call waits while the budget for writes and small answers is full. dischargeLocked starts the call when
+//     there is room. If the client never reads, see wait 3. TestPostponedCallsResume.
 //  2. A read-only call whose answer was dropped waits for room in its budget. dischargeLocked starts the call
 //     again. If the client never reads, see wait 3. TestBurstOfReads.
 //  3. A queued answer waits for the flow-control windows and for its turn to send. It resumes on WINDOW_UPDATE,
@@ -110,8 +120,9 @@
 //     the call. If the client never sends, the call is reset after the long timeout. If incomplete messages
 //     hold more than 64 MiB, the short timeout applies instead. TestStalledUploadsGiveMemoryBack,
 //     TestSecondMessage.
-//  8. RecvMsg and a request's Body wait for DATA, or for the handler to return. If the client never sends,
-//     the stream stays open and blocks nothing else. TestReceiverEndsWithHandler.
+//  8. RecvMsg and reads of an HTTP request's Body wait for DATA. If they run on a goroutine that outlives the handler,
+//     they fail when the handler returns. If the client never sends, the stream stays open and blocks nothing else.
+//     TestReceiverEndsWithHandler.
 //  9. The writer waits for the socket. If the client never reads, the connection is closed after the long
 //     timeout. TestSlowReader.
 //  10. The reader waits while 1 MiB is unwritten. The writer wakes it; see wait 9. TestReaderWaitsForWriter.
@@ -119,14 +130,15 @@
 //     handlerReturnedLocked wakes the reader. TestReaderWaitsForOrphans.
 //  12. The reader waits for the socket. If the client never sends, Config.HandshakeTimeout or an
 //     unanswered ping closes the connection. TestSilentClient.
-//  13. The answer to a ping waits for other output, or for a timer. TestLonePingIsAnswered. The answer to
-//     grpc-go's window probe waits for 32 KiB of output, or for a tick. TestWindowProbe.
+//  13. The ack of a ping waits to share a write with other output, or until a timer fires. TestLonePingIsAnswered.
+//     grpc-go also sends pings to measure bandwidth. Their acks wait for 32 KiB of output, or for a tick.
+//     TestWindowProbe.
 //  14. A draining connection waits for the answer to its ping, for its calls, and for the client to close.
 //     The waits for the ping and for the close time out after some ticks. TestClientStays,
 //     TestLastAnswerNotTaken.
 //  15. GracefulStop waits for connections and handlers. Stop ends them. TestStopEndsGracefulStop.
-//  16. A message waits while a stream of its connection is corked. The last Uncork or a timer writes it.
-//     TestCorksEnd.
+//  16. A message waits to share a write with other streams that are about to send (see [Corker]). The last Uncork or a
+//     timer writes it. TestCorksEnd.
 //
 // # Concurrency
 //

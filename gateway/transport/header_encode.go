@@ -17,14 +17,16 @@ import (
 
 // encoder encodes the header blocks of answers. Blocks must be sent in the order in which they were encoded.
 //
-// It inserts only the content type and the OK status into the client's HPACK table, so it needs no copy of the table.
+// The encoder adds just two entries to the HPACK dynamic table: the content type and the OK status. So it remembers
+// their positions instead of keeping a full table.
 type encoder struct {
 	// tableLen counts the entries that the encoder has inserted into the client's HPACK dynamic table.
 	tableLen int
 	// typeAt and okAt are the table positions of the content type and the OK status, or 0 until they are inserted.
 	// Positions count from 1, in order of insertion.
 	typeAt, okAt int
-	// literalsOnly is set if the client's table is smaller than the default, and therefore not used.
+	// literalsOnly turns off the HPACK dynamic table. It is set if the client asks for less than the default table
+	// size.
 	literalsOnly bool
 	// announceSize is set if the next header block must tell the client that the HPACK dynamic table has size zero.
 	announceSize bool
@@ -130,12 +132,12 @@ func (e *encoder) httpHeader(b []byte, stream uint32, status int, fields metadat
 	return endBlock(b, at)
 }
 
-// ownFieldsBytes bounds the size of the transport's own header fields, without the values of content-type and
-// grpc-message.
+// ownFieldsBytes is the room to reserve for the header fields that the transport itself adds to an answer. The values
+// of content-type and grpc-message vary in length, so they are counted separately.
 const ownFieldsBytes = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
 
-// headerRoomLocked returns how many more bytes the client accepts in a header list that contains md. Some clients close
-// the connection if a list is too large.
+// headerRoomLocked returns how many bytes remain under the client's header size limit once md is included. The limit
+// matters because some clients close the connection if it is exceeded.
 func (s *Call) headerRoomLocked(md metadata.MD) int {
 	room := s.conn.headerList - ownFieldsBytes - len(s.request.contentType)
 	for name, values := range md {

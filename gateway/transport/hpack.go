@@ -29,7 +29,7 @@ const (
 
 var (
 	errMalformedBlock = errors.New("transport: malformed header block")
-	// errLargeList reports an oversized header list. The dynamic table stays in sync with the client's.
+	// errLargeList reports an oversized header list. The block was decoded to its end, so the decoder remains usable.
 	errLargeList = errors.New("transport: the header list is too large")
 )
 
@@ -61,7 +61,8 @@ type decoder struct {
 
 	// fields holds the most recently decoded block, without grpc-timeout.
 	fields []*field
-	// timeout is that block's grpc-timeout. It is kept apart because it differs from call to call.
+	// timeout is the grpc-timeout field of the most recently decoded block. It changes with every call, so it is kept
+	// apart from the other fields, which serve as a cache key.
 	timeout *field
 }
 

@@ -107,7 +107,8 @@ func (w *responseWriter) WriteHeader(status int) {
 	}
 }
 
-// sendHeader sends the header once. It detects a missing content type from body.
+// sendHeader sends the response header, unless it was already sent. If the handler set no content type, sendHeader
+// guesses one from the given body.
 func (w *responseWriter) sendHeader(body []byte) {
 	if w.sent {
 		return

@@ -24,7 +24,7 @@ type pings struct {
 	strikes int
 }
 
-// allow records a ping, and reports whether the client is still within maxStrikes.
+// allow records a ping from the client. It returns false if the client has been pinging too often.
 func (p *pings) allow(now time.Time, sentSincePing bool, minInterval time.Duration) bool {
 	early := now.Sub(p.last) < minInterval
 	p.last = now
@@ -64,13 +64,13 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of the ping that a grpc-go client uses to size its windows. Prompt acks would double the
-// wake-ups on both sides, because the client probes again as soon as more data arrives. So the server delays the ack
-// until it has sent probeBytes, or until the next tick.
+// windowProbe is the payload of the ping with which a grpc-go client measures bandwidth, to size its flow-control
+// windows. A busy client sends the next probe right after each ack, which costs CPU on both sides. To make probes
+// rarer, the server delays the ack until it has sent probeBytes of output, or until the next clock tick.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
-	// probeBytes is small enough to let the client's windows grow. They grow when the client receives 42 KiB between a
-	// probe and its ack.
+	// probeBytes is how much output the server sends before it acks the next probe. A client that has received 42 KiB
+	// needs the ack to enlarge its windows, so this value must be lower.
 	probeBytes = 32 << 10
 )
 
@@ -107,7 +107,7 @@ func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
 	reached := c.deliveredOffsetLocked(now)
-	// Close the connection if the client has read nothing for WriteTimeout while output or a graceful close is pending.
+	// Close the connection if output is waiting and the client has read nothing for WriteTimeout.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
 		c.mu.Unlock()

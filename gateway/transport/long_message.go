@@ -12,10 +12,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// LongMessage is a message that is sent in parts while it is being produced. In a unary call, it replaces the handler's
-// response. Only Wait may be called concurrently.
+// LongMessage lets a handler send one message in parts, as it produces them. In a unary call, this message is the
+// answer, and the response that the handler returns is ignored. Only Wait is safe for concurrent use.
 //
-// The stream is reset if the handler returns in the middle of the message, or if a unary handler fails.
+// The stream is reset if the handler returns before the message is complete, or if a unary handler returns an error.
 //
 // NB: a handler that has modified data must not return Unavailable, because the client may retry the call.
 type LongMessage struct {
@@ -87,8 +87,8 @@ func (s *Call) sendPart(part mem.Buffer) error {
 	return nil
 }
 
-// Ready reports whether nearly all earlier parts have been sent, or the call has ended. While Ready is false, Send
-// buffers parts in memory.
+// Ready reports whether it is time to send the next part, because little data remains queued. Parts that are sent
+// sooner pile up in memory. Ready also returns true once the call has ended.
 func (l *LongMessage) Ready() bool {
 	c := l.call.conn
 	c.mu.Lock()

@@ -17,7 +17,8 @@ type piece struct {
 	data []byte
 	// buffer, if not nil, is freed when piece.data has been written or dropped.
 	buffer mem.Buffer
-	// isRemainder is set if an earlier frame took the start of the piece. buffer must outlive the write of that frame.
+	// isRemainder is set if the piece was split across frames and this is the remaining part. An earlier frame may
+	// point into the same buffer, so the buffer must not be freed until that frame is written.
 	isRemainder bool
 }
 
@@ -34,7 +35,7 @@ func freeAll(ps []piece) {
 	}
 }
 
-// reference is a [piece] of a message that is written from its own memory, without being copied into output.b.
+// reference points to message data that goes to the socket directly, to avoid a copy into the output buffer.
 type reference struct {
 	piece
 	// at is the offset in output.b at which piece.data is inserted when the output is written.
@@ -51,8 +52,8 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add appends p to the next write, and takes ownership of p.buffer. If p has no data, its buffer is freed after that
-// write.
+// add appends p's data to the output, and takes over the duty to free p.buffer. A caller can pass a piece without data
+// just to have its buffer freed after the output is written.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)

@@ -134,7 +134,7 @@ func (c *conn) handleFrame(kind, flags byte, stream uint32, p []byte) error {
 		case framePing:
 			return c.handlePing(flags, p)
 		}
-		return c.countIdle() // Clients send GOAWAY when they disconnect.
+		return c.countIdle() // This is a GOAWAY. It needs no action, because the client is about to disconnect.
 	case framePushPromise:
 		return errPush
 	}
@@ -172,7 +172,8 @@ func (c *conn) find(stream uint32) *Call {
 	return c.calls[stream]
 }
 
-// isNew reports whether the current socket read opened s. Only the reader goroutine can see such a call.
+// isNew reports whether call s arrived in the batch of frames that is being processed now. A new call is visible only
+// to the goroutine that reads the connection.
 func (c *conn) isNew(s *Call) bool { return len(c.newCalls) > 0 && s.id >= c.newCalls[0].id }
 
 func nilIfEnded(s *Call) *Call {

@@ -11,11 +11,12 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// maxRounds limits the consecutive socket writes by a goroutine that has other work: a handler or the reader.
+	// maxRounds limits how many socket writes in a row a handler or the connection's reader does itself. It then leaves
+	// the rest to a new goroutine, and returns to its own work.
 	maxRounds = 4
 )
 
-// sender is the sending half of a connection. conn.mu guards its fields, except for parts.
+// sender is the sending half of a connection. conn.mu guards all fields except sender.parts.
 type sender struct {
 	encoder encoder
 	// out is the pending output, or nil.
@@ -24,8 +25,8 @@ type sender struct {
 	writing bool
 	// flushPending is set while flushSoon yields to other goroutines, before it writes the pending output.
 	flushPending bool
-	// writeClosed is set once the sending side is shut down. Later output must be dropped, or its failed write would
-	// close the connection before the client has read everything.
+	// writeClosed is set once the socket is shut down for writing. Later output must be dropped: writing it would fail,
+	// and a failed write closes the connection while the client may still be reading.
 	writeClosed bool
 	// progressAt is the value of Server.ticks when sending to the client last made progress. Config.WriteTimeout is
 	// measured from it.
@@ -50,7 +51,7 @@ type sender struct {
 	sentSincePing bool
 	// probePending is set while the server delays its ack of a [windowProbe] ping.
 	probePending bool
-	// probeAckEnd is the output offset at which the last ack of a [windowProbe] ping ends.
+	// probeAckEnd is how many bytes the connection had output in total when it last acked a [windowProbe] ping.
 	probeAckEnd int64
 	corks       corks
 
@@ -85,8 +86,8 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may send without waiting in c.line. If calls are waiting, half of maxOutput
-// is reserved for them, so that they do not starve.
+// maySkipLineLocked reports whether a call may send right away, ahead of the calls that are queued to send (c.line).
+// Half of each write is reserved for queued calls, if there are any, so that they do not starve.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2
@@ -107,7 +108,8 @@ func (c *conn) sendQueueLocked(s *Call) {
 	c.scheduleSendLocked(s)
 }
 
-// scheduleSendLocked adds s to c.line if it is able to send.
+// scheduleSendLocked adds call s to the queue of calls that take turns to send, if s has data and flow control allows
+// it.
 func (c *conn) scheduleSendLocked(s *Call) {
 	if len(s.queue) > 0 && s.lineElem == nil && s.sendWindow > 0 {
 		s.lineElem = c.line.PushBack(s)
@@ -210,8 +212,10 @@ func (c *conn) flushSoon() {
 	c.flush()
 }
 
-// flush writes the pending output, unless another goroutine is already writing. It never blocks on a plain socket. With
-// a layer such as TLS, a small write may block, but a large one goes to a new goroutine.
+// flush writes the pending output, unless another goroutine is already writing.
+//
+// On a plain socket, flush never blocks. On a wrapped socket, as with TLS, it may block, because it does small writes
+// on the calling goroutine.
 func (c *conn) flush() { c.write(false) }
 
 // flushAll is like flush, but writes all output on the calling goroutine. It blocks while the socket is full.
@@ -247,8 +251,8 @@ func (c *conn) write(wait bool) {
 // writeLocked writes until no output is left, and releases c.mu. REQUIRES: the caller has set c.writing.
 func (c *conn) writeLocked(wait bool) {
 	for rounds := 0; c.out != nil && c.err == nil; rounds++ {
-		// The caller has other work. Hand over to a new goroutine if output keeps arriving, or if a large write might
-		// block.
+		// If the caller does not want to wait, let a new goroutine finish the writing. Do so after maxRounds writes, or
+		// before a large write that might block.
 		if !wait && (rounds == maxRounds || c.in.socket == nil && c.outputLen() > minMaxFrame) {
 			c.mu.Unlock()
 			go func() {

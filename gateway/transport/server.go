@@ -32,8 +32,9 @@ type Config struct {
 	HandshakeTimeout time.Duration
 	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
-	// Sharing is an optional zero-copy decoder: request may point into message, which is never overwritten. To fall
-	// back to Codec, it must leave request empty and return false.
+	// Sharing, if set, decodes a request without copying. The decoded request may point into the message's bytes,
+	// because the server never overwrites them. If Sharing cannot decode a message, it must leave the request empty and
+	// return false. The server then uses Codec.
 	Sharing func(message []byte, request any) bool
 	// Short, if set, encodes an answer of at most MaxShort bytes and appends it to b. It returns false to fall back to
 	// Codec. It runs with the connection locked.

@@ -116,7 +116,8 @@ func (b backlog) bytes() (n int64) {
 // maxParts is the kernel's IOV_MAX.
 const maxParts = 1024
 
-// send writes parts to the socket. Unless mayBlock is set, it returns the data that would block.
+// send writes parts to the socket. If mayBlock is false, send stops when the socket is full, and returns the unwritten
+// data.
 func (s *socket) send(parts [][]byte, mayBlock bool) (left [][]byte, err error) {
 	s.parts, s.wait, s.writeErr = parts, mayBlock, nil
 	err = s.raw.Write(s.writeFunc)

@@ -9,7 +9,7 @@ const shortTimeoutDivisor = 12
 func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []*Call) {
 	long := c.server.inTicks(c.server.cfg.WriteTimeout)
 	short := max(long/shortTimeoutDivisor, uploadStallTicks)
-	streamed := 0 // unread bytes of stalled streaming calls and LongMessages
+	streamed := 0 // total bytes queued for streamed answers that the client has stopped reading
 	for _, s := range c.calls {
 		if len(s.queue) > 0 && c.unreadForLocked(s, deliveredOffset, now) >= short {
 			streamed += s.unbudgetedBytesLocked()
@@ -41,8 +41,8 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	return stalled
 }
 
-// unbudgetedBytesLocked returns the queued bytes of a call without a [budget], such as a stream. For other calls it
-// returns 0.
+// unbudgetedBytesLocked returns the number of bytes queued for a streamed answer. It returns 0 for an ordinary unary
+// answer, whose memory is already counted in a [budget].
 func (s *Call) unbudgetedBytesLocked() int {
 	if s.budget != nil {
 		return 0
@@ -50,11 +50,11 @@ func (s *Call) unbudgetedBytesLocked() int {
 	return min(s.queued, maxCharge) // One huge message must not use up maxUnreadBytes on its own.
 }
 
-// unreadForLocked returns the time since the client last read any of the call's data, in ticks of the coarse clock
-// Server.ticks.
+// unreadForLocked returns how many clock ticks have passed since the client last read data of call s.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
 	sent, moved := s.lastDataEnd, s.movedAt
-	if s.lineElem != nil { // The call is waiting for its turn to send, so measure the progress of the whole connection.
+	if s.lineElem != nil {
+		// The call is queued behind other calls. So it counts as stalled only if the whole connection is stalled.
 		sent, moved = c.lastDataEnd, max(s.movedAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {

@@ -109,7 +109,8 @@ func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byt
 	}
 }
 
-// charge counts an incomplete message of n bytes against maxIncompleteBytes, unless it fits into streamWindow.
+// charge counts the n bytes of a partly received message toward the connection's memory limit. Small messages are
+// exempt.
 func (in *incoming) charge(n int) error {
 	if n <= streamWindow {
 		n = 0
@@ -277,7 +278,8 @@ func (ss *serverStream) SendMsg(m any) error {
 	return nil
 }
 
-// Readier is implemented by a Server's streams. A handler can use it to set a timeout only on sends that may block.
+// Readier lets a handler check whether a send would block, so that it can skip setting up a timeout when none is
+// needed. All streams of a Server implement it.
 type Readier interface {
 	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool

@@ -98,8 +98,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body, s.ownsBody = append(s.body, p...), true
-	// Grant one extra byte of window. If the client wrongly sends a second message, it then gets an error instead of
-	// hanging.
+	// The client needs flow-control window for the rest of the message. Add one byte, so that a faulty client can begin
+	// a second message and get an error, instead of waiting for window forever.
 	need := length + messagePrefix + 1 - n
 	if !progress && need <= s.recvWindow {
 		return true
@@ -127,8 +127,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):
 		u.grantLocked(c, s)
 	case s.uploadElem == nil && s.recvWindow-s.neededWindow <= streamWindow/2:
-		// Join the queue only once half of the stream's window is used. Before that, the client can send without a
-		// turn.
+		// The client has used up half of its initial window and will soon need more, so put the call in the queue.
 		s.uploadElem = u.waiting.PushBack(s)
 	}
 	return true
@@ -182,7 +181,7 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 // uploads limits the memory of a connection's large requests. A request that exceeds the stream's window must wait for
 // its turn to send the rest.
 type uploads struct {
-	// active counts the calls that have a turn. bytes is the total announced length of their requests.
+	// active counts the large requests that are allowed to upload now. bytes is the sum of their declared lengths.
 	active, bytes int
 	// waiting is the queue of the calls that wait for a turn.
 	waiting list.List
@@ -193,7 +192,8 @@ func (u *uploads) hasRoom(s *Call) bool {
 	return u.active == 0 || u.active < maxUploads && u.bytes+int(s.uploadBytes) <= maxUploadBytes
 }
 
-// grantLocked gives s a turn if it has none, and enough window for the rest of its request.
+// grantLocked marks call s as an active upload, and grants the client enough flow-control window to send the rest of
+// the request.
 func (u *uploads) grantLocked(c *conn, s *Call) {
 	if !s.hasUploadTurn {
 		s.hasUploadTurn, s.movedAt = true, c.server.ticks.Load()
@@ -212,9 +212,9 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-// endTurnLocked ends the call's turn, if it has one, and gives turns to the waiting calls that now fit.
+// endTurnLocked removes call s from the active uploads, and starts as many waiting uploads as the limits allow.
 //
-// NB: the client can still send the bytes that it was granted.
+// NB: more data may arrive for s, because flow-control window cannot be taken back once it is granted.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
 	if s.hasUploadTurn {
 		s.hasUploadTurn = false

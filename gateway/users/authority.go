@@ -154,29 +154,33 @@ func (a *Authority) CheckLatest(ctx context.Context, may Rule) error {
 	return may(by)
 }
 
-// Write calls fn if the rule permits the request. fn must pass the checked version of the auth table to the store. If
-// fn returns evaluate.ErrRecordsChanged, Write starts over with the latest users.
+// Write checks the caller's permission, and then calls fn to do the write.
+//
+// fn receives the version of the users and roles that the check used, and must pass it to the store. If that version is
+// outdated, the store fails with evaluate.ErrRecordsChanged. When fn returns this error, Write starts over with the
+// latest version.
 func (a *Authority) Write(ctx context.Context, by Caller, may Rule, fn func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, false, may, fn)
 }
 
-// Read is like [Authority.Write], but for reads.
+// Read checks the caller's permission, and then calls fn to do the read. It works like [Authority.Write].
 //
-// NB: fn must not return evaluate.ErrRecordsChanged after it has sent anything to the client.
+// NB: Read calls fn again if fn returns evaluate.ErrRecordsChanged. So fn must not return that error once it has sent
+// data to the client.
 func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, fn func(checked member.TableVersion) error) error {
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
-			// The token comes from a newer auth revision than this member has. etcd then refuses reads, but not writes,
-			// with this misnamed error.
+			// The token is newer than this member's copy of the users and roles. Refuse the read with the same error as
+			// etcd, although the error's name suggests an old token.
 			err = auth.ErrAuthOldRevision
 		}
 		return err
 	}, fn)
 }
 
-// run implements Write and Read. This member's users and roles may be stale, so run checks a refused request again with
-// the latest ones. trustRefusal skips this second check.
+// run implements Write and Read. If permission is denied, this member's copy of the users and roles may just be stale.
+// So run fetches the latest copy and checks again, unless trustRefusal is set.
 func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked member.TableVersion) error) error {
 	for ; ; trustRefusal = true {
 		var err error

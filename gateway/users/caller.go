@@ -17,7 +17,8 @@ import (
 // JSONHeader is the metadata key that marks a call that arrived as JSON.
 const JSONHeader = "grpcgateway-accept"
 
-// errWouldBlock is returned by TryIdentify, and by checks on its Caller, instead of blocking.
+// errWouldBlock means that a non-blocking identification or permission check gave up, because it would have had to
+// wait. See TryIdentify.
 var errWouldBlock = errors.New("users: cannot authenticate or authorize the caller without blocking")
 
 // A Caller is the sender of a request.
@@ -103,15 +104,15 @@ func (c Caller) Recheck(may Rule) error {
 	return may(c)
 }
 
-// PredatesUsers reports whether this member had no users or roles when the caller was identified, but has some now.
-// Users and roles that cannot be read count as existing.
+// PredatesUsers reports whether the caller was identified while this member's auth table was empty, and the table has
+// changed since. To be safe, an unreadable table counts as changed.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && mayBeNewer(a.Current(), by.State)
 }
 
 // mayBeNewer reports whether the auth table might have changed between the states old and current.
 func mayBeNewer(current, old *auth.State) bool {
-	// A failed read of the table returns version 0, whatever the real version is.
+	// DeniesAll means that the table could not be read. Its version is then unknown, so assume that it has changed.
 	return current.Version() > old.Version() || current.DeniesAll()
 }
 

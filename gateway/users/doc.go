@@ -2,21 +2,19 @@
 // changes of users and roles. storage/auth defines users, roles and tokens; package gateway serves etcd's Auth service
 // with this package, and translates its errors to gRPC.
 //
-// A request is checked against the users and roles that this member has applied, which may be stale. So the request
-// tells the store which version of the auth table was used (member.TableVersion). If a newer version exists, the store
-// refuses the request, and this package repeats the check ([Authority.Write]).
+// Users and roles are stored in the auth table. A member checks requests against its own copy of this table, which may
+// be stale. So each request carries the version of that copy to the store (member.TableVersion). If the version is
+// outdated, the store refuses the request, and this package checks again with the latest table ([Authority.Write]).
 //
 // # Invariants
 //
-//  1. Every member enforces an acknowledged revocation of access on all later writes and linearizable reads of keys.
-//     This holds even for a member that does not know yet that authentication is on. Snapshots, backups, history and
-//     search check the permission again before they send data ([Caller.Recheck]). So they never send data that was
-//     written after the revocation.
-//  2. A revocation does not stop a write that has already passed its check. As in etcd, a revocation does
-//     not end watches either.
-//  3. If users and roles cannot be read, no caller has any permission. Requests that need only an identity
-//     ([Authenticated]), such as Status and MemberList, are still served. Running requests fail at their
-//     next [Caller.Recheck].
+//  1. Once the revocation of a permission is acknowledged, it applies to all later writes and linearizable reads of
+//     keys. This holds on every member, including one that lags so far that it believes authentication is off. Long
+//     requests (snapshots, backups, history and search) check the permission again before they send data
+//     ([Caller.Recheck]). So they never send data that was written after the revocation.
+//  2. A write that passed its check before a revocation may complete. Open watches continue, as in etcd.
+//  3. If the auth table is unreadable, all permissions are denied, and running requests fail at their next
+//     [Caller.Recheck]. Requests that need a login but no permission, such as Status and MemberList, keep working.
 //  4. While authentication is off, a check allocates nothing and reads no metadata.
 //
 // All methods may be called concurrently.

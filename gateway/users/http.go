@@ -17,7 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// A LogIn exchanges a password for a token. It must call Authenticate through admission control (gateway/admission).
+// A LogIn exchanges a password for a token. Password checks are expensive, so an implementation must go through the
+// server's limit on concurrent requests (gateway/admission).
 type LogIn func(ctx context.Context, name, password string) (token string, err error)
 
 // IdentifyHTTP returns the caller of an HTTP request. The Authorization header overrides the client certificate.
@@ -82,7 +83,8 @@ func isAddress(host string) bool {
 func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn LogIn) (string, error) {
 	key := sha256.Sum256([]byte(name + "\x00" + password))
 	if token, ok := a.logins.get(key); ok {
-		// An outdated JSON Web Token still passes Verify, but grants no permissions.
+		// Check the cached token's revision as well. After a change of users or roles, an older JSON Web Token passes
+		// Verify but no longer grants any permissions.
 		st := a.Current()
 		if who, good := a.cfg.Tokens.Verify(st, token); good && who.Revision >= st.Revision() {
 			return token, nil

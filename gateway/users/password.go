@@ -101,8 +101,8 @@ func (a *Authority) isPassword(password string, hash []byte) bool {
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
 		return true
 	}
-	// Slow down password guessing: hold the call's seat idle for as long as bcrypt took. This halves an attacker's CPU
-	// use.
+	// Sleep for as long as bcrypt took. Concurrent logins are limited, so this halves the rate at which an attacker can
+	// guess passwords and use up our CPU.
 	if took := a.cfg.Clock.Since(start); took > 0 {
 		// Ignore the call's context, or an attacker could skip the pause by canceling the call.
 		select {

@@ -34,8 +34,8 @@ func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.
 // MayRead reports whether CheckRange returns nil.
 func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
 
-// Visible reports whether the caller may read key. If the permission was revoked during the request, it returns an
-// error. Just hiding the key would make a partial response look complete.
+// Visible reports whether the caller may read key. It returns an error if the caller lost that permission during the
+// request, so that the request fails instead of silently omitting keys.
 func (c Caller) Visible(key []byte) (bool, error) {
 	if !c.MayRead(key, nil) {
 		return false, nil
@@ -202,8 +202,9 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// A stream cannot be retried if the users turn out to be stale, so fetch the latest ones now. A member without
-	// users relies on RecheckStream instead.
+	// Check against the cluster's latest users and roles, because data cannot be taken back once it is streamed. Save
+	// this round trip if auth seems never to have been set up (version 0). RecheckStream notices if that assumption was
+	// wrong.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}
@@ -213,8 +214,9 @@ func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller
 	return by, err
 }
 
-// RecheckStream repeats the permission check if this member has learned of its first users since CheckStream, as a
-// lagging member may. Call it before each message of a streamed range.
+// RecheckStream must be called before each message of a streamed range. A lagging member may have allowed the stream
+// because it did not know yet that auth had been set up. Once the member knows, RecheckStream checks the permission
+// again.
 func (a *Authority) RecheckStream(ctx context.Context, by Caller, r *pb.RangeRequest) error {
 	if !a.PredatesUsers(by) {
 		return nil

@@ -13,13 +13,14 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A bulk delete is published as key ranges. Its events are read from the store only if a watcher wants them, and other
-// watchers are not delayed:
+// A bulk delete reaches the hub as a list of key ranges, without an event for each key. If the deleted keys are
+// watched, the hub reads the events from the store. It does so in the background, to avoid delaying the watchers of
+// other keys:
 //
-//  1. PublishBulk pins a view of the revision, so that compaction cannot remove it. The revision gets its own
-//     [segment].
-//  2. The hub makes the affected watchers fall behind, and loads the events in the background.
-//  3. These watchers catch up from the window, where they share the loaded events.
+//  1. PublishBulk takes a snapshot of the store (a [view]), which protects the events from compaction. It adds a
+//     placeholder for them to the window of recent events.
+//  2. The hub stops live delivery to the watchers of the deleted keys, and starts loading the events.
+//  3. Once the events are loaded, these watchers catch up from the window, as slow watchers do.
 //
 // If the events exceed Config.MaxRevisionBytes, each watcher reads them from the store instead (large_revision.go).
 
@@ -52,7 +53,7 @@ type bulk struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// view keeps the revision's events readable until they are loaded.
+	// view is a snapshot of the store. It protects the delete's events from compaction until they are loaded.
 	view    *view
 	loading bool
 	// waiting holds the streams to wake when the bulk delete's events have finished loading (bulk.ready).
@@ -78,7 +79,7 @@ func (b *bulk) touches(key, end []byte) bool {
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
-		// Ignore the error. If a watcher needs the delete events, Hub.readBulk tries to open the view again.
+		// An error is harmless here, because the view is opened again when a watcher needs the events.
 		b.view, _ = h.viewOf(revision)
 	}
 	h.bulksMu.Lock()
@@ -100,7 +101,8 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.maybeWake()
 }
 
-// detachWatchersLocked makes the watchers of b's keys fall behind, because b's events are not loaded yet.
+// detachWatchersLocked stops live delivery to the watchers whose keys the bulk delete b overlaps, because b's events
+// are not in memory yet. These watchers get the events later, by catching up as slow watchers do.
 func (h *Hub) detachWatchersLocked(b *bulk) {
 	end := func(sp *span) {
 		if !b.touches(sp.key, sp.end) {
@@ -120,8 +122,9 @@ func (h *Hub) detachWatchersLocked(b *bulk) {
 	}
 }
 
-// resolveBulks handles the bulk deletes that the hub has reached. It loads a delete's events if a watcher needs them,
-// and otherwise releases the pinned view.
+// resolveBulks decides for each pending bulk delete whether to load its events from the store. If the deleted keys are
+// watched, it starts the load. Otherwise it releases the store snapshot that was kept for the load. A delete stays
+// pending until the hub has processed its revision.
 func (h *Hub) resolveBulks() {
 	if !h.hasPendingBulks.Load() {
 		return
@@ -237,10 +240,10 @@ func (h *Hub) readBulk(ctx context.Context, b *bulk) (events []*Event, size int,
 	return events, size, err
 }
 
-// bulkOf returns seg's bulk delete, or nil if it is not among the caller's unread batches.
+// bulkOf returns the bulk delete that seg holds, if any. batches is the part of seg that the caller has yet to read; if
+// it is empty, the result is nil.
 func bulkOf(seg *segment, batches []batch) *bulk {
-	// Read seg.bulk only if the caller has seen a published batch of seg. Otherwise the read could race with
-	// window.publish.
+	// Avoid a data race: until seg has a batch, the publisher may be writing seg.bulk.
 	if len(batches) == 0 {
 		return nil
 	}

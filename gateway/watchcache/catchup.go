@@ -61,7 +61,8 @@ func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	return 0
 }
 
-// handleReadError removes w if its next revision is compacted. Otherwise it returns err, which ends the whole stream.
+// handleReadError handles a failed read of w's events. If the events were compacted, it removes only this watcher, and
+// returns the compacted revision. Any other error is returned, and ends the whole stream.
 func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (revision, compacted int64, _ error) {
 	if compacted = s.hub.source.Compacted(); ctx.Err() == nil && w.next < compacted {
 		s.dropEvents()
@@ -110,8 +111,8 @@ func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
 	return true
 }
 
-// minLaggingForSort is the number of lagging watchers at which it pays to sort a [segment] by key instead of scanning
-// it.
+// minLaggingForSort is how many watchers must be catching up before recent events get indexed by key. With fewer
+// watchers, it is cheaper to let each one scan all the events.
 const minLaggingForSort = 16
 
 // readWindow reads w's events from the hub's [window], starting at position p. It appends them to s.events, which Next
@@ -122,7 +123,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	var last, visited int64
 	defer func() { clear(s.hits) }() // Clear the scratch slice, so that it does not keep old events in memory.
 	for {
-		next = max(next, p.seg.base+1) // Skip to the start of p.seg. The skipped revisions have no events.
+		next = max(next, p.seg.base+1) // Skip any gap before this segment, because it has no events.
 		following := p.seg.next.Load() // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.
 		batches := p.seg.batches[p.i:p.seg.n.Load()]
 		if b := bulkOf(p.seg, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {

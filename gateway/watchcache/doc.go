@@ -22,11 +22,9 @@
 //
 //   - idle: the watcher has received everything in its span's log.
 //   - queued: the span's log has events that the watcher has not received yet.
-//   - behind: the watcher belongs to no span. This happens if it starts in the past, if its span's log
-//     dropped events that it had not read, if the window dropped events before the hub read them,
-//     or if a bulk delete overlaps its span.
-//     The watcher reads from the window, a buffer or the store until it has caught up with the hub
-//     (Hub.appended), and then joins its span.
+//   - behind: the watcher needs events that its span's log does not have. For example, it starts in the past, it or the
+//     hub was too slow, or a bulk delete removed its keys. The watcher reads the missing events from the window, its
+//     resource's event buffer or the store. When it has caught up, it joins its span.
 //
 // # Files
 //
@@ -64,16 +62,15 @@
 //     up to revision Hub.appended. It grows by whole revisions.
 //  3. A watcher joins a span at the end of its log, under Hub.mu, and only if its next revision is
 //     above Hub.appended. So it misses no event. It gets none twice, because it skips events below its next revision.
-//  4. Hub.fanned is raised to R only after all watchers with events at or below R are queued.
-//     So once a stream has loaded R, each of its idle watchers has received everything up to R.
-//  5. Next returns a progress notification with revision R only after it has delivered all events at or
-//     below R to the watchers concerned. R is at least as high as every revision that the stream has shown.
-//  6. Publish waits only for short look-ups in the window or in a buffer, for updates of
-//     objects, and for [Hub.Sweep].
-//  7. A buffer holds every event of its resource with a revision above eventBuffer.start, up to
-//     window.published, in order. An event is in its buffer before it is published. A resource's
-//     cached objects are read from the store once, and then updated from its buffer. The buffer numbers
-//     its events consecutively, and the objects reflect all events before number objects.next.
+//  4. The hub first queues all watchers that have events up to revision R, and then sets Hub.fanned to R. So if a
+//     stream reads R from Hub.fanned and then finds a watcher idle, that watcher has received everything up to R.
+//  5. Next reports revision R as progress only after it has delivered all events up to R. R is never lower than a
+//     revision that the stream has already sent to its client.
+//  6. Publish never waits for a client. It waits only for short look-ups in the window or in an event buffer, for
+//     updates of cached objects, and for [Hub.Sweep].
+//  7. An event buffer holds every event of its resource with a revision above eventBuffer.start, up to
+//     window.published, in order. An event is added to its buffer before it is published. A resource's cached objects
+//     are read from the store once. They are then kept current by applying the buffer's events in order, without gaps.
 //
 // # Concurrency
 //

@@ -28,8 +28,8 @@ type Event struct {
 	prev atomic.Pointer[mvccpb.KeyValue]
 	// wireWithPrev caches the encoded event with its PrevKv, if any.
 	wireWithPrev atomic.Pointer[[]byte]
-	// attached is the number of bytes charged to [attachments] for this event and its previous value. attachments.mu
-	// guards it.
+	// attached is how many bytes this event counts toward the memory limit for previous values. attachments.mu guards
+	// it.
 	attached int64
 }
 

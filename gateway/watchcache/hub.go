@@ -42,8 +42,8 @@ type Config struct {
 	// PreloadRevisions limits how many past revisions Start reads into the window. The default is 10,000; a negative
 	// value disables preloading.
 	PreloadRevisions int64
-	// PreviousBytes limits the cache that supplies PrevKv, which shares most of its memory with the window. The default
-	// is 16 MiB. A small store gets less; see recentLimit.
+	// PreviousBytes limits the cache of recent values that is used to fill in PrevKv. The default is 16 MiB. The limit
+	// is lowered automatically for a small store (see recentLimit).
 	PreviousBytes int
 	// Resources, if set, maps keys to Kubernetes resources, so that the hub can cache each one's events and objects.
 	Resources Resources
@@ -52,8 +52,8 @@ type Config struct {
 	BufferEvents int
 	// BufferSizes overrides BufferEvents by resource path. A size of 0 disables the cache for that resource.
 	BufferSizes map[string]int
-	// MaxBytes limits the total size of event buffers, cached objects and attached PrevKvs. PrevKvs take at most a
-	// quarter. The default is 256 MiB. See also recentLimit.
+	// MaxBytes limits the combined memory of the resources' event buffers, their cached objects, and the events' PrevKv
+	// values. The PrevKv values may use up to a quarter of it. The default is 256 MiB.
 	MaxBytes int64
 	// MaxPendingEvents limits the events that each [span] buffers. The default is 1024.
 	MaxPendingEvents int
@@ -66,11 +66,13 @@ type Config struct {
 	// ChunkEvents and ChunkBytes limit the chunk that Stream.Next returns, but a revision is never split. The defaults
 	// are 1000 and 1 MiB.
 	ChunkEvents, ChunkBytes int
-	// ChunkRevisions limits a catch-up step to this many revisions from the store, or about as many events from the
-	// window. The default is 10,000.
+	// ChunkRevisions limits how much a lagging watcher reads in one step. It counts revisions when reading from the
+	// store, and events when reading from memory. The default is 10,000.
 	ChunkRevisions int64
-	// MaxRevisionBytes is the size above which a revision is read in parts, with Stream.ReadLarge. The default is 16
-	// MiB. The caller of Hub.WithPrevious must apply the limit to previous values itself.
+	// MaxRevisionBytes limits the memory for the events of one revision. A larger revision is read in parts, with
+	// Stream.ReadLarge. The default is 16 MiB.
+	//
+	// The hub does not count PrevKv values. So a caller that adds them (Hub.WithPrevious) must check the limit itself.
 	MaxRevisionBytes int
 }
 
@@ -123,8 +125,8 @@ type Hub struct {
 	// already dropped.
 	resources resources
 
-	// fanned is the revision up to which the hub has fanned out events: their watchers have been put in the streams'
-	// inboxes (invariant 4 in doc.go). Writers hold mu.
+	// fanned is the revision up to which the fan-out is complete: every watcher has been notified of its events
+	// (invariant 4 in doc.go). It is written only under mu.
 	fanned atomic.Int64
 	// asleep is set while the hub's goroutine waits for a wake-up.
 	asleep atomic.Bool
@@ -137,7 +139,8 @@ type Hub struct {
 	reads chan struct{}
 	// attachments tracks the previous values (PrevKv) that are attached to events, and limits their total size.
 	attachments attachments
-	// previousMu prevents duplicate reads of a previous value. It is striped by revision.
+	// previousMu ensures that only one watcher reads an event's PrevKv from the store, while the others wait for the
+	// result. The event's revision selects which of the mutexes to use.
 	previousMu [previousLocks]sync.Mutex
 
 	counts
@@ -159,17 +162,18 @@ type Hub struct {
 	mu sync.Mutex
 	// pos is the hub's read position in the window: the next batch to distribute to the spans.
 	pos position
-	// appended is the last revision that the hub has distributed from the window to the spans' logs.
+	// appended is the revision up to which the hub has added events to the logs of the watched key ranges.
 	appended int64
 	index    index
-	// wakePending is set while events are distributed but their watchers are not yet woken. It holds back Hub.fanned,
-	// so that no stream reports progress past these events.
+	// wakePending is set while the hub has yet to notify watchers of new events. Meanwhile, the revision that streams
+	// report as progress (Hub.fanned) must not advance.
 	wakePending bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
 	// previous is the cache that supplies PrevKv. It is updated only while at least one watcher wants PrevKv.
 	previous previousValues
-	// logs[logsAt:] is the queue for dropOldLocked. Every [span] that holds events is in it exactly once.
+	// logs[logsAt:] lists each [span] whose log holds events, exactly once. The hub cycles through this list to drop
+	// old events.
 	logs   []*span
 	logsAt int
 
@@ -234,10 +238,11 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	addedSegment := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// A new segment wakes the hub even if there are no watchers. Otherwise h.pos would keep old segments alive.
+	// Wake the hub if there are watchers. Also wake it for each new segment, so that it moves on and the old segments
+	// can be garbage collected.
 	//
-	// NB: a concurrent Stream.Add cannot miss this batch. Publish stores the revision and then reads h.watchers. Add
-	// increments h.watchers and then reads the revision. So at least one of them sees the other's write.
+	// NB: a watcher that is being added right now cannot miss these events. Stream.Add increments h.watchers before it
+	// reads the published revision. So either we see the watcher, or it sees our revision.
 	if addedSegment || h.watchers.Load() > 0 {
 		h.maybeWake()
 	}
@@ -451,7 +456,8 @@ func (h *Hub) advance() (more bool) {
 	return h.pos.more()
 }
 
-// wakeStreams wakes the watchers for which [Hub.advance] found events, and then raises Hub.fanned.
+// wakeStreams wakes the watchers that have new events. It then advances the revision that streams may report as
+// progress (Hub.fanned).
 func (h *Hub) wakeStreams() {
 	h.announce()
 	for i, c := range h.wakeUps {
@@ -464,7 +470,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.wakePending = false
-	// [Hub.join] may have raised h.appended since [Hub.advance], but only past events that nobody watched.
+	// All watchers with events up to h.appended have now been notified. Another goroutine may have raised h.appended
+	// meanwhile, but that is harmless: it does so only when no keys are watched.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -502,7 +509,8 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// A bulk delete can end a span, so flush the collected events first. The next call handles the delete.
+				// Leave the bulk delete for the next call. It detaches watchers from the hub, so the events collected
+				// so far must be passed on first.
 				break
 			}
 			h.detachWatchersLocked(at.seg.bulk)
@@ -542,7 +550,7 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Trim more spans than were just queued, so that trimming keeps up.
+	// Drop old events from a few logs. Visit more logs than have just grown, so that the cleanup outpaces the growth.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
@@ -565,8 +573,8 @@ func (h *Hub) dropOldLocked(n int) {
 	}
 }
 
-// overrunLocked ends every [span], because the window has dropped events that the hub had not read. The watchers must
-// catch up by themselves.
+// overrunLocked recovers after the hub fell so far behind that events left the window before it read them. It stops
+// live delivery to all watchers. Each watcher then catches up on the missed events by itself.
 func (h *Hub) overrunLocked() {
 	h.overruns.Add(1)
 	end := func(sp *span) {
@@ -583,8 +591,7 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	// Keep h.fanned from rising until the watchers are woken, or their streams would report progress past the dropped
-	// events.
+	// Freeze the revision that streams report as progress, until the watchers have been told that they missed events.
 	h.wakePending = true
 	h.skipToTailLocked()
 }
@@ -611,8 +618,8 @@ func notify(idle []*Watcher, minRevision int64) {
 	}
 }
 
-// wakeAtRevision wakes s once Hub.fanned reaches revision. If s asks for several revisions, only the lowest counts.
-// Once woken, s must ask again for the others.
+// wakeAtRevision arranges to wake stream s once the hub has fanned out all events up to revision. Each stream has only
+// one such alarm, and the lowest revision wins. So after waking, s must ask again for any higher revision.
 func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()

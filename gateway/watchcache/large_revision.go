@@ -8,17 +8,18 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// A revision may be too large for memory: deleting ten million keys produces gigabytes of events. The watcher then gets
-// a Delivery without events, and reads them from the store in chunks.
+// This file handles revisions whose events are too large for memory, such as a deletion of ten million keys. For such a
+// revision, the hub delivers only a placeholder with Delivery.Large set. The caller then reads the events from the
+// store in chunks, with [Stream.ReadLarge].
 //
-// The hub does not detect a revision that is large only with its PrevKvs. The caller must check for that, and use
-// [Delivery.AsLarge].
+// The hub measures events without their PrevKv. If adding PrevKv makes a revision too large, the caller must notice
+// this itself and call [Delivery.AsLarge].
 
 // MaxRevisionBytes returns Config.MaxRevisionBytes, or its default.
 func (h *Hub) MaxRevisionBytes() int { return h.cfg.MaxRevisionBytes }
 
-// AsLarge returns a large delivery of the revision that starts at d.Events[first]. The result shares d's events, and is
-// valid as long as d.
+// AsLarge extracts one revision from d, so that it can be read in chunks with [Stream.ReadLarge]. first is the index of
+// the revision's first event. The result shares memory with d, so it is valid only as long as d is.
 func (d *Delivery) AsLarge(first int) *Delivery {
 	revision, end := d.Events[first].revision, first+1
 	for end < len(d.Events) && d.Events[end].revision == revision {
@@ -27,7 +28,8 @@ func (d *Delivery) AsLarge(first int) *Delivery {
 	return &Delivery{Watcher: d.Watcher, Events: d.Events[first:end], Large: true, Revision: revision}
 }
 
-// fillLargeDelivery makes d a large delivery, without events, of revision w.large.
+// fillLargeDelivery fills d with a placeholder for revision w.large, whose events are too large for memory. The
+// receiver of d must fetch the events with [Stream.ReadLarge].
 func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 	d.Watcher, d.Revision, d.Large = w, w.large, true
 	s.maxShown = max(s.maxShown, w.large)
@@ -35,13 +37,13 @@ func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 	s.nextWork = append(s.nextWork, w)
 }
 
-// ReadLarge calls fn with the events of a large delivery, in order and in chunks, and returns fn's first error. fn may
-// keep the events but not the slice.
+// ReadLarge reads the events of a revision that is too large to deliver at once (d.Large). It passes them to fn in
+// order, a chunk at a time, and stops at fn's first error. fn may keep the events, but must not keep the slice.
 //
 // If a compaction has removed the events, ReadLarge removes the watcher and returns the compacted revision.
 func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	return s.PeekLarge(ctx, d, func(events []*Event) error {
-		if len(d.Events) == 0 { // Otherwise finishDelivery counts the events.
+		if len(d.Events) == 0 { // Events that came in d.Events have already been counted as sent.
 			s.hub.sent.Add(int64(len(events)))
 		}
 		return fn(events)

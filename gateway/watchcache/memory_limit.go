@@ -2,14 +2,15 @@ package watchcache
 
 import "sync/atomic"
 
-// Recent events may take only a fraction of the store's size, so that a small store needs little memory.
+// A cache of recent events may use 1/recentShare of the store's size, or minRecentBytes if that is more. This keeps the
+// memory use of a small store low.
 const (
 	recentShare    = 32
 	minRecentBytes = 4 << 20
 )
 
-// recentLimit is a memory limit that scales with the store's size. It applies separately to the [window],
-// [previousValues], [attachments], and the sum of all event buffers.
+// recentLimit is a memory limit that grows with the store's size. Several caches of recent events use it, and each may
+// take the full amount. The event buffers of all resources count as one cache.
 type recentLimit struct{ bytes atomic.Int64 }
 
 // update recomputes the limit from the store's current size.

@@ -129,7 +129,8 @@ func (m *resourceMetrics) resourcesToReport() []*resource {
 	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {
 		return cmp.Or(cmp.Compare(custom(a), custom(b)), cmp.Compare(a.serial, b.serial))
 	})
-	// Names come from clients' keys, so they can be duplicates or invalid as labels.
+	// Skip inactive resources. Also skip names that are duplicates or unfit for a metric label. Such names can occur
+	// because they come from keys, which clients choose freely.
 	named := map[string]bool{}
 	all = slices.DeleteFunc(all, func(r *resource) bool {
 		if r.activity() == 0 || named[r.name] || len(r.name) > maxLabelBytes || !utf8.ValidString(r.name) {

@@ -38,7 +38,7 @@ type objects struct {
 	tree *btree.BTreeG[*mvccpb.KeyValue]
 	// hasTree mirrors o.tree != nil, for readers that do not hold o.mu. It is written under o.mu.
 	hasTree atomic.Bool
-	// next is the sequence number, in the resource's [eventBuffer], of the next event to apply to o.tree.
+	// next is the sequence number of the first buffered event that has not been applied to the tree yet.
 	next int64
 	// oldest is the sequence number of the oldest event that has an entry in o.replaced.
 	oldest int64
@@ -163,7 +163,7 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	return true
 }
 
-// forgetLocked drops the n oldest entries of o.replaced, which holds the version that each recent event replaced.
+// forgetLocked frees the n oldest of the superseded versions that are kept for reads at past revisions.
 func (o *objects) forgetLocked(n int) {
 	for _, was := range o.replaced[:n] {
 		o.growLocked(-objectBytes(was))
@@ -172,10 +172,10 @@ func (o *objects) forgetLocked(n int) {
 	o.oldest += int64(n)
 }
 
-// changesAfterLocked returns the events after revision, in order, and the version that each replaced. ok is false if
-// revision is too old.
+// changesAfterLocked returns the events after revision, in order. old[i] is the version that the event changed[i]
+// replaced. ok is false if the cache does not reach back to revision.
 //
-// REQUIRES: applyEventsLocked has succeeded.
+// REQUIRES: the caller has brought the cache up to date, with a successful call of applyEventsLocked.
 func (o *objects) changesAfterLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {
 	number, ok := o.buffer.seqAfter(revision)
 	if !ok || number < o.oldest || o.next-number > maxUndo {
@@ -219,9 +219,9 @@ func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool)
 	return kv, true
 }
 
-// scan returns a view of a key range at the given revision. ok is false if the cache cannot serve the view.
+// scan returns a cursor over the keys in span, as they were at revision. ok is false if the cache lacks the data.
 //
-// REQUIRES: the revision has been published, and the range lies in the resource.
+// REQUIRES: Hub.Publish has reached revision, and all keys in span belong to this resource.
 func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur *cursor, ok bool) {
 	if !o.isLoaded() {
 		return nil, false
@@ -238,7 +238,8 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	cur = &cursor{ctx: ctx, span: span}
 	seen := map[string]bool{}
 	for i, e := range changed {
-		// Use only a key's first change. The version that it replaced was current at revision.
+		// Roll back the keys that changed after the requested revision. If a key changed several times, we need its
+		// value from before the first change.
 		if key := e.plain.Kv.Key; span.Contains(key) && !seen[string(key)] {
 			seen[string(key)] = true
 			cur.undo = append(cur.undo, undoEntry{key, old[i]})
@@ -255,7 +256,8 @@ type undoEntry struct {
 	kv  *mvccpb.KeyValue
 }
 
-// cursor is an mvcc.Cursor over a copy of the tree. It undoes the changes made after its revision.
+// cursor is an mvcc.Cursor that reads cached objects at a given revision. It walks a snapshot of the latest objects,
+// and substitutes the older version for each key that has changed since that revision.
 type cursor struct {
 	ctx  context.Context //nolint:containedctx // It is the context of the cursor's owner.
 	err  error

@@ -7,10 +7,12 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// previousValues caches the newest version of recently changed keys, to supply the PrevKv of their next change. Hub.mu
-// guards it. The hub must clear it whenever it skips an event.
+// previousValues caches the latest version of recently changed keys. When a key changes again, the cached version
+// becomes the new event's PrevKv. If the hub skips an event, it must clear the cache, because an entry may now be
+// stale. Hub.mu guards the cache.
 type previousValues struct {
-	// maxBytes limits the size of the cache. Replaced versions still count toward it.
+	// maxBytes limits the size of the cache. The size is an overestimate, because overwritten entries are not
+	// subtracted.
 	maxBytes int64
 	recent   *recentLimit
 	bytes    int64
@@ -47,7 +49,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// PrevKv must predate e's transaction. Returning nil is safe, and only costs a read from the store.
+	// PrevKv is the key's version before the transaction, so reject a version that the same transaction wrote. After a
+	// nil result, PrevKv is read from the store if it is needed.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}
@@ -59,12 +62,11 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 type attachments struct {
 	maxBytes int64
 	recent   *recentLimit
-	// bytes is the memory that the attached values use. It includes their events too, because attachments.events keeps
-	// them alive.
+	// bytes is the total size of the previous values and of the events that they are attached to.
 	bytes atomic.Int64
-	// total points to resources.bytes, the memory counter of the whole cache. The attached values count toward it.
+	// total points to the memory counter of the whole watch cache. Every change to the bytes field is also added there.
 	total *atomic.Int64
-	// dropped counts the previous values that were evicted from their events.
+	// dropped counts the previous values that were discarded to stay within the memory limit.
 	dropped atomic.Int64
 
 	// mu guards the fields below, and the previous values attached to events. No other lock is taken while it is held.

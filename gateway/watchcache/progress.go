@@ -2,18 +2,18 @@ package watchcache
 
 import "cmp"
 
-// A progress notification at revision R tells a client that all watchers of the stream have received every event up to
-// R. So R must be below every undelivered event. R must also be at least the highest revision already sent, or a client
-// that resumes from R would get duplicates.
+// A progress notification at revision R tells the client that all watchers of the stream have received every event up
+// to R. The client may resume from R after a reconnect. So the stream must not have sent any event above R, or the
+// client would get that event twice.
 //
-// Under constant load there might never be such an R: watcher A has received revision 15 while B still waits for 11,
-// and by the time B reaches 15, A has moved on. So the stream sets a barrier at 15, where A waits for B. No barrier is
-// set during a catch-up, which may take long.
+// This means that all watchers must be at the same revision, which may never happen by chance under constant load. So
+// the stream sets a barrier: if the fastest watcher is at revision 15, it pauses there until the others reach 15. The
+// stream sets no barrier while a watcher is catching up on old events, because the pause could be long.
 
-// RequestProgress asks for a progress Delivery at or above the current revision. One Delivery may answer several
-// requests, but newer requests never delay the oldest pending one.
+// RequestProgress asks the stream to deliver a progress notification once its watchers have reached the current
+// revision. One notification may answer several requests. A new request never delays the answer to the oldest one.
 //
-// As in etcd, the request is dropped if the stream has no watchers, or if a watcher starts at a future revision.
+// As in etcd, the request is ignored if the stream has no watchers, or if a watcher starts at a future revision.
 func (s *Stream) RequestProgress() {
 	h := s.hub
 	need := max(h.window.published.Load(), h.source.Revision())
@@ -38,7 +38,8 @@ func (s *Stream) allBegun(revision int64) bool {
 // Synced reports whether w is up to date, and returns the revision to report as its progress. As in
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
-	// Read Hub.fanned before w.queued, or an undelivered event could go unnoticed (invariant 4 in doc.go).
+	// The order of these two reads matters. The hub first marks the watchers that have new events as queued, and then
+	// raises fanned. Reading in the opposite order ensures that we see the mark (invariant 4 in doc.go).
 	fanned := s.hub.fanned.Load()
 	s.mu.Lock()
 	queued := w.queued
@@ -51,10 +52,10 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	return revision, true
 }
 
-// Reached is like Synced, but w must also have reached minRevision. If ok is false, try again after Stream.Next, or
-// when Stream.Wake fires.
+// Reached reports whether watcher w is up to date and has reached at least minRevision. If so, it returns the revision
+// to report as w's progress. If not, try again after the next call of Stream.Next or signal on Stream.Wake.
 //
-// REQUIRES: minRevision >= w.start.
+// REQUIRES: minRevision is at least w's start revision.
 func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {
 	if s.hub.fanned.Load() < minRevision {
 		if s.hub.wakeAtRevision(s, minRevision); s.hub.fanned.Load() < minRevision {
@@ -99,8 +100,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// Drop this request, as etcd does. Progress below a watch's start could make the client resume from too early a
-		// revision.
+		// Drop the progress request if a watcher starts at a later revision, as etcd does. Clients resume from the
+		// reported revision, so that watcher could get events from before its start.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached

@@ -24,19 +24,20 @@ type Resources interface {
 const (
 	// maxResources limits the number of cached resources. The rest are read from the store.
 	maxResources = 4096
-	// maxPathBytes limits the length of a cached resource's path. Without it, clients could use long paths to bypass
-	// Config.MaxBytes.
+	// maxPathBytes limits the length of a cached resource's key prefix. Prefixes need a limit of their own, because
+	// clients choose them and Config.MaxBytes does not count them.
 	maxPathBytes = 1024
 	// loadAfter is how many lists must miss the cache before a resource's objects are loaded.
 	loadAfter = 2
-	// retryAfter is how many list requests must miss the cache before a failed load of a resource's objects is retried.
+	// retryAfter delays the next attempt after a resource's objects failed to load: this many lists must miss the cache
+	// first.
 	retryAfter = 100
-	// A resource's objects are loaded only if they fit into Config.MaxBytes/objectsShare. They may then grow to twice
-	// that. Caching larger resources does not pay: lists take a third less CPU, but a small store's memory more than
-	// doubles.
+	// objectsShare keeps large resources out of the cache, because the CPU saved is not worth their memory. A
+	// resource's objects are loaded only if they fit into Config.MaxBytes/objectsShare. Once loaded, they may grow to
+	// twice that size.
 	objectsShare = 8
-	// A resource counts as unused once unusedAfter cache hits in a row have gone to others. A load may then evict its
-	// objects.
+	// unusedAfter defines when a resource's objects may be evicted to make room for another resource. The cache must
+	// have served this many reads since they were last read.
 	unusedAfter = 100
 )
 
@@ -51,7 +52,7 @@ type resource struct {
 	// missedLists counts the lists that have missed the cache since the last load. A failed load makes it negative, to
 	// delay the retry.
 	missedLists atomic.Int64
-	// lastRead is the value of resources.clock, which counts all cache hits, at this resource's last hit.
+	// lastRead is the logical time (resources.clock) of this resource's last cache hit. It is used for LRU eviction.
 	lastRead atomic.Int64
 	loading  atomic.Bool
 
@@ -84,9 +85,11 @@ type resources struct {
 	// byPath maps each resource's key prefix to its cache. The map is copy-on-write, and mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the revision after which a new [eventBuffer] starts.
+	// origin is the start revision for new event buffers. A buffer must hold all events of its resource after its
+	// start.
 	//
-	// Invariant: a resource without a buffer has had no event since origin. So a new, empty buffer is complete.
+	// Invariant: every cacheable resource that has changed after origin already has a buffer. So a new buffer can start
+	// out empty.
 	origin int64
 	// created counts the resource structs created so far. It supplies resource.serial.
 	created int64
@@ -98,8 +101,8 @@ type resources struct {
 	loads sync.WaitGroup
 	// startMu serializes startLoad with resources.close, so that no load starts once the hub is closing.
 	startMu sync.Mutex
-	// loadMu serializes loads of objects. A load's memory is counted only at its end, so concurrent loads could exceed
-	// the limit.
+	// loadMu allows only one resource at a time to load its objects. Objects are counted only once all are loaded, so
+	// concurrent loads could together exceed the memory limit.
 	loadMu sync.Mutex
 }
 
@@ -125,8 +128,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// Use one snapshot of the map for both the lookup and the maxResources check. With two, a resource that has just
-	// taken the last slot could be refused, and its buffer would miss an event.
+	// Load the map once for both the lookup and the size check. Between two loads, another goroutine could add this
+	// very resource and fill the map. We would then return nil for a cached resource, and its buffer would miss an
+	// event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -213,7 +217,7 @@ func (rs *resources) addEvents(events []*Event) {
 func (rs *resources) invalidate(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// b may also touch resources that have no cache yet.
+	// Make event buffers that are created later start after the bulk delete, because they will lack its events.
 	rs.origin = b.revision
 	for _, r := range *rs.byPath.Load() {
 		end := []byte(r.path)
@@ -232,8 +236,7 @@ func (rs *resources) shrinkBuffers() {
 		if size <= limit {
 			return
 		}
-		// Halve every buffer that holds more than half of its fair share. This frees about a quarter of the limit at
-		// once, so shrinking is rare.
+		// Shrink all large buffers in one pass. This frees plenty of room, so that shrinking is rarely needed.
 		all := *rs.byPath.Load()
 		for _, r := range all {
 			if r.buffer.bytes.Load() > limit/2/int64(len(all)) {
@@ -286,8 +289,8 @@ func (rs *resources) reset(revision int64) {
 	}
 }
 
-// prepend adds the preloaded events of the revisions (base, to] to the front of their resources' buffers. It is called
-// only once.
+// prepend adds past events, read from the store at startup, to the front of their resources' buffers. The events cover
+// the revision range (base, to]. prepend is called only once.
 //
 // REQUIRES: Hub.publishMu is held.
 func (rs *resources) prepend(base, to int64, revisions []batch) {
@@ -362,8 +365,7 @@ func (rs *resources) mayFit(span mvcc.Span, revision int64) bool {
 	return size <= rs.maxBytes/objectsShare
 }
 
-// load reads the objects of a resource from the store at the published revision. It reports whether
-// they are now cached.
+// load reads the current objects of a resource from the store into the cache. It reports whether it succeeded.
 func (rs *resources) load(r *resource) bool {
 	rs.loadMu.Lock()
 	defer rs.loadMu.Unlock()

@@ -19,8 +19,8 @@ type span struct {
 
 	// mu guards the fields below, and Watcher.place. No other lock is taken while it is held.
 	mu sync.Mutex
-	// log[head:] holds the events that some watcher may still need. Their sequence numbers start at span.base. Events
-	// are dropped early if the log exceeds maxEvents, or if they leave the [window].
+	// log[head:] holds the events that are waiting for the span's watchers to read them. base is the sequence number of
+	// log[head]. Old events are dropped, read or not, when the log grows too long or they leave the hub's [window].
 	log  []*Event
 	head int
 	base int64
@@ -83,10 +83,10 @@ func (sp *span) takeIdleLocked() []*Watcher {
 	return idle
 }
 
-// finish ends the span at revision, empties its log, and returns the idle watchers to wake. The hub's goroutine calls
-// it with Hub.mu held.
+// finish closes the span, so that it gets no events after revision, and empties its log. It returns the idle watchers,
+// which the caller must wake. It runs on the hub's goroutine, with Hub.mu held.
 //
-// REQUIRES: the span's events up to revision have been flushed.
+// REQUIRES: [span.flush] has moved all events up to revision into the log.
 func (sp *span) finish(revision int64) (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

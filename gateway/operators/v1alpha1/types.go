@@ -121,7 +121,7 @@ type StoredResourceStatus struct {
 	Keys int64 `json:"keys"`
 	// Bytes is the size of the objects, with their keys, before compression.
 	Bytes int64 `json:"bytes"`
-	// HistoryBytes is the size of the versions that the next compactions can free.
+	// HistoryBytes is the size of the objects' old versions that have not been compacted yet.
 	HistoryBytes int64 `json:"historyBytes"`
 	// Writes is the number of changes since historySince.
 	Writes int64 `json:"writes"`
@@ -149,7 +149,7 @@ type Share struct {
 	Keys int64 `json:"keys"`
 	// Bytes is the total size of the objects.
 	Bytes int64 `json:"bytes"`
-	// Writes is the number of changes in the namespace, or by the field manager, since historySince.
+	// Writes is the number of changes made in this namespace, or by this field manager, since the last compaction.
 	Writes int64 `json:"writes"`
 }
 

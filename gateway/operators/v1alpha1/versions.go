@@ -71,9 +71,8 @@ type ObjectVersion struct {
 	Raw []byte `json:"raw,omitempty"`
 }
 
-// Author is a kube-apiserver user who may have written a version, according to the audit events. The details come from
-// the user's request. If several of the user's requests could have written the version, the details in which they
-// differ are left empty.
+// Author is a Kubernetes user who may have written a version of an object. Its fields come from the audit event of the
+// user's request. If several of the user's requests match the version, only the fields on which they agree are set.
 type Author struct {
 	// User is the name of the user.
 	User string `json:"user"`
@@ -88,8 +87,8 @@ type Author struct {
 	UserAgent string `json:"userAgent,omitempty"`
 	// AuditID identifies the request in kube-apiserver's audit log.
 	AuditID string `json:"auditID,omitempty"`
-	// Exact is true if the request is known to have made this change, because kube-apiserver's response identifies the
-	// written version or the deleted object. Otherwise only the object, verb, field manager and time match.
+	// Exact is true if kube-apiserver's response proves that this request made the change. If it is false, the request
+	// is only a likely match, based on its object, verb, field manager and time.
 	Exact bool `json:"exact,omitempty"`
 }
 
@@ -108,7 +107,8 @@ type ObjectVersionList struct {
 	Items []ObjectVersion `json:"items"`
 }
 
-// HistoryRange describes a requested period, and how far back the member's history is complete.
+// HistoryRange describes the period that a query asked for. It also tells how far back the member has kept all
+// versions.
 type HistoryRange struct {
 	// From and To are the start and the end of the requested period, as revisions.
 	From int64 `json:"from"`
@@ -118,9 +118,8 @@ type HistoryRange struct {
 	Since int64 `json:"since"`
 	// +optional
 	SinceTime *metav1.MicroTime `json:"sinceTime,omitempty"`
-	// NotKept names the resources for which the history is turned off. Their compacted versions may be missing. "*"
-	// means that the history is off by default, for every resource without a setting of its own. Events and leases are
-	// left out of this list even if their history is off.
+	// NotKept lists the resources for which the history is turned off, so their old versions may be missing. The entry
+	// "*" stands for all resources that have no history setting of their own. Events and leases are never listed.
 	// +optional
 	// +listType=set
 	NotKept []string `json:"notKept,omitempty"`
