@@ -4,24 +4,24 @@
 // entries. A request that changes something adds its effects (the resulting changes) to the current entry; other
 // requests add nothing. An entry can be applied without the request, and without any other state.
 //
-// An entry is in flight from its proposal to raft until it is applied. A write is evaluated against the group's applied
-// state (storage/mvcc), overlaid with the effects in flight.
+// Each write sees all earlier writes, including those that raft has not committed yet. For this, the Evaluator keeps
+// the unapplied changes in memory, and layers them over the group's applied state (storage/mvcc).
 //
-// A request that took a revision and then failed would leave a gap in the revisions. So a write is evaluated with a
-// provisional revision, and takes the real one when it can no longer fail.
+// Failed requests must leave no gaps in the revisions. So a write is evaluated with a provisional revision, and gets
+// its final revision once the evaluation has succeeded.
 //
 // A MultiGroup evaluates the requests that involve several groups (see Needs and ErrMultiGroup). One example is a
 // transaction with keys in two groups. Another is the revocation of a lease with keys outside core, because core holds
 // the lease itself. A MultiGroup reads the states of all groups (storage/keyspace). While it evaluates, the affected
-// groups are on hold: they evaluate no other requests.
+// groups are paused ("on hold"), and evaluate no other requests.
 //
 // The package also answers reads, from the applied state at one revision.
 //
 // An evaluation changes nothing until it has succeeded. An error or a panic fails only one request. The other requests
 // in the same entry are not affected.
 //
-// Answers, revisions and events do not depend on the number of groups. TestGroups in storage/sim checks this by
-// comparing four groups with the model of a single etcd.
+// Answers, revisions and events do not depend on the number of groups. TestGroups in storage/sim checks that a store
+// with four groups behaves like a model of etcd.
 //
 // storage/group orders, logs and applies the requests.
 //

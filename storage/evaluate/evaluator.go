@@ -25,27 +25,26 @@ type Leases interface {
 	// Joined reports whether core has recorded that group g uses the lease. Groups other than core must join a lease
 	// before they attach keys to it.
 	Joined(id int64, g mvcc.GroupID) bool
-	// Groups returns the groups that have joined the lease. It omits core.
+	// Groups returns the groups, other than core, that may have keys attached to the lease.
 	Groups(id int64) []mvcc.GroupID
 }
 
-// Config configures evaluation. Optional functions may be nil. A member's Evaluators and its MultiGroup have the same
-// Config, except for Next, NextAt and Meanwhile.
+// Config configures an [Evaluator] or a [MultiGroup]. Optional functions may be nil.
 type Config struct {
 	Leases Leases
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
 	// Present returns the greatest revision that clients may see. This field may be nil if there is only one group.
 	Present func() int64
-	// Compacted returns the revision of the last compaction applied from core's log. If it is nil, the state's
-	// compacted revision is used.
+	// Compacted returns the revision of the latest compaction. If the field is nil, the revision is read from the
+	// state.
 	//
-	// NB: it must report a compaction as soon as the entry is applied, although the compaction takes effect later.
-	// Otherwise the evaluator could accept a compaction at a lower revision, which no replica could apply.
+	// NB: Compacted must report a compaction as soon as core applies its log entry, without waiting for the other
+	// groups. The evaluator uses the result to refuse compactions at older revisions, which replicas cannot apply.
 	Compacted func() int64
 	// Mirroring reports whether the applied state shows a running migration. If so, ordinary writes are refused.
 	Mirroring func() bool
-	// Limits is called at the start of each log entry, and of each batch of a MultiGroup.
+	// Limits returns the current limits on how much one request may change. It is called once per batch of requests.
 	Limits func() Limits
 	// Panicked is called when the evaluation of a request panics.
 	Panicked func(op Op, cause any, stack []byte)
@@ -55,8 +54,8 @@ type Config struct {
 	// Next hands out the next revision. It is called once for each request that changes a key, when
 	// the request can no longer fail.
 	Next func() int64
-	// NextAt reserves a revision for a [Mirror]. The revision must exceed all earlier ones. NextAt is set only for a
-	// [MultiGroup].
+	// NextAt is like Next, but the caller chooses the revision, which must exceed all earlier ones. A migration uses it
+	// to keep the source cluster's revisions. It is set only for a [MultiGroup].
 	NextAt func(revision int64)
 	// Meanwhile is called periodically during a long evaluation, so that the caller can attend to urgent
 	// tasks. It must not call the evaluator.
@@ -82,7 +81,7 @@ type Evaluator struct {
 	effects *mvcc.Effects
 	// main is the revision of the last change in the entry being built.
 	main int64
-	// lastTime is the last time that was recorded in an entry, in Unix milliseconds.
+	// lastTime is the timestamp that this Evaluator last wrote into a log entry, in Unix milliseconds.
 	lastTime int64
 }
 
@@ -130,8 +129,8 @@ func (e *Evaluator) Applied() {
 	e.entries = slices.Delete(e.entries, 0, 1)
 	many := len(done.keys.keys) > maxReusedKeys || done.bulk
 	if many {
-		// Clear the cache instead of updating it. An update of many keys would evict everything anyway, and would miss
-		// the keys of a bulk delete.
+		// Clear the cache of key metadata. Updating it key by key is not worthwhile for so many keys, and is impossible
+		// for a bulk delete, which does not list its keys.
 		e.w.heads.reset()
 	}
 	if done.bulk {
@@ -165,8 +164,8 @@ func (e *Evaluator) Applied() {
 func (e *Evaluator) mayAttach(id int64, _ []byte) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
-		// If the group has joined the lease, the lease exists: a revocation removes all joins. Otherwise the group must
-		// join, which writes to core and so needs a [MultiGroup].
+		// Core lists the groups that use each existing lease. If this group is not listed yet, the request must add it
+		// to the list. That is a write to a second group, so return ErrMultiGroup.
 		if !e.cfg.Leases.Joined(id, e.group) {
 			return ErrMultiGroup
 		}
@@ -212,8 +211,8 @@ func (e *Evaluator) recordTime() {
 // grow implements [scope]. It reserves space in the buffer of encoded effects.
 func (e *Evaluator) grow(bytes int) { e.effects.Grow(bytes) }
 
-// advanceRevision implements [scope]. It is never called: only a migration skips revisions, and its requests go to a
-// [MultiGroup].
+// advanceRevision implements [scope]. It must never be called. Only migration requests skip revisions, and an Evaluator
+// does not handle such requests.
 func (e *Evaluator) advanceRevision(main int64) {
 	panic(fmt.Sprintf("evaluate: a single-group evaluator cannot jump to revision %d", main))
 }
@@ -221,7 +220,8 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements [scope].
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements [scope]. It has nothing to do, because no other group has joined the lease (see mayRevoke).
+// revoked implements [scope]. There is nothing to clean up for other groups, because an Evaluator revokes only leases
+// whose keys are all in core.
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements [scope]. An Evaluator assumes that a group might hold keys of any lease.

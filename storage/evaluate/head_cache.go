@@ -2,7 +2,8 @@ package evaluate
 
 import "github.com/pebbledash/pebbledash/storage/mvcc"
 
-// headsBytes limits each generation of [heads]. It is enough for about 100,000 typical Kubernetes keys.
+// headsBytes is the size limit for each of the two maps in the [heads] cache. It is enough for about 100,000 typical
+// Kubernetes keys.
 const headsBytes = 16 << 20
 
 // headOverhead is the approximate size of a cache entry without its key, in bytes.

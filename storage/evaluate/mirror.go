@@ -19,8 +19,10 @@ var (
 	ErrMirrorGap = errors.New("evaluate: the migration request would skip changes of the source cluster")
 )
 
-// Mirror is a request that atomically copies changes from a source cluster, at their original revisions. It applies
-// Grants, Revisions, Revokes and Compact, in that order. It skips existing revisions, so they are safe to resend.
+// Mirror is a request that copies changes from the source cluster during a migration. The changes keep their original
+// revisions. Revisions that this cluster already has are skipped, so they are safe to resend.
+//
+// The request is atomic. Its fields are applied in this order: Grants, Revisions, Revokes, Compact.
 type Mirror struct {
 	// After is the revision of the source cluster's last change before Revisions[0].
 	After int64
@@ -28,8 +30,8 @@ type Mirror struct {
 	Grants []LeaseGrant
 	// Revisions lists the source's revisions, in increasing order.
 	Revisions []MirrorRevision
-	// Revokes lists the leases that have ended at the source. A lease that still has keys here is skipped, because its
-	// keys must be deleted at the source's revision.
+	// Revokes lists the leases to revoke because they have ended in the source cluster. A lease is skipped if it has
+	// keys in this cluster. Revoking it would delete those keys at a different revision than the source did.
 	Revokes []int64
 	// Compact is the source's compacted revision; 0 for none.
 	Compact int64
@@ -54,7 +56,7 @@ type MirrorChange struct {
 // maxMirrorSub is the greatest valid sub-revision.
 const maxMirrorSub = 1<<32 - 2
 
-// Check returns an error if m is invalid regardless of the state.
+// Check returns an error if m is malformed. It does not look at any stored data.
 func (m *Mirror) Check() error {
 	if m.After < mvcc.FirstRevision {
 		return fmt.Errorf("evaluate: the migration request has the invalid base revision %d", m.After)
@@ -162,7 +164,7 @@ func (r *request) mirrorGrant(g LeaseGrant) {
 	r.lease(g.ID, true)
 }
 
-// mirrorRevoke revokes a lease for a [Mirror] request, but only if the lease has no keys after the request.
+// mirrorRevoke revokes a lease during a migration. It does nothing if keys remain attached to the lease.
 func (r *request) mirrorRevoke(id int64) error {
 	if !r.leaseExists(id) {
 		return nil
@@ -193,12 +195,13 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// reserveMirroredRevisions keeps a [Mirror] request's revisions from being published before they are applied.
+// reserveMirroredRevisions marks the revisions copied from the source cluster as in flight. This keeps watchers from
+// moving past those revisions until they are applied.
 func (r *request) reserveMirroredRevisions() {
 	if len(r.changes) > 0 {
-		// Reserving the first change's revision also keeps all later revisions from being published.
+		// Reserve the first revision. Watchers receive revisions in order, so this holds back all the later ones.
 		r.s.cfg.NextAt(r.changes[0].main)
 	}
-	// Reserve the last revision too, so that new revisions continue from there.
+	// Advance the revision counter to the last revision of this request.
 	r.s.cfg.NextAt(r.jumpTo)
 }

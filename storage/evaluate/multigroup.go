@@ -16,13 +16,14 @@ type Space interface {
 
 // MultiGroup evaluates batches of requests that span several groups. It is not safe for concurrent use.
 //
-// It cannot see an [Evaluator]'s changes in flight. So the caller must first put core and every group of the batch on
-// hold: stop its Evaluator, and wait until it has nothing in flight. The hold must last until the batch is applied.
+// A MultiGroup reads only the applied state of the groups. So before each batch, the caller must pause core and every
+// group that the batch touches, and wait until their changes in flight are applied. The groups must stay paused until
+// the batch is applied.
 type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined overrides Leases.Groups for the leases whose groups this batch has changed.
+	// joined maps a lease ID to the groups that use the lease. It holds only the lists that this batch has changed.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -51,13 +52,15 @@ func NewMultiGroup(space Space, cfg Config) *MultiGroup {
 // Needs returns the groups that a request touches. It may be called concurrently.
 func (m *MultiGroup) Needs(op Op) mvcc.GroupSet { return Needs(op, m.router, m.cfg.Leases) }
 
-// Begin starts a batch. REQUIRES: the previous batch is applied or never will be.
+// Begin starts a batch.
+//
+// REQUIRES: the previous batch has been applied, or has been dropped for good.
 func (m *MultiGroup) Begin() {
 	m.reset()
 	m.base = m.newest
 	if m.cfg.Present != nil {
-		// NB: start from the visible revision, because answers must not report a later one. The batch misses no data:
-		// the revisions from there to m.base changed none of its groups.
+		// NB: answers must report only revisions that clients are allowed to see, so start at the newest such revision.
+		// The state can be slightly ahead of that revision, but only in groups that this batch does not touch.
 		m.newest = m.cfg.Present()
 	}
 	m.begin()
@@ -135,7 +138,7 @@ func (m *MultiGroup) grow(int) {}
 
 // setRevision sets the revision for the next effects that are added to p.
 func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
-	// Encode a timestamp in the group's effects before encoding their first revision.
+	// If this is the group's first revision in the batch, record the current time.
 	if len(p.revisions) == 0 && m.cfg.Time != nil {
 		if now := m.cfg.Time(); now != 0 {
 			p.effects.Time(now)
@@ -147,8 +150,7 @@ func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
 	}
 }
 
-// advanceRevision implements [scope]. It records an empty revision, one that changes no key, in the core group's
-// effects.
+// advanceRevision implements [scope]. It adds an effect to core that raises the revision without changing any key.
 func (m *MultiGroup) advanceRevision(main int64) { m.setRevision(m.of(mvcc.CoreGroup), main) }
 
 // join records in core that group g may hold keys of the lease.

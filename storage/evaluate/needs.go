@@ -10,11 +10,11 @@ type Router interface {
 	Touches(span mvcc.Span) mvcc.GroupSet
 }
 
-// Needs returns the groups that a request touches. For a transaction, it considers all compares and both branches. A
-// request without keys needs core.
+// Needs returns the groups that a request touches. For a transaction, it considers all compares and both branches. For
+// a request without keys, it returns core.
 //
-// NB: a put also needs core if its group has not joined the lease yet (see [Leases]). Only evaluation detects this, and
-// returns ErrMultiGroup.
+// NB: the result can be incomplete. The first time that a group attaches a key to a given lease, the put also writes to
+// core. Evaluation detects this case later, and returns ErrMultiGroup.
 func Needs(op Op, r Router, l Leases) mvcc.GroupSet {
 	groups := needs(op, r)
 	if revoke, ok := op.(*LeaseRevoke); ok {

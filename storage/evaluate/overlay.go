@@ -32,7 +32,8 @@ type overlay struct {
 	leases map[int64]leaseInFlight
 	// records holds the newest version of each table that has changes in flight.
 	records map[string]recordsInFlight
-	// bulk holds the BulkDeletes in flight. They hide matching older versions, both in the store and in overlay.keys.
+	// bulk holds the bulk deletes in flight. A key that one of them covers counts as deleted, unless the key was
+	// written again afterwards.
 	bulk []bulkInFlight
 }
 
@@ -112,7 +113,8 @@ type workingState struct {
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// tombstone stands in for any unapplied version that a bulk delete hides.
+	// tombstone is a shared deletion marker. Lookups return it for a key whose pending put is followed by a bulk
+	// delete.
 	tombstone *version
 }
 
@@ -190,8 +192,8 @@ func (v *version) keyValue(key []byte) *mvccpb.KeyValue {
 }
 
 func (w *workingState) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
-	// No key is missed between these two reads. Only this goroutine removes keys from the overlay, and only after the
-	// store has them.
+	// Merge the keys that have unapplied changes with the keys in the store. A change that is applied between the two
+	// reads is not missed: it stays in the overlay until this goroutine removes it.
 	over := w.keysIn(span)
 	base, err := w.state.ScanLatest(ctx, span)
 	if err != nil {

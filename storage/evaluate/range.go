@@ -64,8 +64,8 @@ func Read(ctx context.Context, state Reader, currentRev int64, r *Range) (Result
 	return res, err
 }
 
-// MaxExcess bounds the overestimate in Extent.Bytes, in bytes per key. The bound does not hold for a keys-only range,
-// where the omitted values may be counted.
+// MaxExcess is the most by which Extent.Bytes can exceed the real size, in bytes per key. Keys-only ranges are an
+// exception: their estimate may include the values, which are not returned.
 const MaxExcess = 5
 
 // Extent is the size of a range's result.
@@ -167,8 +167,8 @@ func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent,
 	return e, err
 }
 
-// yieldEvery is the number of keys that a range read visits before it yields the processor. Without yielding, each
-// goroutine of a concurrent write could wait milliseconds to run.
+// yieldEvery is the number of keys that a range read visits between calls of runtime.Gosched. Yielding keeps a long
+// read from hogging the processor and delaying writes.
 const yieldEvery = 64
 
 // Yield yields the processor periodically. n is the number of keys listed so far.

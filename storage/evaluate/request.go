@@ -20,10 +20,11 @@ type request struct {
 	head int64
 	// compacted is the compacted revision, as the request sees it.
 	compacted int64
-	// main is the request's revision. It is 0 until the request changes a key, and always 0 for a [Mirror].
+	// main is the revision of the request's changes. It is 0 until the request changes a key. It stays 0 for a
+	// [Mirror], whose changes bring their own revisions.
 	//
-	// A failed request must not use up a revision, so main is provisional until takeRevision. The provisional value is
-	// above any that the request can read.
+	// During evaluation, main is a provisional number, higher than any revision that the request can read. The final
+	// revision is assigned only on success, so that failed requests leave no gaps.
 	main int64
 	// jumpTo is the revision to which a [Mirror] advances the store, or 0.
 	jumpTo  int64
@@ -32,23 +33,25 @@ type request struct {
 	size int
 	// multiOp is set if the request has several ops, which see each other's changes.
 	multiOp bool
-	// deferredFilters holds the Ranges whose revision filters, such as MinMod, must wait until the request's final
-	// revision is known.
+	// deferredFilters holds the range reads whose results have yet to be filtered by revision (MinMod and so on). They
+	// are filtered once the request has been assigned its final revision.
 	deferredFilters []deferredFilter
 	// sub is the sub-revision of the next change.
 	sub int64
 	// numBulk is the number of the request's BulkDeletes.
 	numBulk int
-	// ops lists the ops that a transaction runs, including nested ones. It is set only if mustList may need it.
+	// ops lists the ops that a transaction runs, including nested ones. It is set only if the transaction might cause a
+	// bulk delete.
 	ops []Op
-	// counts caches the number of keys that each of the request's bulk deletes removes (see request.recount).
+	// counts caches, for each bulk delete in this request, how many keys it deletes.
 	counts Counts
 	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
-	// beforeChanges holds functions that append effects before the changes of keys. Only a [Mirror] request uses this
-	// field, to grant leases.
+	// beforeChanges holds functions that write effects to the log entry, ahead of the request's puts and deletes. A
+	// migration uses them to grant leases before keys are attached.
 	beforeChanges []func(*mvcc.Effects)
-	// afterChanges holds functions that append effects on leases, compaction and records, after the changes of keys.
+	// afterChanges holds functions that write the effects that follow the request's puts and deletes, such as a
+	// compaction or the revocation of a lease.
 	afterChanges []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool
@@ -73,8 +76,9 @@ func (r *request) forget() {
 // REQUIRES: the request can no longer fail. A failure would leave a gap in the revisions.
 func (r *request) takeRevision(res *Result) {
 	provisionalRev := r.main
-	// NB: max keeps noteRevisions from panicking on a deposed sequencer, where Config.Next can return a revision that
-	// is already used. Such an entry never takes effect.
+	// NB: if this member has just stopped being the sequencer, Next can return a stale revision. Take the maximum,
+	// because a revision that goes backwards causes a panic. The exact value does not matter then, since replicas will
+	// drop the entry.
 	r.main = max(r.s.cfg.Next(), provisionalRev)
 	if r.main != provisionalRev {
 		for i := range r.changes {
@@ -107,8 +111,8 @@ func (r *request) setResultRevisions(res *Result, provisionalRev int64) {
 	case res.Revision == provisionalRev:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction's first change, so it reports the preceding revision. Clients can read
-		// that revision once the transaction is visible.
+		// This op ran before the transaction changed anything. So report the revision just before the transaction's
+		// own.
 		res.Revision = r.main - 1
 	}
 	if r.multiOp && r.main != provisionalRev {
@@ -159,8 +163,8 @@ func (c *change) encode(e *mvcc.Effects) {
 func (r *request) evaluate(op Op) (res Result, err error) {
 	defer func() {
 		if r.s.yielding {
-			// Any panic here comes from Config.Meanwhile, which runs raft. The request did not cause such a panic, so
-			// do not recover.
+			// The evaluation was paused to let raft run, so any panic came from raft and not from this request. Let
+			// such a panic propagate.
 			return
 		}
 		if cause := recover(); cause != nil {
@@ -188,8 +192,8 @@ func (r *request) tombstone() *version {
 	return r.deleted
 }
 
-// scanContext returns a context that calls Config.Meanwhile whenever it is checked, so that a long scan does not block
-// raft.
+// scanContext returns the context to use for scanning keys. Each call of its Err method gives raft a turn to run, so
+// that a long scan does not delay heartbeats.
 func (r *request) scanContext() context.Context {
 	if r.s.cfg.Meanwhile == nil {
 		return r.ctx
@@ -219,8 +223,7 @@ func (r *request) commit() {
 	if n := len(r.changes); n > 0 {
 		s.noteRevisions(in, r.changes[0].main, r.changes[n-1].main)
 		if n > 1 {
-			// Preallocate only if there are several changes. s.scope.grow zeroes the memory, so a plain append is
-			// cheaper for a single change.
+			// Grow the buffer once for all the changes. For a single change, a plain append is cheaper.
 			s.scope.grow(r.size)
 		}
 	}

@@ -134,7 +134,8 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		// Skip the scan if the context has counts: an earlier attempt has already found too many keys.
+		// Scan for the keys only on the request's first attempt. If the context carries key counts, this is a retry of
+		// a request that is already known to delete too many keys.
 		kvs, err := []*mvccpb.KeyValue(nil), errMany
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
@@ -206,8 +207,8 @@ func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
-	// A read at an explicit revision sees only applied changes, so it must wait for those in flight. Only this stage
-	// can have any: a group's [Evaluator] and the [MultiGroup] take turns.
+	// A read at an explicit revision sees only applied changes. If changes up to that revision are in flight, return
+	// ErrDrain, so that the request is retried once they are applied.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}
@@ -247,20 +248,22 @@ func (r *request) readRange(g *Range, res *Result) error {
 	return nil
 }
 
-// deferredFilter holds a Range whose revision filters cannot be applied yet. The filters need the request's final
-// revision.
+// deferredFilter holds a range read in a transaction, and its result. The result is filtered by revision (MinMod and so
+// on) later, once the revision of the transaction's own writes is known.
 type deferredFilter struct {
 	op  *Range
 	res *Result
 }
 
-// loosen returns a copy of g whose MinMod and MinCreate admit the request's own changes. Their revision is still
-// provisional, and may rise. [deferredFilter.finish] later applies the original filters.
+// loosen returns a copy of g with relaxed MinMod and MinCreate filters, which let through the keys that this request
+// has written. Those keys cannot be filtered yet, because their final revision is unknown. [deferredFilter.finish]
+// filters them later.
 func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
 	if g.Limit > 0 {
-		// Read extra keys, because the original filters may drop the changed ones.
+		// Each key that this request has written might be filtered out of the result later. Read that many extra keys,
+		// so that enough remain to fill g.Limit.
 		loose.Limit += int64(len(r.changes))
 	}
 	return &loose

@@ -10,10 +10,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Reader reads keys at a given revision. The caller must choose a revision up to which no more changes can arrive.
-// *mvcc.Store and *keyspace.Space implement Reader.
+// Reader reads keys at a given revision. *mvcc.Store and *keyspace.Space implement it.
 //
-// The caller must not modify the KeyValues that a Reader or its cursors return.
+// The caller must make sure that all changes up to that revision have been applied. The caller must not modify the
+// KeyValues that a Reader or its cursors return.
 type Reader interface {
 	// Get returns the key at revision rev, or nil if it does not exist.
 	Get(key []byte, rev int64) (*mvccpb.KeyValue, error)
@@ -56,7 +56,7 @@ type scope interface {
 	advanceRevision(rev int64)
 	// core returns the buffer for the core group's effects.
 	core() *mvcc.Effects
-	// revoked removes all groups from a lease, after its revocation has been added to the effects.
+	// revoked is called after a request has revoked a lease. It clears core's list of the groups that use the lease.
 	revoked(lease int64)
 	// mayHoldLeaseKeys reports whether the group might hold keys of the lease.
 	mayHoldLeaseKeys(lease int64, group mvcc.GroupID) bool
@@ -67,7 +67,8 @@ type scope interface {
 type stage struct {
 	cfg   Config
 	state State
-	// recordsVersion returns the version of a table of records. It is nil in a [MultiGroup], which cannot change them.
+	// recordsVersion returns the version of a table of records, such as the users. The field is nil in a [MultiGroup],
+	// because multi-group requests never change records.
 	recordsVersion func(table string) (int64, error)
 	// steps counts the keys processed since the last call of Config.Meanwhile.
 	steps int
@@ -81,15 +82,14 @@ type stage struct {
 
 	overlay overlay
 	w       workingState
-	// newest is the revision of the last evaluated change. It starts at the applied revision, or at the visible one in
-	// a [MultiGroup].
+	// newest is the revision of the last evaluated change. Before the first change, it is the current revision.
 	newest int64
-	// base is the highest applied revision of all groups when a [MultiGroup] began its batch. It is 0 in an
-	// [Evaluator].
+	// base is the highest revision that any group had applied when the current batch began. New revisions must be above
+	// it. Only a [MultiGroup] sets this field.
 	base int64
 	// lastCompaction is the revision of the last compaction that this stage evaluated, or 0.
 	lastCompaction int64
-	// lastEntry counts the log entries that this stage has begun, and so numbers them. It is not a raft index.
+	// lastEntry is the sequence number of the newest log entry. It comes from a local counter, and is not a raft index.
 	lastEntry uint64
 	// entries holds the entries in flight, followed by the entry being built.
 	entries []entry
@@ -142,8 +142,8 @@ func (s *stage) begin() {
 // maxReusedChanges is the capacity limit for reusing the buffer stage.changes. A larger buffer is dropped.
 const maxReusedChanges = 128
 
-// defaultYieldInterval is the default number of keys between two calls of [Config.Meanwhile]. That many keys take a
-// fraction of a millisecond.
+// defaultYieldInterval is how many keys an evaluation processes, by default, before it pauses to let raft run.
+// Processing that many keys takes less than a millisecond.
 const defaultYieldInterval = 256
 
 // SetYieldInterval sets how many keys are processed between two calls of Config.Meanwhile.
@@ -163,7 +163,8 @@ func (s *stage) step() {
 func (s *stage) yield() {
 	s.yielding = true
 	s.cfg.Meanwhile()
-	// NB: do not defer this. After a panic, the flag tells request.evaluate that the request is not to blame.
+	// NB: do not reset the flag with defer. If the call above panics, the flag must stay set, so that the panic handler
+	// can tell that the panic came from outside the request.
 	s.yielding = false
 }
 
@@ -186,9 +187,11 @@ func (s *stage) leaseExists(id int64) bool {
 
 // Do evaluates a request and adds its changes to the log entry being built. A failed request changes nothing.
 //
-// The caller must not send the result to the client until all changes evaluated so far are committed.
+// The result can reflect uncommitted changes. So the caller must hold it back until all changes evaluated so far are
+// committed.
 //
-// REQUIRES: op touches only the [Evaluator]'s group, or only groups that are on hold for the [MultiGroup].
+// REQUIRES: in an [Evaluator], op touches only that Evaluator's group. In a [MultiGroup], every group that op touches
+// is paused.
 func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	r := request{
 		s: s, ctx: ctx, head: s.newest, compacted: max(s.lastCompaction, s.cfg.Compacted()), changes: s.changes,

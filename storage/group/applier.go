@@ -24,7 +24,8 @@ type applier struct {
 	// conf is the configuration as of the last applied entry. While a snapshot waits to be restored, raft may have a
 	// newer configuration.
 	conf *raftpb.ConfState
-	// entries is scratch space. It lists the entries of the current batch that take effect (see [appliedEntry]).
+	// entries lists the log entries applied in the current batch, without the stale and duplicate ones. The slice is
+	// reused for each batch.
 	entries []appliedEntry
 	// failed is set once a task has failed. No later task may run.
 	failed bool
@@ -107,8 +108,8 @@ const maxInlineBytes = 256 << 10
 // messages are not applied yet.
 func (a *applier) applyNow(m *raftpb.Message) bool {
 	for _, e := range m.GetEntries() {
-		// Leave large entries and configuration changes to the applier's goroutine. A configuration change waits for
-		// the loop, so it would deadlock here.
+		// Decline large entries, because they would stall the loop. Decline configuration changes, because applying one
+		// waits for the loop, and the loop cannot wait for itself.
 		if e.GetType() != raftpb.EntryNormal || isEnd(e.GetData()) || entryLength(e.GetData()) > maxInlineBytes {
 			return false
 		}
@@ -132,8 +133,7 @@ func (a *applier) doLocked(t task) {
 	if a.failed {
 		return
 	}
-	// Set a.failed before calling a.do, which might never return: a failed write to the state can terminate this
-	// goroutine.
+	// Assume failure until a.do returns, because a disk error makes a.do exit the goroutine with runtime.Goexit.
 	a.failed = true
 	err := a.do(t)
 	if a.failed = err != nil; a.failed && !errors.Is(err, ErrStopped) {
@@ -156,11 +156,12 @@ func (a *applier) do(t task) error {
 	return nil
 }
 
-// maxBatchBytes limits the size of one write to the state. Raft's own limit counts only compressed bytes.
+// maxBatchBytes limits the size of one write to the state. Raft limits how many bytes of entries it delivers at once,
+// but those entries can be much larger once they are decompressed.
 const maxBatchBytes = 16 << 20
 
-// applySome applies as many entries as fit in one batch, answers their callers, and returns the number applied. After
-// the last entry, it passes response to raft.
+// applySome applies as many entries as fit in one batch, answers their requests, and returns how many it applied. If it
+// has applied all the entries, it acknowledges them by sending the response message to raft.
 func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
 		return 0, fmt.Errorf("entry %d is out of order: the last applied entry is %d", first, before)
@@ -170,7 +171,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	var note appliedNote
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			// A long entry or a fence must be the first in its batch (see mvcc.Store.IsLong and Line.Applied).
+			// End the batch here, because a very large entry or a fence must start a new batch.
 			break
 		}
 		if err := a.add(batch, entries[n], &note); err != nil {
@@ -202,8 +203,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Answer only after the effects are readable. Even a failed compare must wait: it may return a new value, which the
-	// client's next read must see too.
+	// Answer the requests now that their effects are readable. This order ensures that a client's next read sees
+	// everything that its answer showed.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {

@@ -152,7 +152,8 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}
-	// The promotion in [Log.MakeSole] carries no member row, so keep the existing one.
+	// A forced change that makes a member a voter (see [Log.MakeSole]) carries no details about the member. So leave
+	// that member's row in the member table as it is.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
 		// NB: a removed member keeps its row in the member table, but the row becomes empty.
@@ -208,16 +209,17 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	g.setConf(conf)
 }
 
-// isLastVoter reports whether this replica has been removed, and member id is the only voter left.
+// isLastVoter reports whether this replica has been removed from the group, and member id is the only voter left.
 //
-// That member needs our vote until it learns that the removal is committed. Without the vote the group would stay
-// leaderless, because a removed replica never campaigns (testdata/last-voter.txt).
+// If so, this replica must vote for that member, because no one else can become the leader. The member might be unaware
+// of the removal, and then needs both votes to win (testdata/last-voter.txt).
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The search below would miss pending log writes. The last voter will campaign again.
+	// The check below needs the complete log, so return false while log writes are pending. This only delays the
+	// election, because the candidate will ask for our vote again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

@@ -52,9 +52,8 @@
 // (docs/protocol.md, 3).
 //
 //  1. An entry's effects are applied to the state that they were evaluated against. Only the sequencer
-//     evaluates requests, and only after it has applied its fence in this group. Each entry carries its epoch
-//     and its number within that epoch. A replica accepts only the next entry of the latest fence's epoch, and drops
-//     others.
+//     evaluates requests, and only after it has applied its fence in this group. It numbers its entries
+//     consecutively. Replicas drop any entry that is out of sequence or belongs to another epoch.
 //  2. A caller is answered after this replica has applied the caller's entry. A request that changed nothing
 //     has no entry. Its answer waits for two things. The entries that its evaluation saw must be applied. And a quorum
 //     must confirm, after the evaluation, that this member is still the sequencer.
@@ -75,12 +74,12 @@
 //	A candidate's term is on disk before it campaigns     TestTermIsLedOnce
 //	The term and the commit index survive a crash         TestTermIsKept, TestCommitIndexIsStored
 //	A new entry replaces entries at or after its index    TestLogOverwritten, TestLogAtRandom
-//	The log and the state follow raft's order             TestAppendsAmongSnapshots, TestAppliedInOrder
-//	Entries do not change once they are handed out        TestReturnedEntriesStay, TestMessagesStay
-//	The log knows the term before its first entry         TestLogTruncated
-//	An entry that cannot be read counts as truncated      TestUnreadableLog
-//	Raft starts with the state's index and voters         TestLogStarts, TestRestartReplays
-//	A snapshot's message and its rows agree               TestSnapshotIsOfItsMessage
+//	Entries are logged and applied in order               TestAppendsAmongSnapshots, TestAppliedInOrder
+//	Entries given to raft are never modified              TestReturnedEntriesStay, TestMessagesStay
+//	The term of the last truncated entry is kept          TestLogTruncated
+//	An unreadable old entry is reported as compacted      TestUnreadableLog
+//	A restart restores the applied index and the voters   TestLogStarts, TestRestartReplays
+//	A snapshot's metadata matches its data                TestSnapshotIsOfItsMessage
 //	Raft learns the outcome of each snapshot              TestSnapshotIsReported
 //	Raft learns that a member is gone                     TestLostMemberIsSentLittle
 //	All replicas accept the same membership changes       TestConfChangeIsDecidedByTheState
@@ -89,8 +88,8 @@
 //	Lost proposals and ReadIndex requests are retried     TestForwardedIsLost, TestLostConfirmation
 //	Proposals wait during a leadership transfer           TestRefusedProposal
 //	A busy loop does not delay raft's ticks               TestYieldToRaft
-//	Local messages come from this replica only            TestStep
+//	Raft-internal messages from peers are dropped         TestStep
 //	Unanswered messages and entries are bounded           TestInFlightIsBounded, TestFlightIsBounded
 //
-// storage/member never reuses a member ID (checkNew, checkChange).
+// Raft also requires that member IDs are never reused. storage/member ensures this (checkNew, checkChange).
 package group

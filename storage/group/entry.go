@@ -9,8 +9,8 @@ import (
 	"github.com/klauspost/compress/s2"
 )
 
-// An entry's data begins with the byte entryFormat and a kind byte. The kind determines the remaining fields, whose
-// numbers are varints. This layout is part of the log's format, and should not be changed:
+// An entry's data begins with two bytes: entryFormat and the entry's kind. The table shows the fields that follow for
+// each kind. Integers are varints. This layout is part of the log's format, and should not be changed:
 //
 //	fence       epoch
 //	effects     epoch | number | effects
@@ -19,10 +19,12 @@ import (
 //	piece       epoch | number | count of earlier pieces | compressed chunk
 //	end         epoch | number | count of earlier pieces | last compressed chunk
 //
-// "number" counts the group's entries in the epoch (docs/protocol.md, 1). "effects" is an encoded mvcc.Effects.
+// "number" is the entry's sequence number within its group and epoch (docs/protocol.md, 1). "effects" is an encoded
+// mvcc.Effects.
 //
-// A compressed entry is the byte compressedFormat, followed by the whole entry in S2 format. This halves Kubernetes'
-// data. A very large entry is instead split into chunks, each compressed with S2 on its own (pieces.go).
+// A compressed entry is the byte compressedFormat, followed by the whole entry compressed with S2. Kubernetes objects
+// shrink to about half their size. A very large entry is instead split into chunks, which are compressed separately
+// (pieces.go).
 const (
 	entryFormat      = 1
 	compressedFormat = 2
@@ -57,8 +59,8 @@ func (c *compressor) free(b []byte) {
 	}
 }
 
-// pack returns data as it is logged, compressed if that is worthwhile. It takes ownership of data. The result belongs
-// to the caller, and has little spare capacity.
+// pack prepares data for the raft log: it compresses the data if that is worthwhile, and trims excess capacity. The
+// caller owns the result, and must not use data afterwards.
 func (c *compressor) pack(data []byte) []byte {
 	packed := c.compress(data)
 	if len(packed) == len(data) {
@@ -106,10 +108,12 @@ func looksRandom(data []byte) bool {
 	var counts [256]uint16
 	step := len(data) / sampled
 	for i := range sampled {
-		// Vary the offset within the word, to avoid sampling the same byte of every integer in an array.
+		// Take evenly spaced samples, shifted by 0 to 7 bytes. In an array of 64-bit integers, the shift makes the
+		// samples cover all eight bytes of an integer.
 		counts[data[i*step&^7+i%8]]++
 	}
-	// Sum the squares of the counts. Random bytes give about the expected sum, and text many times more.
+	// Measure how uneven the counts are by summing their squares. For random data, the sum is close to the constant
+	// below. For text, it is many times larger.
 	const expected = sampled + sampled*(sampled-1)/256
 	sum := 0
 	for _, n := range counts {
@@ -161,7 +165,8 @@ const (
 type entry struct {
 	kind          Kind
 	epoch, number uint64
-	// id is the ID of a completion's decision, or the zero-based index of a piece.
+	// id depends on the kind of entry. In a completion, it identifies the decision that is being completed. In a piece
+	// of a split entry, it is the piece's index, starting at 0.
 	id uint64
 	// effects holds the encoded effects. For KindPiece and KindEnd, it holds an S2-compressed part of the split entry.
 	effects []byte

@@ -20,8 +20,10 @@ var ErrNoReplica = errors.New("group: this member has no replica of the group")
 // forcedGuard is a [confGuard] that always passes. [Log.MakeSole] uses it.
 var forcedGuard = confGuard{epoch: ^uint64(0)}
 
-// OtherReplicas returns the other members that might have a replica, including those added by unapplied entries. It
-// returns ErrNoReplica if the given member has none. It must be called before the group is opened.
+// OtherReplicas returns all members that might have a replica of the group, except the given member. It takes unapplied
+// configuration changes into account. If the given member itself has no replica, it returns ErrNoReplica.
+//
+// It must be called before the group is opened.
 func (l *Log) OtherReplicas(member uint64, store *mvcc.Store) ([]uint64, error) {
 	if err := l.finishRestore(store); err != nil {
 		return nil, err
@@ -46,13 +48,14 @@ type Unapplied struct {
 	Committed bool
 	// Completes is the ID of the decision that a [KindCompletion] entry completes.
 	Completes uint64
-	// Effects holds the effects on this group, and Others a decision's effects on the other groups. Both are valid only
-	// during the callback.
+	// Effects holds the entry's effects on this group. If the entry is a decision, Others holds its effects on the
+	// other groups. Both slices are valid only during the callback of [Log.EachUnapplied].
 	Effects, Others []byte
 }
 
-// EachUnapplied calls fn for each unapplied entry that would take effect, except configuration changes. A split entry
-// is passed whole, with the index of its last piece.
+// EachUnapplied calls fn for each log entry that has not been applied yet. It skips configuration changes, and entries
+// that replicas drop, such as duplicates. An entry that was split into pieces is reassembled, and gets the index of its
+// last piece.
 //
 // It must be called after OtherReplicas, and before the group is opened.
 func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
@@ -97,13 +100,13 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	return errors.Join(err, bad)
 }
 
-// MakeSole durably removes the other replicas, leaving only the given member. It commits the log up to index last, and
-// discards the rest.
+// MakeSole durably makes the given member the group's only replica. It commits the log up to index last, and discards
+// the later entries.
 //
-// The new term exceeds aboveTerm. Epochs are numbered by core's term, so the caller can put the next epoch above all
-// earlier ones.
+// It also raises the raft term to more than aboveTerm. An epoch's number is core's term, so the caller can use
+// aboveTerm to make the next epoch higher than all earlier ones.
 //
-// REQUIRES: the group is not open yet. The old cluster committed no entry after last, and the removed members never run
+// REQUIRES: the group is not open yet. None of the discarded entries was ever committed. The removed members never run
 // again.
 func (l *Log) MakeSole(member uint64, others []uint64, last, aboveTerm uint64) error {
 	l.mu.Lock()
@@ -174,7 +177,7 @@ func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]boo
 		case removes && guard == forcedGuard:
 			delete(all, cc.GetNodeId())
 		case !removes:
-			// Include the added member, although this configuration change might never take effect.
+			// This change adds a member. It might have taken effect, so count the member as a possible replica.
 			all[cc.GetNodeId()] = true
 		}
 		return bad != nil

@@ -2,18 +2,18 @@ package group
 
 import "github.com/pebbledash/pebbledash/pkg/clock"
 
-// Formats is a format level. It covers the members' logs, their messages, and the cluster's data in core. A binary that
-// supports a level also supports all lower levels.
+// Formats is a format level: one version number for the formats of raft logs, of messages between members, and of the
+// cluster data in core. A binary that supports a level also supports all lower levels.
 //
-// A member stops if it receives a format that it cannot read. So the level rises only once every member, including
-// learners, supports it.
+// The cluster moves to a new level only when all members, including learners, support it. This is because a member
+// stops if it receives data that it cannot read.
 //
 // To add a format:
 //
-//  1. Add a level below, and set NewestFormats to it.
-//  2. Always accept the format when reading, because another member may learn of the level first.
-//  3. Write it only if Config.Formats has reached the level. Check each time: the level rises at run time, and never
-//     falls.
+//  1. Add a constant for the new level, and set NewestFormats to it.
+//  2. Accept the new format at any level when reading, because other members may switch to it before this member does.
+//  3. Write the new format only if Config.Formats returns the new level or higher. Check before each write, because
+//     the level can rise at run time. It never falls.
 type Formats int
 
 // The format levels. Their values are part of the file format, and should not be changed.
@@ -30,15 +30,16 @@ const (
 	TimeFormats Formats = 4
 	// BulkFormats adds bulk deletes, which do not list their keys (storage/mvcc, bulk.go).
 	BulkFormats Formats = 5
-	// LogFileFormats stores raft logs in files (storage/raftlog). A new cluster's initial members use files even at a
-	// lower level. That is safe, because no member reads another's log files.
+	// LogFileFormats moves the raft logs from Pebble to plain files (storage/raftlog). The members of a new cluster use
+	// files from the start, without waiting for this level. That is safe, because each member reads only its own files.
 	LogFileFormats Formats = 6
 
 	// NewestFormats is the highest level of data formats that this binary can read.
 	NewestFormats = LogFileFormats
 )
 
-// Time returns the timestamp for a log entry, in Unix milliseconds, or 0 below TimeFormats.
+// Time returns the current time in Unix milliseconds, for use in a log entry. It returns 0 if the format level is too
+// low to support timestamps.
 func Time(formats Formats, now clock.Clock) int64 {
 	if formats < TimeFormats {
 		return 0

@@ -51,10 +51,10 @@ const (
 	maxMessageBytes = 1 << 20
 	// maxInflightMessages bounds raft's unacknowledged messages to a peer.
 	maxInflightMessages = 256
-	// maxInflightBytes limits the unacknowledged entries sent to one member. All groups share that member's send queue,
-	// which drops messages when full.
+	// maxInflightBytes limits the size of the entries that a follower has been sent but has not acknowledged. It keeps
+	// one group from overflowing the send queue, which all groups share.
 	//
-	// NB: the real size can be larger, because raft sees only placeholders for some entries.
+	// NB: the limit can be exceeded, because raft underestimates the size of some entries (see placeholder.go).
 	maxInflightBytes = 16 << 20
 )
 
@@ -71,28 +71,29 @@ type Observer interface {
 	// LeadershipChanged is called on the loop once this replica leads and has applied all entries of earlier terms. It
 	// is called with term 0 when the replica stops leading.
 	LeadershipChanged(term uint64)
-	// Fenced is called on the loop after a fence is applied. lastCompleted is the ID of the last decision that the
-	// group has completed.
+	// Fenced is called on the group's loop after the fence of a new epoch is applied. lastCompleted identifies the last
+	// multi-group change that this group has applied.
 	Fenced(epoch, lastCompleted uint64)
 	// Changed is called on the group's loop when the leader or the term in Status changes.
 	Changed()
-	// Configured is called when raft can accept the next configuration change. It is called after Applied or Restored
-	// has reported the previous change.
+	// Configured is called when a configuration change has finished, and raft can accept the next one. The call follows
+	// the call of Applied or Restored for that change.
 	Configured()
 }
 
 // Transport carries raft messages to other members. It must not block.
 type Transport interface {
 	Send(group mvcc.GroupID, messages []*raftpb.Message)
-	// SendSnapshot sends a MsgSnap with the group's rows, and sets its metadata to match them. Every attempt must end
-	// with Group.SnapshotSent, or raft sends the receiver nothing more.
+	// SendSnapshot sends the MsgSnap m together with a copy of the group's state. It updates m's metadata to describe
+	// that copy. It must report success or failure through Group.SnapshotSent, because raft pauses replication to the
+	// receiver until then.
 	SendSnapshot(group mvcc.GroupID, m *raftpb.Message)
 }
 
 // Core lets a group confirm that this member is still the sequencer. The core *Group implements it.
 type Core interface {
-	// ConfirmLeadership calls answer with nil once a quorum confirms that this member is still the sequencer, or else
-	// with an error. Only replies to messages sent after the call count.
+	// ConfirmLeadership asks a quorum to confirm that this member is still the sequencer. It calls answer with nil on
+	// success, or with an error. It always uses a fresh round of heartbeats, never a round that is already under way.
 	ConfirmLeadership(answer func(error))
 	// IsSoleVoter reports whether this member is the sequencer and the only voter. If so, no other member can have
 	// replaced it.
@@ -158,13 +159,15 @@ type Group struct {
 	// taken is the number of requests in the most recently evaluated batch.
 	taken      int
 	compressor compressor
-	// realData holds the data of the entries for which raft has only a placeholder (see placeholder.go).
+	// realData holds the data of large entries that were just proposed. Raft is given short placeholders instead, so
+	// that it does not copy the data (see placeholder.go).
 	realData [][]byte
 	// realDataTerm is the raft term in which the entries in Group.realData were proposed.
 	realDataTerm uint64
 	// realDataSize is the total size in bytes of the entry data in Group.realData.
 	realDataSize int
-	// placeholderFrom is the minimum size of an entry that is proposed as a placeholder.
+	// placeholderFrom is a size in bytes. For entries at least this large, raft is given a short placeholder instead of
+	// the data.
 	placeholderFrom int
 	role            raft.StateType
 	// leaderless counts the ticks for which no leader has been known.
@@ -248,8 +251,8 @@ func Open(cfg Config) (*Group, error) {
 	if err := cfg.Log.start(applied.Index, conf); err != nil {
 		return nil, err
 	}
-	// Opening the log may have raised its term or commit index in memory. Raft will not ask to store them, so write
-	// them with the next entries.
+	// Store the hard state with the next log append. Opening the log may have corrected the term or the commit index in
+	// memory, and raft assumes that both are on disk already.
 	g.unwritten = cfg.Log.hard
 	cfg.Log.setSnapshotSource(g.snapshotSource)
 	cfg.Log.unreadable = g.handleReadError
@@ -339,7 +342,8 @@ func (g *Group) run() {
 	defer func() { g.queue = append(g.queue, box.proposals...) }()
 	for {
 		g.handleReady()
-		// New requests need not wake a leader during a log append, because it evaluates nothing then (see canEvaluate).
+		// A leader cannot evaluate requests while it is appending to its log. Tell the inbox not to wake the loop for
+		// new requests during that time.
 		g.inbox.setAwaitsAppend(g.role == raft.StateLeader && g.appending > 0)
 		select {
 		case <-g.stop:
@@ -348,7 +352,8 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Empty the inbox after a tick too, or cancelled requests would pile up there during a slow append.
+		// Empty the inbox on every wakeup, including ticks. This lets the loop discard cancelled requests while it
+		// waits for a slow disk.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
@@ -379,9 +384,10 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Let dropAbandoned scan again, even if the queue has not doubled. A nearly full queue cannot double.
+	// Allow a new scan of the queue for cancelled requests. Between ticks, the queue is scanned only when its length
+	// has doubled, which never happens once it is nearly full.
 	//
-	// NB: do not call dropAbandoned here. A tick can run while evaluateEntry iterates over the queue.
+	// NB: do not run the scan here, because tick can be called in the middle of an iteration over the queue.
 	g.lenAfterScan = 0
 	if g.seq.epoch == 0 {
 		return
@@ -396,7 +402,8 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Handle the applied batches first, because a posted call can depend on them (see applier.restore).
+	// Handle box.applied before box.calls. A call can rely on the loop knowing which entries were applied before the
+	// call was queued.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -438,8 +445,9 @@ func (g *Group) step(m *raftpb.Message) {
 		// Refuse to lead core: the sequencer needs an up-to-date replica of every group.
 		return
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
-		// Make the candidate's log look newer, so that raft grants the vote. This is safe: the candidate was one of
-		// only two voters, so it has every committed entry.
+		// This replica has been removed, and the only remaining voter asks for its vote. Make raft grant the vote by
+		// pretending that the candidate's log is newer. This is safe: with two voters, every commit needed both, so the
+		// candidate has all committed entries.
 		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {
@@ -509,8 +517,8 @@ func (g *Group) handleOne(rd raft.Ready) {
 			case m.GetType() == raftpb.MsgPreVote && g.yieldsElection():
 				// Drop the pre-vote request, so that a more up-to-date replica can win.
 			case m.GetType() == raftpb.MsgVote:
-				// Hold vote requests until the new term is durable. Otherwise this replica could win, crash, and lead
-				// the same term again (TestTermIsLedOnce).
+				// Delay vote requests until the new term is on disk. Otherwise this replica could win the election,
+				// forget the term in a crash, and be elected for the same term twice (TestTermIsLedOnce).
 				voteRequests = append(voteRequests, m)
 			default:
 				out = append(out, m)
@@ -542,8 +550,9 @@ func (g *Group) apply(m *raftpb.Message) {
 
 // log passes m to the log writer. If only the commit index has changed, the write is deferred to save a sync.
 func (g *Group) log(m *raftpb.Message) {
-	// The commit index can safely wait for the next entries. Elections only need it to cover the second-to-last
-	// configuration change, and appending the last change stored such an index (docs/protocol.md, 8).
+	// If m has no entries and no new term or vote, keep its commit index in memory until the next append. A crash can
+	// lose that index, but the index stored with the previous append is recent enough for safe elections
+	// (docs/protocol.md, 8).
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
@@ -560,7 +569,8 @@ func (g *Group) log(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
 	}
-	// A sole voter writes on the loop, which would be idle during the append anyway.
+	// If this replica is the only voter, write the log directly on this goroutine. Blocking costs nothing, because the
+	// group has no other work to do until the write is done.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
 		// Count the write as in progress. If it succeeds, its callback (g.written) decrements the count.
@@ -573,7 +583,8 @@ func (g *Group) log(m *raftpb.Message) {
 	g.write(m)
 }
 
-// addCommit adds the deferred hard state to m, if m has entries and no hard state of its own.
+// addCommit piggybacks the unsaved commit index (g.unwritten) on the log write m, if m appends entries. If m already
+// carries a hard state, addCommit discards g.unwritten as outdated.
 func (g *Group) addCommit(m *raftpb.Message) {
 	switch {
 	case m.Term != nil:
@@ -584,7 +595,8 @@ func (g *Group) addCommit(m *raftpb.Message) {
 	}
 }
 
-// write passes m to the log writer, which puts it into the inbox once it is durable.
+// write starts writing m to the raft log in the background. Once m is on disk, the group's loop is notified through its
+// inbox.
 func (g *Group) write(m *raftpb.Message) {
 	g.addCommit(m)
 	g.writing++

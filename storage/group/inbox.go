@@ -30,21 +30,22 @@ func (in *inputs) reset() {
 
 // appliedNote tells the group's raft loop that a batch of entries has been applied.
 type appliedNote struct {
-	// response acknowledges raft's request to apply entries. It is nil except in the request's last batch.
+	// response is the message that tells raft that its committed entries have been applied. If the entries took several
+	// batches, it is set only for the last batch.
 	response *raftpb.Message
-	// epoch is the epoch in which this member proposed the entries that appliedNote.own counts.
+	// epoch is the epoch of the batch's entries that this member proposed, if there are any.
 	epoch uint64
-	// own counts the batch's entries that were in this member's [inflightQueue].
+	// own is the number of entries in the batch that this member proposed and was waiting for.
 	own int
-	// evaluated counts the entries in appliedNote.own that the evaluator built. A split entry counts only at its last
-	// piece.
+	// evaluated is the number of entries in the batch that the group's evaluator built on this member. An entry that
+	// was split into pieces is counted once, with its last piece.
 	evaluated int
-	// calls holds the onApplied callbacks of the batch's entries (see [Group.Submit]). The loop runs them, unless their
-	// epoch has ended.
+	// calls holds the callbacks that were waiting for these entries to be applied (see [Group.Submit]). The loop runs
+	// the callbacks only if the epoch has not changed.
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0.
 	fence uint64
-	// completed is the ID of the last decision completed before that fence.
+	// completed identifies the last multi-group change that the group applied before the batch's last fence.
 	completed uint64
 	// term is the raft term of the last entry in the applied batch.
 	term uint64
@@ -120,8 +121,8 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// The note is urgent if other work waits for it: the start of an epoch, a callback, or the next piece of a split
-	// entry (a.own > a.evaluated).
+	// Wake the loop at once if it now has work to do: begin an epoch, run a callback, or propose the next piece of a
+	// split entry. The three conditions test for these cases, in that order.
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }

@@ -21,7 +21,8 @@ type inflightEntry struct {
 	data  []byte
 	// waiting holds the requests to answer once the entry is applied.
 	waiting []*Proposal
-	// evaluated is set if the evaluator built the entry, and so must be told when it is applied.
+	// evaluated is set if the group's evaluator built this entry. The evaluator must then be notified once the entry is
+	// applied.
 	evaluated bool
 	// applied is an optional callback. The loop calls it with the entry's index once the entry is applied.
 	applied func(index uint64)
@@ -106,8 +107,11 @@ func (q *inflightQueue) takeLocked() inflightEntry {
 	return e
 }
 
-// takeUpTo removes and returns the oldest entry in flight, if a restored snapshot contains it. epoch and number
-// identify the snapshot's last complete entry. stagedPieces is how many pieces of the next entry it has.
+// takeUpTo is called after a snapshot is restored. If the snapshot includes the oldest entry in flight, takeUpTo
+// removes that entry from the queue and returns it.
+//
+// The arguments say where the snapshot ends: after the entry (epoch, number), plus the first stagedPieces pieces of the
+// next entry.
 func (q *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

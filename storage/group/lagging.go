@@ -35,8 +35,9 @@ func (g *Group) yieldsElection() bool {
 	return g.cfg.Behind != nil && g.leaderless < yieldTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
 }
 
-// maybeCampaignInstead starts an election if this replica has just refused a candidate whose log is behind. This saves
-// an election timeout. The pre-vote normally stops such a candidate, but RequestLeadership can skip it.
+// maybeCampaignInstead starts an election if this replica has just refused to vote for a candidate with an outdated
+// log. That candidate may well lose, so campaigning now saves waiting for an election timeout. Such candidates arise
+// when an election skips the pre-vote.
 func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

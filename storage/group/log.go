@@ -63,9 +63,10 @@ type Log struct {
 	alone bool
 	// bytes is the running total of the sizes of the appended entries. Truncation does not reduce it.
 	bytes int64
-	// sizes holds samples of Log.bytes for BytesBehind, oldest first.
+	// sizes records the running total of appended bytes at some log indexes, oldest first. It is used to estimate how
+	// many bytes follow a given index.
 	//
-	// Invariant: sizes[0].index <= Log.truncated.
+	// Invariant: sizes[0] has an index before the log's first entry.
 	sizes []sizeMark
 	// applied is the index of the last applied entry. Entries up to it may be evicted from tail.
 	applied uint64
@@ -81,7 +82,8 @@ type Log struct {
 	// source, if set, returns the metadata of the snapshot that this replica could send right now.
 	source func() (index, term uint64, conf *raftpb.ConfState)
 
-	// unreadable, if set, converts a failed read into the error for raft. Set it before raft reads the log.
+	// unreadable is an optional hook that is called when an entry cannot be read from disk. It returns the error to
+	// pass to raft. It must be set before raft reads the log.
 	unreadable func(index uint64, err error) error
 }
 
@@ -125,7 +127,8 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 		l.note(e.Term, sizes[i])
 	}
 	l.written = l.last
-	// Log.Bootstrap stores no hard state, but raft assumes that the hard state has at least the log's first term.
+	// Raft expects the current term to be at least the term at which the log begins. A newly created log has no stored
+	// hard state, so raise the term here.
 	if term := stored.Begins.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
@@ -183,12 +186,13 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted returns the highest index known to be committed, judging by the configuration changes after index. It
-// is needed because older releases could store too low a commit index (see Group.log).
+// knownCommitted corrects a stored commit index, which can be too low if an older release wrote it. It returns the
+// index of the last configuration change that is provably committed, or the given index if that is higher.
 //
 // REQUIRES: the entry at index is committed.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
-	// A leader proposes a configuration change only after applying the previous one, so all but the last are committed.
+	// Find the second-to-last configuration change in the log. It must be committed, because a leader proposes a new
+	// change only after it has applied the previous one.
 	last := uint64(0)
 	_, err := l.readEntries(index+1, l.last+1, func(e *raftpb.Entry) (done bool) {
 		if e.GetType() != raftpb.EntryNormal {
@@ -344,10 +348,12 @@ func (l *Log) Truncate(index uint64) error {
 	l.mu.Lock()
 	from := l.truncated
 	if l.hasRaftApplied && index <= l.last {
-		// Raft may still request applied entries, until it learns that they are applied.
+		// Raft learns with a delay which entries have been applied. Keep the entries that raft considers unapplied,
+		// because it may ask for them.
 		index = min(index, l.raftApplied)
 	}
-	// index exceeds l.last if the state has ingested a snapshot, but the log is not reset yet.
+	// Do nothing if the entries are already gone, or if a snapshot is about to replace the whole log. An index beyond
+	// l.last is a sign of such a snapshot.
 	done := index <= from || index > l.last || l.restarting
 	term, err := l.termLocked(index)
 	l.mu.Unlock()
@@ -417,15 +423,18 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, err
 	}
 	if !done {
-		// The rest may have been evicted during the disk read. If so, raft asks for it again.
+		// Add the remaining entries from the cache. If they have been evicted meanwhile, the result is just shorter,
+		// and raft will ask for them again.
 		_, _ = l.tailEntries(from, hi, full)
 	}
 	return out, nil
 }
 
-// tailEntries passes the cached entries in [lo, hi) to shouldStop until a call returns true. It returns lo.
+// tailEntries reads the entries in [lo, hi) from the cache. It passes each entry to shouldStop, until a call returns
+// true.
 //
-// If entry lo is not cached, it passes nothing, and the caller must first read [lo, from) from disk.
+// It returns the first index in the range that is cached, or hi if there is none. If that index is above lo,
+// tailEntries reads nothing, and the caller must first read the earlier entries from disk.
 func (l *Log) tailEntries(lo, hi uint64, shouldStop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

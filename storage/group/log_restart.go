@@ -13,14 +13,14 @@ import (
 
 // A snapshot is restored in two steps:
 //
-//  1. The snapshot's rows replace the state, which records the snapshot's index and term.
-//  2. The log is restarted: one synced write drops all entries, and makes the log begin after the snapshot.
+//  1. The snapshot's data replaces the state. The snapshot's index and term are saved with the data.
+//  2. The raft log is "restarted": one synced write drops all its entries, and makes it begin after the snapshot.
 //
-// Step 2 is safe: raft restores a snapshot only if the log lacks the snapshot's last entry, so any later entries were
-// never committed.
+// Step 2 loses no committed data. Raft restores a snapshot only if the log ends before the snapshot or conflicts with
+// it. So each dropped entry is either part of the snapshot, or was never committed.
 //
-// No entry is applied between the steps, so a crash there leaves the state exactly at the snapshot. That is how
-// finishRestore tells such a crash from a damaged log.
+// After a crash between the steps, finishRestore carries out step 2. It recognizes such a crash because the state's
+// applied index equals the saved index of the snapshot.
 
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
 // does nothing if the log is already bootstrapped.
@@ -31,7 +31,8 @@ func (l *Log) BeginEmpty() error {
 	return l.Bootstrap(0, 0)
 }
 
-// finishRestore restarts the log if a crash interrupted the restore of a snapshot. It must be called before Log.start.
+// finishRestore completes a snapshot restore that a crash interrupted: it resets the log to begin after the snapshot.
+// It must be called before Log.start.
 func (l *Log) finishRestore(store *mvcc.Store) error {
 	index, term, err := store.Restored()
 	if err != nil {
@@ -42,8 +43,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// Do not recreate a missing log. It existed before the snapshot arrived (see BeginEmpty), and the replica's vote
-	// was lost with it.
+	// A missing log means that data was lost, because a replica creates its log before it accepts any snapshot. Do not
+	// create a new log: the lost log held the replica's vote, so the replica could vote twice in one term.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start will report that the data directory is damaged.
 	}
@@ -57,7 +58,7 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 		return fmt.Errorf("group: the data directory is damaged: entry %d has term %d in the database, but term %d in the log",
 			index, term, got)
 	}
-	// Adopt the snapshot's term if it is newer. The replica cannot have voted in that term.
+	// If the snapshot has a newer term, move to that term. Clear the vote then, because it belongs to the old term.
 	hard := &raftpb.HardState{Term: l.hard.Term, Vote: l.hard.Vote, Commit: &index}
 	if hard.GetTerm() < term {
 		hard.Term, hard.Vote = &term, nil
@@ -74,8 +75,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	return nil
 }
 
-// beginRestart disables truncation until the log has restarted. Otherwise a late truncation could move the start of the
-// log back before the snapshot.
+// beginRestart disables truncation while the log is being reset to begin after a snapshot. A concurrent truncation
+// could overwrite the log's new start index with an older one.
 func (l *Log) beginRestart() {
 	l.truncateMu.Lock()
 	defer l.truncateMu.Unlock()
@@ -84,7 +85,8 @@ func (l *Log) beginRestart() {
 	l.restarting = true
 }
 
-// restartLocked empties the in-memory log, and makes it begin after index. The restart must already be on disk.
+// restartLocked empties the in-memory log, so that its next entry is index+1. The caller must already have reset the
+// log on disk in the same way.
 func (l *Log) restartLocked(index, term uint64) {
 	l.truncated, l.last = index, index
 	l.terms = []termRun{{index, term}}
@@ -105,7 +107,8 @@ func (l *Log) setSnapshotSource(source func() (index, term uint64, conf *raftpb.
 	l.source = source
 }
 
-// Snapshot implements raft.Storage. It returns only metadata. The rows are sent outside raft, and may be newer.
+// Snapshot implements raft.Storage. It returns only the snapshot's metadata. The transport reads and sends the data
+// later, so the follower may receive a newer state than this metadata describes.
 func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 	l.mu.Lock()
 	source := l.source
@@ -116,7 +119,7 @@ func (l *Log) Snapshot() (*raftpb.Snapshot, error) {
 	index, term, conf := source()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// The receiver could not catch up from a snapshot that is older than the log.
+	// Offer the snapshot only if the log has all the entries that follow it. The receiver needs them to catch up.
 	if index == 0 || index < l.truncated || conf == nil {
 		return nil, raft.ErrSnapshotTemporarilyUnavailable
 	}

@@ -91,7 +91,7 @@ func (w *LogWriter) writeNow(r appendRequest) bool {
 	if !w.writeMu.TryLock() {
 		return false
 	}
-	defer w.writeMu.Unlock() // Use defer, because a failed write terminates this goroutine.
+	defer w.writeMu.Unlock() // Use defer, because w.write calls runtime.Goexit if the disk fails.
 	w.mu.Lock()
 	waiting := len(w.queue) > 0
 	w.mu.Unlock()
@@ -103,7 +103,7 @@ func (w *LogWriter) writeNow(r appendRequest) bool {
 }
 
 func (w *LogWriter) run() {
-	// Use defer, because a failed write terminates this goroutine (engine.Config.Fatal).
+	// Use defer, because a log write calls runtime.Goexit if the disk fails.
 	defer close(w.stopped)
 	var work []appendRequest
 	for range w.wake {

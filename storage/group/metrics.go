@@ -20,7 +20,7 @@ type counts struct {
 	// abandoned counts the requests whose callers stopped waiting.
 	abandoned             atomic.Int64
 	leaderChanges, fences atomic.Int64
-	// worked counts the calls of yieldToRaft (see WorkDone).
+	// worked increases regularly during a long evaluation, to show that the loop is not stuck.
 	worked                  atomic.Int64
 	snapshotsSent, restored atomic.Int64
 	// restoring counts the snapshots that are being restored.
@@ -60,7 +60,7 @@ type metricDef struct {
 	value func(*sample) float64
 }
 
-// sample holds a group, and the values that Collect reads from the group once for all its metrics.
+// sample holds a group's statistics at the time of one scrape. The group's metrics are computed from it.
 type sample struct {
 	*Group
 	status         Status

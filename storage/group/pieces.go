@@ -16,15 +16,15 @@ import (
 const (
 	// defaultPieceBytes is the default uncompressed size of the pieces into which a very large log entry is cut.
 	defaultPieceBytes = 1 << 20
-	// wholePieces is the size above which an entry is split, as a multiple of Config.PieceBytes. Few requests are that
-	// large.
+	// wholePieces sets the threshold for splitting: an entry is split if it exceeds wholePieces * Config.PieceBytes.
 	wholePieces = 4
-	// maxFedBytes limits the pieces that are proposed but not yet applied, so that they do not delay other groups.
+	// maxFedBytes limits the total size of the pieces that are proposed to raft but not yet applied. It keeps one huge
+	// entry from delaying the writes of other groups.
 	maxFedBytes = 4 << 20
 	// maxChangeBytes limits one request's changes. Several copies of them stay in memory until they are applied.
 	maxChangeBytes = 1 << 30
-	// maxWholeBytes limits one request's changes while some members are too old to read pieces. The whole entry must
-	// then fit in one message.
+	// maxWholeBytes limits the size of one request's changes until all members support split entries. An unsplit entry
+	// must fit in one network message.
 	maxWholeBytes = 48 << 20
 )
 
@@ -48,8 +48,8 @@ func Limits(formats Formats) evaluate.Limits {
 	}
 }
 
-// maxListed is the key count above which a deletion becomes a bulk delete. Deleting that many takes tens of
-// milliseconds.
+// maxListed is the maximum number of keys that a request deletes one by one, which takes tens of milliseconds. A larger
+// deletion becomes a bulk delete.
 const maxListed = 2048
 
 // isLong reports whether an entry of the given size is cut into pieces.
@@ -108,7 +108,8 @@ func joinPieces(pieces [][]byte) (entry, error) {
 	return decodeEntry(data)
 }
 
-// addPiece stores the piece e in batch. If e is the last piece, it returns the reassembled entry and true instead.
+// addPiece handles one piece of a split entry. If more pieces will follow, it saves e in batch and returns false. If e
+// is the last piece, it joins all the pieces, and returns the whole entry and true.
 func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
 	if e.kind == KindPiece {
 		return e, false, batch.Stage(e.effects)

@@ -11,18 +11,21 @@ import (
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// worthPlaceholder is the smallest entry size at which a placeholder is cheaper than letting raft copy the entry.
+	// worthPlaceholder is the minimum entry size for using a placeholder. Smaller entries are cheap enough to copy.
 	worthPlaceholder = 1 << 10
-	// placeholderFormat is a placeholder's first byte, followed by an index into Group.realData. No real entry starts
-	// with it.
+	// placeholderFormat is the first byte of every placeholder, and distinguishes it from a real entry. The other four
+	// bytes are an index into Group.realData.
 	placeholderFormat = 0
 	placeholderBytes  = 5
 )
 
 // proposeToRaft proposes an entry.
 func (g *Group) proposeToRaft(data []byte) error {
-	// Only a leader uses placeholders, because a follower would forward them without the data. Raft could put all
-	// pending placeholders in one message, so their real data must fit in maxMessageBytes.
+	// Raft copies each proposal. To avoid copying a large entry, propose a short placeholder, and swap the data back in
+	// before the entry is logged or sent.
+	//
+	// Only a leader can do this, because a follower would forward the bare placeholder. Also, the data to swap in must
+	// fit in maxMessageBytes, because raft may put all the placeholders into one message.
 	if len(data) < g.placeholderFrom || len(g.realData) > 0 && g.realDataSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
@@ -42,14 +45,15 @@ func isPlaceholder(e *raftpb.Entry) bool {
 	return len(d) == placeholderBytes && d[0] == placeholderFormat
 }
 
-// resolvePlaceholders puts the real data back into the placeholders, before they are logged or sent. It must be called
-// for every Ready. All placeholders are our own, because Step rejects those of other members.
+// resolvePlaceholders fills in the data of the large entries in rd, which were proposed as short placeholders to avoid
+// a copy. It must be called for every Ready, before the entries are logged or sent.
 func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 	if len(g.realData) == 0 {
 		return
 	}
 	g.resolvePlaceholdersIn(rd.Entries)
-	// An entry that a new leader has just overwritten is gone from rd.Entries, but may still be in a message.
+	// Check the outgoing messages as well. They can hold an entry that is missing from rd.Entries, if a new leader has
+	// just overwritten that entry.
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
 			g.resolvePlaceholdersIn(m.GetEntries())
@@ -59,11 +63,11 @@ func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 	g.realData, g.realDataSize = g.realData[:0], 0
 }
 
-// resolvePlaceholdersIn puts the real data back into the placeholders that were proposed since the last Ready.
+// resolvePlaceholdersIn fills in the data of the entries that were proposed as short placeholders.
 func (g *Group) resolvePlaceholdersIn(entries []*raftpb.Entry) {
 	for _, e := range entries {
-		// Skip placeholders of earlier terms, which an older release may have left in the log. Their data is not in
-		// g.realData.
+		// Check the term, because g.realData holds data only for the entries that were just proposed. A log written by
+		// an older release can contain stray placeholders from earlier terms.
 		if isPlaceholder(e) && e.GetTerm() == g.realDataTerm {
 			e.Data = g.realData[binary.BigEndian.Uint32(e.GetData()[1:])]
 		}

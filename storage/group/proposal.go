@@ -73,10 +73,11 @@ func (p *Proposal) Size() int { return p.size }
 // REQUIRES: p has been passed to Listener.Finished.
 func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
 
-// GiveUp tells the executor that the caller has stopped waiting. A caller that uses a listener must call it when the
-// context ends. The listener may still receive the proposal later.
+// GiveUp records that the caller has stopped waiting for p. Callers that get their answers through a [Listener] must
+// call it when the request's context ends.
 //
-// The request can still take effect, unless the context ended before its evaluation.
+// GiveUp does not cancel anything. If evaluation has already begun, the request can take effect. The listener may also
+// be called later.
 func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 
 // Abandoned implements Executor.
@@ -134,8 +135,9 @@ func (g *Group) DoAsync(ps []*Proposal) {
 // Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
-// finishNow is the fast half of [Finish]. It wakes the callers of Wait, and appends the proposals that have a listener
-// to toNotify. The caller must pass the result to notify.
+// finishNow wakes the goroutines that are waiting for the proposals in ps. It does not call listeners, which can be
+// slow. Instead, it appends the proposals that have a listener to toNotify. The caller must pass the returned slice to
+// [notify].
 func finishNow(toNotify, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {

@@ -23,7 +23,8 @@ type seqState struct {
 	hold func()
 	// held is set while [Group.Hold] has paused evaluation.
 	held bool
-	// queueFirst gives the queue a turn before the next [Group.Hold], so that multi-group requests cannot starve it.
+	// queueFirst is set if the group's own queued requests get a turn before the group pauses for the next multi-group
+	// request. This keeps multi-group requests from starving them.
 	queueFirst bool
 	// drain pauses evaluation until all entries in flight are applied (see [evaluate.ErrDrain]).
 	drain bool
@@ -48,9 +49,10 @@ func (g *Group) Fence(epoch uint64) {
 	})
 }
 
-// Begin lets the group evaluate requests.
+// Begin lets the group start evaluating requests in the given epoch.
 //
-// REQUIRES: the group has applied the epoch's fence, and its part of every multi-group change that core has decided.
+// REQUIRES: the group has applied the epoch's fence. It has also applied its share of all committed multi-group
+// changes.
 func (g *Group) Begin(epoch uint64) {
 	g.post(func() {
 		if g.seq.epoch == epoch && g.seq.fenced && !g.seq.begun {
@@ -111,13 +113,14 @@ func (g *Group) Release(epoch uint64) {
 	})
 }
 
-// Submit proposes an entry whose effects the caller has computed. The loop calls onApplied once the entry is applied,
-// unless the epoch ends first.
+// Submit proposes an entry with ready-made effects, as part of a multi-group change. The loop calls onApplied once the
+// entry is applied, unless the epoch ends first.
 //
-// For a [KindDecision], otherEffects holds the effects on the other groups. For a [KindCompletion], id is the
-// decision's ID.
+// If the entry is a decision, otherEffects holds its effects on the other groups. If the entry is a completion, id
+// identifies the decision that it completes.
 //
-// REQUIRES: the epoch's fence is applied, and evaluation is paused ([Group.Hold]) or has not begun.
+// REQUIRES: the epoch's fence is applied. The group is not evaluating requests: either [Group.Hold] has paused it, or
+// [Group.Begin] has not been called yet.
 func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects []byte, onApplied func(index uint64)) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
@@ -129,8 +132,10 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex makes a quorum durably store a commit index that covers all entries applied here. The loop then
-// calls onApplied, unless the epoch ends first. SpreadCommitIndex does nothing before [Group.Begin].
+// SpreadCommitIndex makes a quorum write the commit index to disk. After a crash, those members will thus know that the
+// entries applied so far are committed. The loop calls onApplied when this is done, unless the epoch ends first.
+//
+// SpreadCommitIndex does nothing if [Group.Begin] has not been called in this epoch.
 func (g *Group) SpreadCommitIndex(onApplied func()) {
 	g.post(func() {
 		if !g.seq.begun {
@@ -138,7 +143,7 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		}
 		appliedTerm, _ := g.cfg.Log.Term(g.applier.index.Load())
 		g.seq.number++
-		// Propose an empty entry, because a member stores the leader's commit index with every entry that it appends.
+		// Members write the commit index to disk when they append an entry. Propose an empty entry to force that write.
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
 			// Try again if the term has changed. A new leader's commit index can be too low until it commits an entry
@@ -173,8 +178,8 @@ func (g *Group) propose(e inflightEntry) {
 	g.proposePending()
 }
 
-// proposePending proposes the entries in flight that raft has not received yet, in order. It may stop partway through a
-// large entry, to keep the unapplied pieces within maxFedBytes.
+// proposePending hands raft the entries that are waiting to be proposed, in order. The pieces of a split entry are
+// proposed only a few at a time (see maxFedBytes), so some may be left for a later call.
 func (g *Group) proposePending() {
 	for !g.seq.dropped {
 		data, ok := g.applier.flight.next()
@@ -215,7 +220,8 @@ const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded applies while another member leads the group. A leader is paced by its disk instead.
+	// maxForwarded limits the entries in flight when this member is a follower, and so forwards them to the group's
+	// leader.
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
@@ -260,7 +266,8 @@ func (g *Group) evaluate() {
 	if len(g.queue) > 0 && g.seq.epoch == 0 {
 		g.failQueue(ErrNotSequencer)
 	}
-	// A leader waits for its log write after each batch, unless the batch changed nothing.
+	// On a leader, this loop usually runs once: the new entry starts a log write, and canEvaluate returns false until
+	// that write is done.
 	for g.seq.begun && (g.seq.hold == nil || g.seq.queueFirst) && !g.seq.drain && len(g.queue) > 0 && g.canEvaluate() {
 		if g.seq.hold != nil {
 			g.seq.queueFirst = false
@@ -273,7 +280,8 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is the request size, in bytes, from which preallocating a buffer does not pay off.
+// largeRequest is a size in bytes. For a single request of this size or more, the log entry's buffer is not
+// preallocated, because zeroing it would waste time.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -314,8 +322,9 @@ func (g *Group) evaluateEntry() {
 			break
 		}
 		taken++
-		// An error may reveal uncommitted writes, so it must wait for their commit. A redirect need not wait: clients
-		// never see it.
+		// If the error only tells this member to retry the request in another way, return it at once. Other errors
+		// reach the client, and may reveal uncommitted writes. So they are held back, like results, until those writes
+		// commit.
 		if err != nil && isRedirect(err) {
 			g.queue[i] = nil
 			p.fail(err)
@@ -348,14 +357,15 @@ func (g *Group) evaluateEntry() {
 	g.handleReady()
 }
 
-// isRedirect reports whether err only tells the member to run the request in another way.
+// isRedirect reports whether err is an internal signal to retry the request: either as a multi-group request, or after
+// counting the keys to delete. Clients never see such an error.
 func isRedirect(err error) bool {
 	_, uncounted := errors.AsType[*evaluate.UncountedError](err)
 	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
 }
 
-// answerUnchanged answers requests that changed nothing, such as a failed compare. The answers may reveal uncommitted
-// writes, so they wait until the entries in flight are applied.
+// answerUnchanged answers requests that changed nothing, such as a transaction whose compare failed. These requests may
+// have read uncommitted writes, so the answers are delayed until those writes are applied.
 func (g *Group) answerUnchanged(ps []*Proposal) {
 	if len(ps) == 0 {
 		return
@@ -367,8 +377,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Confirm that this member is still the sequencer. Otherwise the requests may have missed a new sequencer's writes.
-	// Waiting for the entries in flight is not enough: they can still commit after those writes.
+	// Confirm that this member is still the sequencer. If another member has taken over and accepted writes, the
+	// answers could be stale. A commit of our entries in flight is no proof, because they can commit after a takeover.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)
@@ -402,7 +412,8 @@ func (g *Group) answerApplied(ps []*Proposal) {
 	Finish(ps...)
 }
 
-// resumeIfDrained ends a drain, and starts a pending [Group.Hold], if no entries are in flight.
+// resumeIfDrained does nothing while entries are in flight. Once all are applied, it resumes the work that was waiting
+// for them: a paused evaluation, or the callback of [Group.Hold].
 func (g *Group) resumeIfDrained() {
 	if n, _ := g.applier.flight.size(); n > 0 || g.eval.InFlight() > 0 {
 		return

@@ -14,8 +14,9 @@ func (r *read) finish(g *Group, err error) {
 	r.answer(err)
 }
 
-// readQueue confirms leadership in batches: all reads that arrive during one round of heartbeats share the next
-// (Ongaro, "Consensus: Bridging Theory and Practice", 6.4). Only the loop uses the queue.
+// readQueue holds the reads that wait for a quorum to confirm this replica's leadership. One round of heartbeats
+// confirms a whole batch of reads. Reads that arrive during a round wait for the next round (Ongaro, "Consensus:
+// Bridging Theory and Practice", 6.4). Only the group's loop uses the queue.
 type readQueue struct {
 	waiting []*read
 	// asked holds the reads that the current round of heartbeats will confirm.

@@ -133,7 +133,8 @@ func (r RowLogs) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool
 	return err
 }
 
-// PinnedBytes implements Logs. It returns 0, because rows are freed individually: keeping one entry pins no others.
+// PinnedBytes implements Logs. It returns 0, because each entry is a separate Pebble row. Keeping one entry never
+// prevents the deletion of others.
 func (r RowLogs) PinnedBytes(mvcc.GroupID, uint64) int64 { return 0 }
 
 // Write implements Logs.
@@ -172,7 +173,7 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 	if len(c.Entries) == 0 {
 		return nil
 	}
-	// Delete any old entries beyond the log's new end, including those in this batch.
+	// If the new entries overwrite the log's tail and leave the log shorter, delete the leftover old entries.
 	if last := c.Entries[len(c.Entries)-1].GetIndex(); last < before {
 		if err := batch.DeleteRange(entryKey(nil, c.Group, last+1), entryKey(nil, c.Group, before+1), nil); err != nil {
 			return err

@@ -44,8 +44,8 @@ func (g *Group) handleReadError(index uint64, err error) error {
 		g.cfg.Fatal(err)
 		runtime.Goexit()
 	}
-	// This replica has applied the entries, so raft wants them for a follower. Return ErrCompacted to make raft send a
-	// snapshot instead. Raft tolerates no other error.
+	// This replica has already applied the unreadable entry, so only a lagging follower can need it. Return
+	// ErrCompacted, which makes raft send that follower a snapshot instead. Raft panics on any other error.
 	g.cfg.Logger.Error("cannot read old raft log entries; members that need them will get a snapshot instead", "index", index, "error", err)
 	return raft.ErrCompacted
 }
@@ -90,7 +90,8 @@ func (g *Group) restore(m *raftpb.Message) {
 // restore replaces the group's state with a snapshot's rows, and then asks the loop to reset the raft log. A crash in
 // between leaves the state ahead of the log (see log_restart.go).
 func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
-	// Refuse reads below the snapshot's floor before Commit makes its rows visible.
+	// The snapshot lacks the revisions that its sender has compacted. Start refusing reads at those revisions before
+	// the snapshot becomes readable.
 	a.g.cfg.Observer.Restoring(in.Rows.Floor())
 	err := in.Rows.Commit()
 	in.Rows.Drop()
@@ -127,8 +128,8 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	return nil
 }
 
-// checkRestored checks that the restored state matches meta. Otherwise raft's view of the group would change at a
-// restart.
+// checkRestored checks that the restored state has the index, term and replicas that meta declares. They must agree,
+// because raft uses the values in meta now, but loads them from the state after a restart.
 func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	row, err := a.g.cfg.Store.ConfState()
 	if err != nil {
@@ -147,7 +148,8 @@ func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	return nil
 }
 
-// restored resets the raft log to begin after the installed snapshot in m, and starts the deferred log writes.
+// restored is called once the snapshot in m has replaced the state. It resets the raft log to begin after the snapshot.
+// Then it starts the log writes that were held back during the restore.
 func (g *Group) restored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending++
@@ -159,7 +161,8 @@ func (g *Group) restored(m *raftpb.Message) {
 	for len(g.deferredAppends) > 0 {
 		next := g.deferredAppends[0]
 		g.deferredAppends = g.deferredAppends[1:]
-		// Raft requires log writes to be done in order, so stop at the next snapshot.
+		// Stop if another snapshot is next in the queue. The writes behind it must wait, because raft requires log
+		// writes to happen in order.
 		if next.Snapshot != nil {
 			// This function runs again once that snapshot is installed.
 			return

@@ -25,8 +25,8 @@ func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return
 	}
-	// A leader evaluates nothing during an append, so the append covered all of g.unlogged. A follower cannot tell
-	// which requests are logged.
+	// Mark the requests as logged only if this replica is the leader. A leader appends one batch at a time, so the
+	// finished append contained all of them. A follower does not know which requests an append contained.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)

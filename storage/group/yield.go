@@ -3,10 +3,10 @@ package group
 import "go.etcd.io/raft/v3/raftpb"
 
 // yieldToRaft handles ticks and raft messages during a long operation, so that a busy leader keeps its leadership. It
-// changes nothing that evaluation depends on. It must not be called from within handleReady.
+// is safe to call in the middle of an evaluation, but must not be called from within handleReady.
 //
-// NB: if a log write fails, yieldToRaft calls runtime.Goexit. So each unanswered request must be in exactly one of the
-// places that Group.failAll checks.
+// NB: if a log write fails, yieldToRaft never returns. The goroutine exits, and a deferred Group.failAll fails the
+// pending requests. So the caller must keep each pending request where failAll will find it exactly once.
 func (g *Group) yieldToRaft() {
 	g.counts.worked.Add(1)
 	select {
@@ -20,7 +20,7 @@ func (g *Group) yieldToRaft() {
 	g.handleReady()
 }
 
-// handleRaft handles the raft messages in box, and queues its reads.
+// handleRaft handles the raft messages in box. It also queues box.reads for the next confirmation of leadership.
 func (g *Group) handleRaft(box *inputs) {
 	for _, m := range box.steps {
 		switch m.GetType() {

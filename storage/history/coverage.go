@@ -26,11 +26,12 @@ func contains(all []Interval, rev int64) bool {
 	return false
 }
 
-// The history "covers" a revision once it has received all versions that the revision overwrote or deleted. A row of
-// tableCoverage records one [Interval] of covered revisions: From in the key, To and Since in the value.
+// The history tracks the revisions for which it is complete. A revision is "covered" once the old versions that it
+// overwrote or deleted have all been copied to the history.
 //
-// Adjacent intervals are merged. A gap means that versions were lost: the history was off or had failed, or this member
-// received a snapshot.
+// Each [Interval] of covered revisions is stored as one row. The key holds Interval.From, and the value holds the other
+// fields. Adjacent intervals are merged. A gap between intervals means that versions were lost: the history was off or
+// had failed, or this member received a snapshot.
 
 func intervalKey(g mvcc.GroupID, from int64) []byte {
 	key := binary.BigEndian.AppendUint16([]byte{tableCoverage}, uint16(g))

@@ -13,23 +13,25 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The history normally frees space by deleting a whole ten-minute slot, which is cheap. But after a burst of writes,
-// one slot can hold much of the history. Such a slot is "cut" instead: it loses only the versions that were obsolete at
-// a cutoff revision.
+// The history groups versions into ten-minute periods, called slots. It normally frees space by deleting a whole slot,
+// which is cheap. But after a burst of writes, one slot can hold much of the history. Such a slot is deleted only in
+// part, which is called a "cut". A cut picks a revision, and deletes the versions that had been replaced by then.
 
-// isLarge reports whether a [slot] holds too much of the history to be deleted whole.
+// isLarge reports whether a ten-minute slot takes up more than a quarter of the size limit. Deleting such a slot all at
+// once would lose too much history.
 func isLarge(slotBytes, maxBytes int64) bool { return slotBytes > maxBytes/4 }
 
 // cutTarget returns the size to which a [cut] shrinks the history. It is well below maxBytes, because cuts are
 // expensive and should be rare.
 func cutTarget(maxBytes int64) int64 { return maxBytes - maxBytes/4 }
 
-// cut describes the deletion of the oldest versions in a [slot].
+// cut is a plan to free space by deleting the oldest versions from one ten-minute period of the history.
 type cut struct {
 	slot slot
-	// class restricts the cut to one [class]. It is -1 for all keys.
+	// class selects the keys to delete from. It is the index of a set of keys that share retention limits, or -1 for
+	// all keys.
 	class int
-	// keep is about how many bytes on disk should remain of the versions in this slot and class.
+	// keep is the target size: the cut shrinks the selected data to roughly this many bytes on disk.
 	keep int64
 }
 
@@ -49,7 +51,8 @@ func (c *cut) bounds(st *Store) (all []engine.Range) {
 	return all
 }
 
-// cut carries out c. It returns false and no error if it has to skip c, for example for lack of disk space.
+// cut deletes the old versions that c selects. It returns (false, nil) if the deletion is not possible, for example for
+// lack of disk space.
 func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(st)
 	err = st.do(func() error {
@@ -104,9 +107,10 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that the history is complete only from revTime on. Call it before c deletes any versions.
+// noteCut records that the history before revTime is incomplete, because the versions replaced up to revision rev are
+// about to be deleted. It must be called before the deletion starts.
 //
-// REQUIRES: revTime is at or after the time of rev, the cutoff revision.
+// REQUIRES: revision rev was written at or before revTime.
 func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
 		st.writeMu.Lock()
@@ -135,7 +139,8 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64)
 		if row.replacedBy > rev {
 			return nil
 		}
-		// Delete a key's newest row last. If a tombstone went first, a crash could bring the key back.
+		// Delete each key's newest row after its older rows. The newest row may be a tombstone. If a crash left the
+		// older rows without it, the deleted key would seem to exist again.
 		goes := row.key
 		if !row.sameUserKey(&newest) {
 			goes, newest = newest.key, *row
@@ -165,7 +170,7 @@ type replacedRow struct {
 	replacedBy int64
 }
 
-// userKey returns the row's key as clients see it. It strips the [slot] prefix and the version suffix from r.key.
+// userKey returns the key as clients see it, without the prefix and suffix that the history adds to r.key.
 func (r *replacedRow) userKey() ([]byte, error) {
 	prefix, _, _, err := engine.SplitVersion(r.key)
 	if err != nil || len(prefix) < slotPrefixLen {
@@ -184,7 +189,8 @@ func (r *replacedRow) sameUserKey(other *replacedRow) bool {
 // rowsPerRead is the batch size, in rows, for reading and deleting old versions in the history's database.
 const rowsPerRead = 1 << 12
 
-// forEachRow calls fn for each version in a key range. The range must lie within one time [slot].
+// forEachRow calls fn for each version in a range of Pebble keys. All rows in the range must belong to the same
+// ten-minute period.
 func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*replacedRow) error) error {
 	var last replacedRow // the last row of the previous batch
 	for next := in.Lower; len(next) > 0; {
@@ -196,8 +202,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// Call findReplacing outside st.do, whose callback can outlive forEachRow if the history's database fails.
-		// Reads of the member's state must end before forEachRow returns.
+		// Do not move this call into the st.do callback above, which can be left running in the background after a
+		// failure. findReplacing reads the member's state, and the state may be closed once this function returns.
 		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -216,8 +222,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 	return nil
 }
 
-// rows returns up to rowsPerRead versions from [lower, upper), and the key at which to continue, if any. The caller
-// must complete the rows with findReplacing.
+// rows reads up to rowsPerRead versions from [lower, upper). If more remain, it also returns the key at which to
+// continue. The caller must then call findReplacing to fill in each row's replacedBy field.
 func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -236,7 +242,7 @@ func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err
 		value := it.LazyValue()
 		row := replacedRow{key: key, size: int64(len(key) + value.Len()), rev: mvcc.Revision{Main: main, Sub: sub}}
 		if value.Len() == 0 {
-			// A tombstone is obsolete at its own revision, so it needs no lookup.
+			// An empty value is a tombstone. It counts as obsolete from the revision at which it was written.
 			row.replacedBy = main
 		}
 		rows = append(rows, row)
@@ -264,8 +270,8 @@ func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 			// A key's versions are sorted newest first, so the previous row replaced this one.
 			row.replacedBy = prev.rev.Main
 		default:
-			// Look up the key's next version in the member's state. If it has moved to the history, replacedBy will be
-			// too high. That only delays the row's deletion.
+			// This is the key's newest row here, so look in the member's state for the version that replaced it. The
+			// lookup may find a later version than the direct successor. That is harmless: the row is just kept longer.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		prev, before = row, key
@@ -293,7 +299,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// Scan earlier revisions too. If a clock was set back, one of them can have the latest time.
+		// Check the timestamps of the revisions shortly before rev as well. If the clock was set back, an earlier
+		// revision can have a later timestamp.
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
@@ -317,11 +324,11 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes is a histogram of the bytes that become obsolete at each revision.
+// sizes is a histogram that sums the sizes of versions, grouped by the revision that overwrote or deleted them.
 type sizes struct {
 	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
-	// total is the size of all versions. Unlike the histogram, it includes the versions whose replacing revision is
-	// unknown.
+	// total is the size of all versions. It can exceed the sum of the buckets, because a version is in no bucket if we
+	// do not know when it was overwritten.
 	total int64
 	// maxRev is the greatest revision in the histogram.
 	maxRev int64
@@ -347,8 +354,8 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// cutRevision returns the lowest cutoff revision that frees the given fraction of the bytes, rounded up to the end of a
-// bucket. It returns 0 if there is none, or if no version would remain.
+// cutRevision returns the revision up to which old versions must be deleted to free at least the given fraction of
+// s.total. It returns 0 if that much cannot be freed, or only by deleting everything.
 func (s *sizes) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

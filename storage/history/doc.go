@@ -28,29 +28,31 @@
 //
 // # Layout
 //
-// Keys have the engine's version suffix, written here as @main.sub.
+// Versions are grouped into ten-minute periods, called slots. A version belongs to the slot in which it was replaced. A
+// tombstone belongs to the slot in which it was written. Rows are sorted by slot, so a whole slot is cheap to delete.
+// Only a very large slot is deleted in parts (cut.go).
+//
+// A class is a set of keys with the same age and size limits.
+//
+// In the table, (n) is a length in bytes, and @a.b is the engine's key suffix, which holds two numbers. The layout is
+// part of the file format, and should not be changed.
 //
 //	key                                     value
-//	'c' group (2)  from (8)                 coverage.go
-//	'd' class                               8 bytes: milliseconds since 1970
+//	'c' group (2)  from (8)                 an interval of revisions with a complete history (coverage.go)
+//	'd' class                               the time up to which the class was trimmed, in Unix milliseconds (8)
 //	'j' group (2)  from (8)                 obsolete
-//	's' slot (4)  resource @to.group        see Usage: varints
-//	'v' slot (4)  user key @main.sub        the version, as storage/mvcc has it in 'k'
+//	's' slot (4)  resource @revision.group  size statistics, as varints (see Usage)
+//	'v' slot (4)  user key @main.sub        one version of the key, encoded as in storage/mvcc
 //
-// A slot is a period of ten minutes. A version belongs to the slot in which it was replaced. A tombstone belongs to the
-// slot in which it was written. Rows are sorted by slot, so expiry drops whole tables. A slot is deleted as a whole,
-// unless it takes up a large share of the size limit (cut.go).
-//
-// A class is a set of keys with the same limits. Its versions may be missing up to the time in its 'd' row (trim.go).
-// An 's' row counts what one round of a scrub has added. The row's suffix holds the round's last revision and the
-// group, in place of main and sub. The layout is part of the file format, and should not be changed.
+// A scrub works in rounds. Each round writes its own 's' rows, whose suffix holds the round's last revision and the
+// raft group.
 //
 // # Invariants
 //
 //  1. A version is durable in the history before a scrub deletes it, unless the history is off for its key. If the
-//     history fails to store a version, Store.Covered omits the revision that replaced it.
-//  2. Let t be the time that Store.Since returns. Every version that was current at t or later is in the
-//     history or in the state, unless Store.Covered omits the revision that replaced it.
+//     copy fails, the loss shows as a gap in the revision intervals that [Store.Covered] returns.
+//  2. Apart from such gaps, nothing is missing from the time that [Store.Since] returns onwards. Every version that
+//     was current then or later is in the history or in the state.
 //  3. If scrubs pass the same version to the history twice, it may be stored in two slots. A read may thus return
 //     it twice.
 //  4. Only scrubs wait for the history, and only while the history writes or trims.

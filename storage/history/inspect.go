@@ -34,7 +34,7 @@ type Verified struct {
 	Versions, Bytes int64
 	// Disk is the size of the versions on disk.
 	Disk uint64
-	// Oldest is the start of the oldest slot that holds a version, or zero if there is none.
+	// Oldest is the time at which the history begins, rounded down to ten minutes. It is zero if the history is empty.
 	Oldest time.Time
 }
 
@@ -83,7 +83,8 @@ func (st *Store) Verify(ctx context.Context, report func(damage string)) (v Veri
 	return v, err
 }
 
-// verifyTables reports unknown tables, and intervals in tableCoverage that overlap or touch.
+// verifyTables reports two kinds of damage: rows with an unknown key prefix, and stored revision intervals that should
+// have been merged because they overlap or are adjacent.
 func (st *Store) verifyTables(report func(damage string)) (err error) {
 	it, err := st.db.NewIter(nil)
 	if err != nil {

@@ -23,35 +23,40 @@ type keeper struct {
 	group   mvcc.GroupID
 	store   *mvcc.Store
 
-	// from and to bound the current round of the scrub, which deletes the versions replaced in (from, to].
+	// from and to are revisions. The scrub is now working on the versions that were overwritten or deleted in (from,
+	// to].
 	from, to int64
 	// covered is the result of [Store.Covered] at the start of the round.
 	covered []Interval
 	// err is the first error since BeginRound. Once it is set, the keeper copies no more versions to the history.
 	err error
-	// lastMissing is the highest revision whose replaced versions may be missing from the history.
+	// lastMissing is the revision up to which the history may have gaps.
 	lastMissing int64
-	// slot is the [slot] of the current batch of versions.
+	// slot is the ten-minute period under which the current batch of versions is stored.
 	slot slot
-	// minNextSlot is the earliest slot that the next batch may use.
+	// minNextSlot is the earliest ten-minute period under which the next batch may be stored. It keeps the batches in
+	// time order.
 	minNextSlot slot
-	// nowSlot is the slot during which BeginRound was called.
+	// nowSlot is the ten-minute period that contains the current time, as of the last call of BeginRound.
 	nowSlot slot
 	run     runWriter
-	// rangeHint speeds up classes.classOf, by remembering the key range of the previous key.
+	// rangeHint speeds up the lookup of a key's retention limits. It remembers where the previous lookup found its
+	// match.
 	rangeHint int
 }
 
 // BeginRound implements mvcc.Keeper.
 func (k *keeper) BeginRound(from, to int64) {
 	st := k.history
-	if k.run.history != nil { // The scrub abandoned its previous round as too large. Discard that round's output.
+	if k.run.history != nil {
+		// The previous round was aborted because it grew too large. Discard the files that it wrote.
 		_ = k.run.close()
 		st.drop(&k.run.run)
 	}
 	*k = keeper{
 		history: st, group: k.group, store: k.store, from: from, to: to, covered: st.Covered(k.group), err: st.checkSpace(),
-		// Earlier scrubs may have deleted versions without copying them, for example while the history was off.
+		// Assume that the history may have gaps up to the last scrubbed revision, because the history may have been off
+		// during earlier scrubs.
 		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(st.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(st)
@@ -60,15 +65,15 @@ func (k *keeper) BeginRound(from, to int64) {
 // maxScrubBytes limits the bytes that one round of a scrub copies to the history.
 const maxScrubBytes = 256 << 20
 
-// MaxRoundBytes implements mvcc.Keeper. Rounds must be small, because the history cannot trim a round's versions until
-// the round ends.
+// MaxRoundBytes implements mvcc.Keeper. It limits how much a scrub copies to the history in one round. The history
+// enforces its size limit only between rounds, so a large round could overshoot that limit by far.
 func (k *keeper) MaxRoundBytes() int64 { return min(k.history.MaxBytes()/4, maxScrubBytes) }
 
 // momentsPerRead is how many revision timestamps ([mvcc.Moment]) BatchEnd reads at once.
 const momentsPerRead = 1 << 10
 
-// BatchEnd implements mvcc.Keeper. It returns the last revision in rev's [slot]. A batch must not mix slots, because
-// each slot is written to its own sstables, in key order.
+// BatchEnd implements mvcc.Keeper. It returns the last revision that was written in the same ten-minute period as rev.
+// The batch must end there, because each period is stored in separate sstables.
 func (k *keeper) BatchEnd(rev int64) (last int64) {
 	last = math.MaxInt64
 	for from := rev; k.err == nil; {
@@ -77,8 +82,8 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has no timestamps yet, for example after a restore. Use the current slot. ReadSince still finds
-			// the versions, because it reads all later slots too.
+			// The group has no timestamps yet, for example after a restore. So store the versions under the current
+			// time. That is later than their real time, but ReadSince finds them because it reads up to the present.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.history.checkHasTimes()
 			break
 		}
@@ -129,8 +134,8 @@ func (k *keeper) EndRound(to int64) {
 		}
 	}
 	if k.err == nil {
-		// Copy the keeper's fields for the closure below. If the database fails, st.do can return while the closure is
-		// still running.
+		// Give the closure copies of k's fields, to avoid a data race. If the database fails, st.do returns at once and
+		// leaves the closure running.
 		g, r := k.group, k.run.run
 		k.err = st.do(func() error { return st.add(g, i, &r) })
 	}
@@ -172,8 +177,8 @@ func (st *Store) checkSpace() error {
 	return st.Err()
 }
 
-// hasSpace reports whether the disk has room for bytes plus leastSpace. It returns true if the free space is unknown,
-// so that callers do not drop versions.
+// hasSpace reports whether the given number of bytes fits on the disk, with a reserve of leastSpace left over. If the
+// free space is unknown, it assumes that there is enough.
 func (st *Store) hasSpace(bytes uint64) bool {
 	left, _, known, err := engine.SpaceLeft(st.cfg.FS, st.cfg.Dir)
 	return err != nil || !known || left >= leastSpace+bytes

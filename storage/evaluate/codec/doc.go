@@ -1,9 +1,11 @@
 // Package codec encodes the requests that members forward to the sequencer, and their results.
 //
-// An encoding is a version byte followed by the op or the result. All numbers are unsigned varints;
-// negative ones are cast, and take ten bytes. Byte strings and lists are preceded by their length.
-// The format is part of the protocol between members, and should not be changed; add a new version
-// instead.
+// A message is a version byte, followed by a request ("op") or a result. Integers are unsigned varints. A negative
+// integer is cast to uint64, and takes ten bytes. Byte strings and lists are preceded by their length. The format is
+// part of the protocol between members, and should not be changed; add a new version instead.
+//
+// The table lists the fields in order. "flags (a, b)" is a byte with the bits a and b. A field in [brackets] is
+// optional, and a bit in the flags tells whether it is present.
 //
 //	op              kind byte, followed by one of:
 //	  range         flags (keys only, count only, which optional fields follow),
@@ -27,8 +29,8 @@
 //	                [results], [ttl]
 //	kv              key, create, mod, version, value, lease
 //
-// Missing and empty lists or byte strings mean the same in every request and result. Both are
-// decoded as nil. A record's value is the exception: a flag distinguishes nil from empty.
+// Empty lists and byte strings are decoded as nil. The one exception is the value of a record, where the flag "set"
+// distinguishes an empty value from nil.
 //
 // Decoders do not trust their input. They allocate in proportion to its size, and refuse anything
 // unknown. The functions are safe for concurrent use.

@@ -31,7 +31,7 @@ func AppendResult(dst []byte, r *evaluate.Result) []byte {
 func DecodeResult(b []byte) (evaluate.Result, error) {
 	d := newDecoder(b)
 	var r evaluate.Result
-	// Allow one more level for the results of the ops in the deepest transaction.
+	// Results nest one level deeper than transactions, because each op in the innermost transaction has its own result.
 	d.result(&r, MaxTxnDepth+1)
 	if err := d.finish(); err != nil {
 		return evaluate.Result{}, fmt.Errorf("codec: cannot decode a result: %w", err)
