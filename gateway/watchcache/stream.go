@@ -43,8 +43,8 @@ type Watcher struct {
 	span *span
 	// started is set once the watcher has passed the check that its start revision is not compacted.
 	started bool
-	// idle is set while the stream knows of no unread events for the watcher. It stays set while the watcher is in
-	// Stream.inbox.
+	// idle is set when the watcher has read all available events. The stream clears the flag when it notices that new
+	// events have arrived.
 	idle bool
 	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
 	// loaded.
@@ -52,11 +52,12 @@ type Watcher struct {
 	// large holds the watcher's next revision if that revision has too many events to fit in memory. Otherwise it is 0.
 	large int64
 
-	// cursor is the sequence number of the next event to read from the span's log. While the watcher is idle, span.mu
-	// guards the fields cursor, round and place.
+	// cursor is the position of the watcher's next unread event in its span's event log.
+	//
+	// While the watcher is idle, hold span.mu to access this field and the next two.
 	cursor int64
-	// round is a copy of span.round from when the watcher entered the list span.idle. If the two differ, the watcher is
-	// no longer in that list.
+	// round is used to check whether the watcher is in its span's list of idle watchers. The watcher copies span.round
+	// when it joins the list, and the span increments span.round when it empties the list.
 	round uint64
 	// place is the watcher's index in the list span.idle. The index is valid only while Watcher.round equals
 	// span.round.
@@ -64,7 +65,7 @@ type Watcher struct {
 
 	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
 	queued bool
-	// queuedFrom is a lower bound on the revisions of a queued watcher's unread events. Stream.mu guards it.
+	// queuedFrom is the revision from which a queued watcher resumes reading. Stream.mu guards it.
 	queuedFrom int64
 }
 
@@ -84,12 +85,13 @@ type Delivery struct {
 	Watcher *Watcher
 	// Events holds the events of whole revisions, in order. The slice is valid until the next call of Next.
 	Events []*Event
-	// Large is set if the events at Revision are too many to hold in memory. The caller must read them with
-	// Stream.ReadLarge before it calls Next again. Events is empty, except in a result of Delivery.AsLarge.
+	// Large is set if Revision has too many events to hold in memory. The caller must then ignore the Events field, and
+	// fetch the events with Stream.ReadLarge before it calls Next again.
 	Large bool
 	// Revision is the revision up to which the watcher has received everything.
 	Revision int64
-	// Compacted, if not 0, is the revision of a compaction that has removed the watcher. Events is then empty.
+	// Compacted is nonzero if the watch was canceled because the revisions it needs were compacted. It holds the
+	// compaction's revision. Such a delivery has no events.
 	Compacted int64
 }
 
@@ -132,14 +134,15 @@ type Stream struct {
 	maxShown int64
 	// latestStart is an upper bound on the start revisions of all watchers.
 	latestStart int64
-	// minProgress is the lowest revision that answers the oldest pending progress request, or 0 if there is none.
+	// minProgress is the revision that all watchers must reach before the stream can answer the client's oldest
+	// progress request. It is 0 if no request is pending.
 	minProgress int64
 	// lastRequested is like minProgress, for the newest request.
 	lastRequested int64
-	// newRequest is set if there is a progress request that Next has not yet tried to answer.
+	// newRequest is set when the client requests progress. It makes [Stream.Next] try to answer right away.
 	newRequest bool
-	// barrier, if not 0, is a revision that no watcher may pass until the stream has reported progress. See
-	// progress.go.
+	// barrier is a revision at which fast watchers pause until the slower watchers catch up. This lets the stream
+	// report one progress revision for all of them. 0 means no barrier.
 	barrier int64
 	// hasWaiters is set if a watcher may be waiting for the hub to load a bulk delete's events from the store.
 	hasWaiters bool
@@ -177,7 +180,8 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether another delivery is likely to follow at once, because a live watcher is next in the cycle.
+// InCycle reports whether another watcher is waiting for its turn to receive live events. If so, calling [Stream.Next]
+// again will probably return a delivery right away.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
 // Wake returns a channel that fires when [Stream.Next] may have something to deliver, and after [Stream.Poke].
@@ -204,14 +208,15 @@ func (s *Stream) unlockAndWake() {
 // Add starts a watch and returns the current revision. A watch without a Start receives everything above that revision.
 func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 	h := s.hub
-	// NB: increment h.watchers before loading the revision, or a concurrent Publish might not wake the hub.
+	// NB: count the new watcher before reading the current revision below. Publish may skip waking the hub while the
+	// count is 0, so the opposite order could leave an event undelivered.
 	size := int64(len(watch.Key) + len(watch.End))
 	if n, total := h.watchers.Add(1), h.keyBytes.Add(size); n > h.cfg.MaxWatchers || total > h.cfg.MaxWatchKeyBytes {
 		h.watchers.Add(-1)
 		h.keyBytes.Add(-size)
 		return nil, 0, ErrTooManyWatchers
 	}
-	// Ask the store too, because it may have acknowledged a revision that is not published yet.
+	// Find the current revision. The store can be slightly ahead of the hub, so take the higher of the two.
 	revision = max(h.window.published.Load(), h.source.Revision())
 	w = &Watcher{
 		stream: s, key: watch.Key, end: watch.End, start: watch.Start, next: watch.Start,
@@ -405,7 +410,8 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Postpone the watchers that wait at the barrier or for a bulk delete.
+		// Postpone the watchers that cannot proceed now. Such a watcher is waiting either for slower watchers to reach
+		// revision s.barrier, or for a bulk delete's events to load.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits
@@ -423,7 +429,8 @@ func (s *Stream) beginCycle() bool {
 // read appends w's next events from the span's log to s.events, and returns the last one's revision.
 func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
-	// Load Hub.fanned first, so that sp.log is complete up to that revision (invariant 4 in doc.go).
+	// Note the revision up to which the hub has distributed events. Do this before reading sp.log, so that the log is
+	// sure to include the events up to that revision (invariant 4 in doc.go).
 	fanned := s.hub.fanned.Load()
 	sp.mu.Lock()
 	if w.cursor < sp.base {

@@ -11,7 +11,8 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// Resources that did not fit have missed events, so new buffers must start after those events.
+		// The cache is full, so it may have turned away some resources and ignored their events. If such a resource is
+		// cached later, its event buffer must start after the ignored events.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {

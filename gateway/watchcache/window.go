@@ -31,10 +31,12 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is set if the segment holds a bulk delete. The segment then has only one batch, which ends at the delete's
-	// revision. Read bulk only after seeing n > 0.
+	// bulk is the bulk delete that this segment holds, or nil. Such a segment has a single batch, which ends at the
+	// delete's revision. To avoid a data race, check that the batch count (segment.n) is above 0 before reading this
+	// field.
 	bulk *bulk
-	// bytes and events measure the segment. A bulk delete's events count once they are loaded.
+	// These fields hold the segment's size in bytes and its number of events. A bulk delete adds to them later, when
+	// its events are read from the store.
 	bytes, events int64
 }
 
@@ -111,7 +113,8 @@ func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 type window struct {
 	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64
-	// recent provides the soft size limit; see window.limit.
+	// recent is a second limit on the window's bytes, which scales with the store's size. The window may exceed it to
+	// keep events that have yet to be distributed to watchers.
 	recent *recentLimit
 	// fanned points to [Hub.fanned], the revision up to which events have been fanned out to watchers.
 	fanned *atomic.Int64
@@ -182,18 +185,21 @@ func (w *window) publish(events []*mvccpb.Event, revision int64, bulkDelete *bul
 	return addedSegment
 }
 
-// limit returns the size in bytes above which the window drops events that have been fanned out.
+// limit returns the window's target size in bytes. Above this size, the window drops old events once they have been
+// distributed to watchers.
 func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// w.limit() applies only to segments that the hub has left. NB: if oldestEnd equals w.fanned, Hub.pos may still
-	// point into the segment.
+	// w.limit() is a soft limit: it evicts a segment only after the hub has finished reading that segment. The hub has
+	// read up to revision w.fanned. The comparison uses < because the hub may still point into a segment that ends
+	// exactly there.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 
-// extend adds an empty segment after seg, the last one, and returns it. It drops old segments while the window is full.
+// extend appends an empty segment to the window and returns it. If the window is full, extend drops the oldest
+// segments. seg must be the current last segment.
 func (w *window) extend(seg *segment, base int64) *segment {
 	next := &segment{base: base}
 	w.mu.Lock()
@@ -215,7 +221,8 @@ func (w *window) extend(seg *segment, base int64) *segment {
 	return next
 }
 
-// grow counts the loaded events of b toward the window's size, if b is still in the window.
+// grow adds to the window's byte and event counts after the events of the bulk delete b have been loaded into memory.
+// It does nothing if the window has already dropped b.
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

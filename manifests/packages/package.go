@@ -177,7 +177,8 @@ func (r *release) units() (template, unit []byte, err error) {
 	unit = replace(template, "pebbledash@m1 is member m1, as /etc/pebbledash/m1.env describes it.", "The member that /etc/pebbledash/pebbledash.env describes.")
 	unit = replace(unit, "Pebbledash, member %i", summary)
 	unit = replace(unit, "/etc/pebbledash/%i.env", "/etc/pebbledash/pebbledash.env")
-	// List the data directory too, so that systemd corrects its owner after a restore by root.
+	// A restore that runs as root leaves pebbledash/data owned by root. Naming that directory in StateDirectory makes
+	// systemd give it back to the service's user.
 	unit = replace(unit, "StateDirectory=pebbledash/%i", "StateDirectory=pebbledash pebbledash/data")
 	if bytes.Contains(unit, []byte("%i")) && err == nil {
 		err = errors.New("cannot convert pebbledash@.service to a plain unit: an unexpected %i remains")

@@ -6,7 +6,8 @@ import (
 )
 
 var (
-	// These match the output of "git describe" after a tag and at a tag.
+	// These patterns parse the output of "git describe". The first matches a commit after a tag, such as
+	// v1.2.3-5-gabc123. The second matches a tagged commit, such as v1.2.3.
 	described = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?-(\d+)-(g[0-9a-f]+)$`)
 	tagged    = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?$`)
 )

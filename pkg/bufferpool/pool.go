@@ -7,7 +7,8 @@ import (
 )
 
 const (
-	// MinBytes is the size of the smallest pooled buffer. gRPC never returns a buffer of 1 KiB or less to its pool.
+	// MinBytes is the size of the smallest pooled buffer. Smaller buffers would never be reused, because gRPC gives
+	// back only buffers larger than 1 KiB.
 	MinBytes = 2 << 10
 
 	defaultMaxBytes = 1 << 20

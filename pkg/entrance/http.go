@@ -80,7 +80,8 @@ func (h *HTTPLimiter) admit(c net.Conn) (victim net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.conns) >= h.limit {
-		// Evict the oldest idle connection, unless the busy ones exceed their share.
+		// Prefer to evict the oldest idle connection. But if more than three quarters of the connections are busy,
+		// evict the oldest busy connection.
 		oldest := h.idle.Front()
 		if oldest == nil || h.busy.Len() > share(h.limit) {
 			oldest = h.busy.Front()

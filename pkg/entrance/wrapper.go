@@ -6,8 +6,8 @@ import (
 	"syscall"
 )
 
-// Wrapper is embedded by types that wrap a connection. It forwards the optional methods that an embedded net.Conn would
-// hide. Each method returns errors.ErrUnsupported if the connection lacks it.
+// Wrapper is a base for types that wrap a connection. It forwards methods that are not part of the net.Conn interface,
+// such as CloseWrite. If the wrapped connection lacks such a method, the call returns errors.ErrUnsupported.
 type Wrapper struct{ net.Conn }
 
 // SyscallConn implements syscall.Conn.

@@ -57,8 +57,8 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// Tell the race detector that this write happens before the peer's read. unix.Writev does not do that, but
-		// syscall.Write does, even if it fails.
+		// This dummy write prevents false reports from the race detector. syscall.Write tells the detector that sending
+		// data happens before receiving it. unix.Writev, which does the real write, lacks that annotation.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

@@ -1,11 +1,9 @@
 // Package ports provides loopback addresses for the servers of tests and benchmarks.
 //
-// The ports lie below Linux's ephemeral range (32768 and up), which is used for outgoing connections. A client that
-// keeps dialling a stopped server on an ephemeral port could get that port as its source port. TCP would connect the
-// client to itself, and the server could not listen again.
+// All ports are below 32768, because Linux assigns the higher ports to outgoing connections. Such a connection could
+// take the port of a stopped server, and keep the server from restarting.
 //
-// Tests run in several processes at once. A server may begin to listen long after its port was chosen, or may
-// be down for a while, so another process could mistake the port for a free one. To prevent this, each process
-// reserves a block of ports by listening on the block's first port. A process hands out a port a second time
-// only when it has no unused ports left and finds no free block.
+// Tests run in several processes at once, and two processes must not pick the same port. So each process hands out
+// ports from its own blocks of ports. It reserves a block by listening on the block's first port. When it runs out of
+// both ports and free blocks, it reuses its earlier ports.
 package ports

@@ -7,7 +7,8 @@ import (
 	"github.com/cockroachdb/datadriven"
 )
 
-// Each calls run for d.Cmd, and then for each non-empty line of d.Input as a further command.
+// Each executes a datadriven test step that consists of several commands. The first command is d.Cmd, and every
+// non-empty line of d.Input is another. The commands are passed to the callback in order.
 func Each(t *testing.T, d *datadriven.TestData, run func(*testing.T, *datadriven.TestData)) {
 	t.Helper()
 	run(t, d)

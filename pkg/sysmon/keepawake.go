@@ -11,22 +11,23 @@ import (
 )
 
 const (
-	// minRate and maxRate bound the writes per second at which KeepAwake holds a P (a processor of Go's scheduler).
-	// Below minRate, that costs more than it saves. Above maxRate, the process is rarely idle anyway.
+	// KeepAwake is active only while the server handles between minRate and maxRate writes per second. With fewer
+	// writes, it uses more CPU time than it saves. With more, the load itself keeps Go's monitor thread awake.
 	minRate, maxRate = 50, 5000
-	// maxProcessors is the highest CPU use, in cores, at which KeepAwake holds a P. A busier process may need all its
-	// Ps.
+	// maxProcessors is the CPU use, in cores, above which KeepAwake pauses. KeepAwake occupies one of the GOMAXPROCS
+	// scheduler slots, and a busy process may need all of them.
 	maxProcessors = 1
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
 
-	// holdMillis is how long each system call blocks. It must be below 10 ms, or the monitor thread takes the P away
-	// and resumes its fast polling.
+	// holdMillis is how long KeepAwake blocks in each system call. It must be below 10 ms, because a longer call makes
+	// Go's monitor thread intervene and go back to polling rapidly.
 	holdMillis = 8
 )
 
-// KeepAwake saves CPU time by preventing costly wake-ups of the Go runtime's monitor thread. Under moderate load, it
-// holds one P in a system call, so that the monitor never falls asleep (see doc.go).
+// KeepAwake saves CPU time by keeping the Go runtime's monitor thread from going to sleep. This helps because the
+// thread polls rapidly after every wake-up, but slows down if it stays awake (see doc.go). KeepAwake acts only under
+// moderate load.
 //
 // It runs until ctx ends. writeCount returns the number of writes that the server has made so far.
 func KeepAwake(ctx context.Context, c clock.Clock, writeCount func() int64) {
@@ -61,7 +62,7 @@ func CPUTime() time.Duration {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
-// hold blocks in a system call for holdMillis, and keeps its P meanwhile.
+// hold waits in a system call for holdMillis. This uses no CPU, but makes the process look busy to the Go runtime.
 func hold() {
 	_, _ = unix.Poll(nil, holdMillis) // An interruption only shortens the wait, which is harmless.
 	// Yield, or the monitor thread would take the P away once this goroutine has run for 10 ms.

@@ -19,8 +19,8 @@ func EscapeLine(s string) string {
 	return s
 }
 
-// EscapeText escapes invalid UTF-8 and control characters, except newlines and tabs. If s is the output of a JSON or
-// YAML encoder, its meaning does not change.
+// EscapeText makes s safe to print on a terminal, by escaping control characters and invalid UTF-8. It keeps newlines
+// and tabs. Encoded JSON or YAML decodes to the same data after escaping.
 func EscapeText(s string) string { return escape(s, nil) }
 
 func escape(s string, allowed []string) string {
@@ -46,8 +46,8 @@ func escape(s string, allowed []string) string {
 	return string(out) + s[copied:]
 }
 
-// Writer applies [EscapeText] to each write. Do not wrap it in a buffer, which could split a character or an allowed
-// sequence across two writes.
+// Writer applies [EscapeText] to each write separately. So each write must contain whole UTF-8 characters and whole
+// escape sequences. Do not put a bufio.Writer in front of it, because that splits text at arbitrary bytes.
 type Writer struct {
 	To io.Writer
 	// Allowed lists escape sequences that pass unchanged, such as the program's own colours.

@@ -32,8 +32,9 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// Confirming and Confirmed mark the wait of a write that changed nothing. Raft must confirm that the sequencer
-	// still leads, and every change that the write saw must be applied.
+	// Confirming and Confirmed apply to a write that changes nothing, such as the delete of a missing key. They mark
+	// the start and end of its wait for an answer. The write waits until raft confirms the sequencer's leadership, and
+	// until the changes that it has read are applied.
 	Confirming
 	Confirmed
 

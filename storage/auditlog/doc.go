@@ -8,20 +8,20 @@
 //
 // # Layout
 //
-//	key                                                               value
-//	'c' member (8)                                                    cursor (8): the last entry copied from its outbox
-//	'f' 0 (8)                                                         minute (8): older requests were deleted for space
-//	'o' sequence (8)                                                  requests as JSON, one per line
-//	'r' resource 0 minute (8) name 0 class (1) end (8) checksum (8)   a request as JSON
+// The first byte of a key selects one of four tables. Numbers take 8 bytes, and every key ends with an extra zero byte.
 //
-// In this table:
-//   - Each key is followed by a zero byte (engine.AppendPrefix), which is not shown.
-//   - "(8)" is a length in bytes, and "0" is a zero byte, or eight of them in the 'f' row.
-//   - "resource" is the common prefix of a resource's keys, and "name" is the rest of a key.
+//	table     key                                                    value
+//	cursors   'c' memberID                                           the last sequence copied from that member's outbox
+//	floor     'f' uint64(0)                                          the minute up to which a full log was trimmed
+//	outbox    'o' sequence                                           requests as JSON, one per line
+//	requests  'r' resource 0x00 minute name 0x00 class end checksum  one request as JSON
+//
+// The parts of the keys are:
+//   - "resource" and "name" form the object's etcd key, such as "/registry/pods/" and "default/web".
 //   - "end" is the request's end time in Unix milliseconds, and "minute" is that time in minutes.
-//   - "class" separates short requests from long ones, which keeps searches fast (see durationClasses).
-//   - "sequence" is roughly the Unix time in nanoseconds. So even if the log is lost, new entries sort after the other
-//     members' cursors.
+//   - "class" is one byte that tells whether the request was fast or slow (see durationClasses).
+//   - "sequence" numbers the outbox entries. It is roughly the Unix time in nanoseconds, so that the numbers keep
+//     rising after a member loses its log.
 //
 // The layout is part of the file format, and should not be changed.
 //

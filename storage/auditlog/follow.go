@@ -23,8 +23,9 @@ const (
 
 var errBadCursor = errors.New("auditlog: another member sent a malformed cursor")
 
-// Outbox lets other members copy the requests that kube-apiserver reported directly to this one. It returns the cursor
-// for the next call, followed by the requests after the given cursor.
+// Outbox returns a page of the audited requests that this member has received from kube-apiserver, so that another
+// member can copy them. The page starts after cursor. The first 8 bytes of the result are the cursor for the next page,
+// and the rest are the requests.
 func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 	if len(cursor) != cursorLen {
 		return nil, errBadCursor
@@ -63,8 +64,8 @@ func (l *Log) runFollower(ctx context.Context) {
 		case <-ticker.C():
 		}
 		for _, member := range l.cfg.Peers() {
-			// A member without an audit log returns an error. After any error the next poll retries from the
-			// same cursor.
+			// Errors are only logged, because the next poll tries again. They are normal if the other member has no
+			// audit log.
 			if err := l.follow(ctx, member); err != nil {
 				l.cfg.Logger.Debug("cannot copy audit events from a member", "member", fmt.Sprintf("%x", member), "error", err)
 			}

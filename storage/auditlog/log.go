@@ -23,8 +23,9 @@ type Config struct {
 	FS  engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Horizon returns the time at which a key's history begins, or a future time if the key has history turned off. The
-	// log drops older requests.
+	// Horizon returns the cutoff time for a key: the log drops the key's requests from before that time. The cutoff is
+	// the start of the key's history. For a key that keeps no history, Horizon returns a future time, so that all
+	// requests are dropped.
 	Horizon func(key []byte) time.Time
 	// CatchUp is how long an audit event that this member has received stays available for other members to copy (see
 	// [Log.Outbox]).
@@ -77,7 +78,8 @@ type Log struct {
 	bytesSinceTrim atomic.Int64
 	// floor is a Unix time in minutes. Requests that ended before floor may have been deleted because the log was full.
 	floor atomic.Int64
-	// sequence is the number of the last outbox entry. Once the log is open, only writeQueue uses it.
+	// sequence is the number of the newest entry that other members can fetch with [Log.Outbox]. It needs no lock,
+	// because only Log.writeQueue uses it after startup.
 	sequence uint64
 
 	closeMu sync.RWMutex // read-locked while db is in use; guards closed
@@ -237,7 +239,8 @@ func (l *Log) writeQueue() {
 	}
 }
 
-// commit writes rows in one synced batch. key and value form one more row: an outbox entry or a cursor.
+// commit atomically writes the given rows and one extra key-value pair, and syncs them to disk. Callers use the extra
+// pair for bookkeeping, for example to record how far they have copied another member's log.
 func (l *Log) commit(rows []row, key, value []byte) error {
 	err := l.do(func() error {
 		if left, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && left < minFreeBytes {
@@ -259,7 +262,8 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 	return err
 }
 
-// Find returns the requests for key that overlap [from, to]. It returns nothing if some of them may have been deleted.
+// Find returns the requests for key that were running at any time in the interval [from, to]. If the log no longer
+// reaches back to the start of the interval, Find returns nil instead of an incomplete list.
 func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 	resource := l.cfg.Prefix.ResourcePath([]byte(key))
 	if resource == nil || from.Before(l.cfg.Horizon([]byte(key))) {

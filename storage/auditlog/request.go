@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Verb is the kind of a write request to kube-apiserver. [Remove] and [Finalize] are not Kubernetes verbs.
+// Verb is the kind of a write request to kube-apiserver.
 type Verb string
 
 // The values of Verb. They are part of the file format.
@@ -42,8 +42,8 @@ type Request struct {
 	// Revision and UID identify the object in the response. They are zero if unknown.
 	Revision int64  `json:"rev,omitempty"`
 	UID      string `json:"uid,omitempty"`
-	// Wrote is set if this request certainly created Revision. A nonzero Revision is no proof, because an update that
-	// changes nothing returns an earlier writer's revision.
+	// Wrote is set if this request is known to have made the change at Revision. By contrast, a no-op update merely
+	// reports the revision of someone else's earlier change.
 	Wrote bool `json:"wrote,omitempty"`
 	// HadBodies is set if the audit event included the request and response bodies.
 	HadBodies bool `json:"bodies,omitempty"`
@@ -64,8 +64,11 @@ const (
 	tableRequests = 'r'
 )
 
-// durationClasses groups requests by their maximum duration, to keep Find's scans short. Rows are sorted by end time,
-// so Find must scan past its interval by each class's maximum.
+// durationClasses divides requests into fast ones (up to 2 seconds) and slow ones (up to 2 minutes). Each class is
+// stored separately, sorted by end time.
+//
+// This speeds up searches. To find the fast requests that were running at 10:00:00, Find needs to scan only the end
+// times up to 10:00:02.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.

@@ -62,8 +62,9 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before floor or [Config.Horizon]. It returns a lower bound on the
-// remaining end times. floor and oldest are Unix times in minutes.
+// deleteBefore deletes the requests that ended before the time floor. It also deletes the requests that have expired
+// according to [Config.Horizon]. All remaining requests ended at or after the returned time. Both times are in minutes
+// since 1970.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {
@@ -96,7 +97,8 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// Sequence numbers serve as timestamps, but the clock has gone back. Keep a fixed number of entries instead.
+		// An entry's sequence number is its creation time. The newest entry is dated in the future, so the clock was
+		// set back and ages are unreliable. Trim by number of entries instead of by age.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

@@ -60,8 +60,8 @@ func (st *State) Buckets() (map[string]map[string][]byte, error) {
 	}, nil
 }
 
-// FromBuckets converts etcd's buckets to rows, in order. It returns none if auth was never configured. The rows include
-// no signing secret; the first login creates one.
+// FromBuckets converts the auth data in etcd's bbolt buckets to rows of our auth table, in a fixed order. It returns no
+// rows if auth was never configured. The secret for signing tokens is created later, at the first login.
 func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 	users, roles := buckets[bucketUsers], buckets[bucketRoles]
 	m := metaRow{Revision: firstRevision}

@@ -24,7 +24,7 @@ type TokenConfig struct {
 	// SimpleTTL is how long an unused simple token stays valid. If it is not positive,
 	// DefaultTokenTTL applies.
 	SimpleTTL time.Duration
-	// ReadFile reads the keys that Spec names.
+	// ReadFile reads the files given in the pub-key and priv-key options.
 	ReadFile func(name string) ([]byte, error)
 	// Clock decides when JSON web tokens expire.
 	Clock clock.Clock
@@ -70,8 +70,10 @@ func ParseTokenSpec(spec string) (kind string, options map[string]string, err er
 	return "", nil, fmt.Errorf("%w: unknown kind of token %q", errOptions, kind)
 }
 
-// jwts issues and verifies JSON web tokens, which carry a user name and the auth revision at login. A token with an
-// outdated revision loses access to keys, but passes Verify and [State.CheckAdmin] until it expires.
+// jwts issues and verifies JSON web tokens. A token holds the user's name and the auth revision at login.
+//
+// Any change of users or roles raises the auth revision. Older tokens then can no longer read or write keys. They
+// remain valid for admin requests until they expire.
 type jwts struct {
 	method  jwt.SigningMethod
 	private any // nil if this server only verifies tokens

@@ -37,7 +37,8 @@ func (p *Permission) isValid() bool {
 func grant(permissions []Permission, p Permission) []Permission {
 	i := sort.Search(len(permissions), func(i int) bool { return bytes.Compare(permissions[i].Key, p.Key) >= 0 })
 	with := slices.Clone(permissions)
-	// Like etcd, look for the same range only in the first permission that starts at p.Key.
+	// If p's key range already has a permission, just update its type. Several permissions can start at p.Key, but etcd
+	// checks only the first, so we do the same.
 	if i < len(with) && bytes.Equal(with[i].Key, p.Key) && bytes.Equal(with[i].End, p.End) {
 		with[i].Type = p.Type
 		return with
@@ -79,7 +80,7 @@ func (s spans) merge() spans {
 	return merged
 }
 
-// endsBefore reports whether s ends before the given key, with a gap between s.end and that key.
+// endsBefore reports whether s.end is strictly less than key. It returns false for an unbounded span.
 func (s span) endsBefore(key []byte) bool { return s.end != nil && bytes.Compare(s.end, key) < 0 }
 
 // contain reports whether s covers [key, end). If end is omitted or the range is empty, only key is checked.

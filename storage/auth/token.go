@@ -22,8 +22,8 @@ type Tokens interface {
 
 // Members provides the clocks and signing keys of the cluster's members.
 type Members interface {
-	// TimeOf returns the time on a member's clock, or false if it is unknown. The local time is always known. No
-	// member's clock ever jumps.
+	// TimeOf returns the current time on the given member's clock, or false if that time is unknown. It always succeeds
+	// for the local member. The returned times must advance steadily, without jumps.
 	TimeOf(member uint64) (time.Time, bool)
 	// TokenKeys returns a member's recent signing keys, newest first, or nil if they are unknown. The local member's
 	// keys are always known. Keys exist only in memory, and are rotated.
@@ -48,21 +48,22 @@ type noTokens struct{}
 func (noTokens) Issue(*State, string) (string, error)   { return "", ErrAuthFailed }
 func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, false }
 
-// simpleTokens issues and verifies signed tokens. Each member signs with its own key and announces it to the others, so
-// a login needs no write. Signatures also depend on a secret in the auth table, so disabling authentication invalidates
-// all tokens.
+// simpleTokens implements --auth-token=simple. Tokens are signed instead of stored, so a login needs no write.
 //
-// As in etcd, a token expires one TTL after its last use, and a restarted member refuses its earlier tokens. A member
-// knows only of the uses that it has seen, so it may refuse a token that is active elsewhere. The client then logs in
-// again.
+// A signature depends on two values: the issuing member's key, which that member sends to the others, and a secret in
+// the auth table. Disabling authentication deletes the secret, and so invalidates all tokens.
 //
-// While the cluster may contain an older release, tokens are signed with the secret alone (versionShared). That is
-// weaker, because the secret is in every backup.
+// As in etcd, a token expires one TTL after its last use, and a member refuses the tokens that it issued before a
+// restart. Each member tracks the last use separately, so a token can expire on one member while it is in use on
+// another. The client then logs in again.
+//
+// Older releases do not support per-member keys. Until all members are upgraded, tokens are signed with the secret
+// alone. This is weaker, because every backup contains the secret.
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
-	// lastSharedAt is when this process last saw the cluster use versionShared, in Unix nanoseconds, or 0. Such tokens
-	// are accepted for one more TTL.
+	// lastSharedAt is the last time that the cluster was seen using the old token format (versionShared), in Unix
+	// nanoseconds, or 0 if never. Tokens in the old format are accepted until one TTL after this time.
 	lastSharedAt atomic.Int64
 	// member is this member's ID. processID is chosen at random on each start. Every issued token contains both.
 	member, processID uint64
@@ -82,17 +83,19 @@ type seenToken struct {
 	lastUsed atomic.Int64
 }
 
-// The format of a token, before base64. It is part of the protocol between members:
+// A token is the base64 encoding of the following fields. This format is part of the protocol between members.
 //
-//	version    uint8    versionShared (1) or versionOwn (2)
-//	member     uint64   the issuer
-//	processID  uint64   the ID of the issuer's process
-//	serial     uint64   a counter in that process
-//	issued     int64    Unix seconds on the issuer's clock
-//	since      uint64   the auth revision at which the user's password was set (User.Since)
-//	user       bytes
-//	signature  32 bytes version 1: HMAC-SHA256(the auth table's secret, the bytes above)
-//	                    version 2: HMAC-SHA256(the issuer's key, the bytes above + the secret)
+//	version    uint8    versionShared or versionOwn
+//	member     uint64   the ID of the member that issued the token
+//	processID  uint64   a random number that this member chose at startup
+//	serial     uint64   counts the tokens issued since that startup
+//	issued     int64    the time of issue, in Unix seconds on that member's clock
+//	since      uint64   the auth revision at which the user's password was set
+//	user       bytes    the user's name
+//	signature  32 bytes HMAC-SHA256 of the fields above
+//
+// With versionShared, the HMAC key is the cluster-wide secret in the auth table. With versionOwn, it is the issuing
+// member's own key, and the secret is appended to the signed data.
 const (
 	versionShared  = 1
 	versionOwn     = 2

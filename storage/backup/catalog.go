@@ -25,7 +25,8 @@ type Catalog struct {
 	Backups []*Manifest
 	// Damaged maps the ID of each damaged manifest to its error.
 	Damaged map[string]error
-	// Lines is sorted by each line's newest backup, oldest first.
+	// Lines groups the backups and segments by [Line]. The lines are ordered by when they were last backed up, with the
+	// most recent at the end.
 	Lines []*Line
 
 	repository *Repository
@@ -125,8 +126,8 @@ func (l *Line) Spans() (spans []Span) {
 		if s.segment != nil {
 			begins = s.segment.After
 		}
-		// Merge the spans that s touches. For example, a segment with revisions 11 to 25 joins the backups at 10 and
-		// 20.
+		// Find the spans that overlap or adjoin the revisions of s, and merge them into one. For example, backups at
+		// revisions 10 and 20 start as two spans. A segment with revisions 11 to 25 turns them into one span, 10 to 25.
 		first := len(spans)
 		for first > 0 && spans[first-1].To.Revision >= begins {
 			first--
@@ -147,8 +148,8 @@ func (l *Line) Spans() (spans []Span) {
 	return spans
 }
 
-// Hole is a range of missing revisions after a [Span], which makes later segments unrestorable. It appears if a segment
-// is lost, or if changes are compacted before they are backed up.
+// Hole describes revisions that are missing from the repository, because a segment was lost or because they were
+// compacted before being backed up. A restore cannot replay changes past a hole.
 type Hole struct {
 	// From is the last restorable point before the missing revisions.
 	From Point
@@ -156,7 +157,8 @@ type Hole struct {
 	To Point
 	// Next is the first [Segment] after the missing revisions.
 	Next Segment
-	// Bridged is true if a later backup of the [Line] ends the hole. Restores are possible again from that backup on.
+	// Bridged is true if the same [Line] has a backup from after the missing revisions. Restores to later points can
+	// start from that backup.
 	Bridged bool
 }
 
@@ -169,7 +171,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Ignore the segments that reach the next backup. Prune may have left a deliberate gap before them.
+		// Consider only the segments that end before the next backup's revision. The remaining segments can be restored
+		// from that backup, so a gap before them is harmless. Prune routinely leaves such gaps.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

@@ -22,17 +22,19 @@ import (
 //	kind  payload (numbers are varints; a string is its length and its bytes)
 //	'h'   ChangesHead, as JSON
 //	'l'   a lease: ID, TTL or RevokedTTL, remaining TTL
-//	'n'   a table of records: name, version
+//	'n'   a table of cluster data, such as users or alarms: name, version
 //	'r'   a row of that table: key, value
-//	't'   a moment: revision, milliseconds since 1970
-//	'k'   a kept version: main revision as a delta, sub revision
-//	'v'   a version: main revision as a delta, sub revision, create revision, version,
+//	't'   the time of a revision: revision, milliseconds since 1970
+//	'k'   an old key version that a restore must keep: main revision, sub revision
+//	'v'   a new key version: main revision, sub revision, create revision, version,
 //	      lease, the lease's TTL or RevokedTTL, key; the rest is the value. A tombstone has version 0.
 //	'e'   the end: CRC-32C of all earlier records
 //
-// 'k' records occur only if a compaction has removed some of the changes (see ChangesHead.Gap). They list the versions
-// at or below ChangesHead.After that still exist. RevokedTTL marks a lease that no longer exists. A delta is the
-// difference from the main revision of the previous 'k' or 'v' record.
+// RevokedTTL marks a lease that no longer exists. A main revision is stored as the difference from that of the previous
+// 'k' or 'v' record.
+//
+// 'k' records occur only if some changes were compacted before they were backed up. Deletions may then be lost. So the
+// set lists all surviving versions up to ChangesHead.After, and a restore deletes the other old versions.
 //
 // Records appear in the order in which their kinds are listed above. This layout is part of the file format and of the
 // protocol, and should not be changed.
@@ -56,8 +58,11 @@ type ChangesHead struct {
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
-	// Gap is set if a compaction has removed some of the changes, so that only To can be restored. Deletions may be
-	// missing, so the set lists the older versions that still exist, and a restore deletes the rest.
+	// Gap is set if the change set is incomplete, because some changes were compacted before they were backed up. Such
+	// a set can restore only its final revision.
+	//
+	// The lost changes may include deletions. To make up for them, the set lists every older key version that the
+	// member still has. A restore deletes the older versions that are not on this list.
 	Gap bool `json:"gap,omitempty"`
 	// AllLeases is set if State.Leases lists all leases, because the member does not know which ones changed.
 	AllLeases bool `json:"all_leases,omitempty"`
@@ -70,8 +75,8 @@ const RevokedTTL = -1
 
 // State holds a store's unversioned data: leases, users, roles and alarms.
 type State struct {
-	// Leases holds a lease's new state for each grant, checkpoint and revocation, in order. If ChangesHead.AllLeases is
-	// set, it lists all leases instead.
+	// Leases lists the changes to leases, in order. Each element is a lease as it was after one change, such as a grant
+	// or a revocation. If ChangesHead.AllLeases is set, the slice lists all existing leases instead.
 	Leases []mvcc.Lease
 	// Tables holds all users, roles and alarms.
 	Tables []mvcc.Table
@@ -135,7 +140,8 @@ func (w *ChangesWriter) state(s *State) {
 	}
 }
 
-// AddKept records that the version at rev predates the change set and still exists; see [ChangesHead.Gap].
+// AddKept tells a restore to keep the key version written at rev, a revision from before this change set. It is used
+// for incomplete change sets, where a restore deletes all other old versions (see [ChangesHead.Gap]).
 //
 // REQUIRES: the calls are in revision order.
 func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {

@@ -31,8 +31,8 @@ type Creation struct {
 	lock Lock
 	// stored maps the name of each file under the repository's files/ directory to its size.
 	stored map[string]int64
-	// generations maps the checksums of the previous backup's files to their [File.Generation], so that they can be
-	// reused.
+	// generations lets the new backup find and reuse the previous backup's files. It maps each file's checksum to the
+	// suffix of the file's stored name ([File.Generation]).
 	generations map[Sum]string
 	// next is the manifest of the backup that is being created.
 	next Manifest
@@ -67,28 +67,30 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		// A directory needs no generation, because its locks never expire. Also, older releases cannot read
-		// generations.
+		// A generation is a file name suffix that protects new files from Prune when a lock expires. Locks in this
+		// store never expire, so omit the suffix. This also keeps the backup readable by older releases.
 		return ""
 	case ok:
 		return generation
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// No manifest lists the new file yet, but Prune spares this generation.
+	// Label a new file with the ID of the newest finished backup. The label tells Prune that the file may belong to a
+	// backup in progress, and must be kept.
 	return c.Previous.ID
 }
 
 // Close releases the lock.
 func (c *Creation) Close() error { return c.lock.Close() }
 
-// Newest returns the newest backup whose manifest is intact, or nil. In a bucket, it fails if a manifest is listed but
-// cannot be found.
+// Newest returns the newest backup whose manifest is intact, or nil. It returns an error if an S3 bucket lists a
+// manifest but then answers "not found" for it.
 func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	ids, err := r.IDs(ctx)
 	for _, id := range slices.Backward(ids) {
-		// In a bucket, a missing manifest is an error. Reusing an older backup's files is unsafe: a Prune whose lock
-		// has expired might still delete them.
+		// Skip a damaged or missing manifest, and try the next older backup. Exception: if the store's locks can
+		// expire, report a missing manifest as an error. In such a store a Prune may be deleting the older backups
+		// right now, so the caller must not reuse their files.
 		if m, err := r.Manifest(ctx, id); !isDamage(err) && (!errors.Is(err, fs.ErrNotExist) || r.store.LocksExpire()) {
 			return m, err
 		}
@@ -108,8 +110,8 @@ func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) 
 	return sizes, nil
 }
 
-// has reports whether f is stored with the expected size. A file of the wrong size is written again, which also repairs
-// the older backups that share it.
+// has reports whether the repository contains f with the expected size. A file of the wrong size counts as missing, so
+// that the new backup replaces the damaged copy.
 func (c *Creation) has(f File) bool {
 	size, ok := c.stored[f.object()]
 	if c.key != nil {
@@ -190,8 +192,8 @@ func (w *summedWriter) sum() Sum { return Sum(w.hash.Sum(nil)) }
 // maxIncrements limits the number of incremental backups on top of one full backup.
 const maxIncrements = 500
 
-// CanExtend reports whether the new backup may be incremental: c.Previous is complete, and a restore would not be much
-// slower than from a full backup.
+// CanExtend reports whether the new backup can be an incremental backup on top of c.Previous. All files of c.Previous
+// must exist, and its increments must be few and small enough for a fast restore.
 func (c *Creation) CanExtend() bool {
 	p := c.Previous
 	return p != nil && p.Line != "" && len(p.Increments) < maxIncrements && sizeOf(p.Increments) < sizeOf(p.Files) &&
@@ -201,7 +203,8 @@ func (c *Creation) CanExtend() bool {
 // WriteIncrement stores a change set that continues c.Previous.
 // REQUIRES: CanExtend returns true.
 func (c *Creation) WriteIncrement(ctx context.Context, changes io.Reader) error {
-	// The name is random, because the checksum is not known until the file of changes is written.
+	// Other backup files are named after their checksum. This file is streamed, so its checksum is not known yet. Give
+	// it a random name.
 	f := File{Name: incrementPrefix + strings.ToLower(rand.Text())}
 	f.Generation = c.generationOf(f)
 	w, err := c.putChanges(ctx, f.object(), changes)
@@ -242,8 +245,9 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	return c.checkAfterLockLoss(ctx, m)
 }
 
-// checkAfterLockLoss fails if a concurrent Prune has removed one of m's files, or still could. It is called if the lock
-// expired while m was being written.
+// checkAfterLockLoss checks that the new backup m is safe after the repository lock expired while its manifest was
+// being written. Without the lock, a Prune may have started. The check returns an error if m's files have been deleted
+// or are at risk of deletion.
 func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	switch err := c.checkStored(ctx, m); {
 	case errors.Is(err, errRemoved):
@@ -251,7 +255,8 @@ func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// Fail if another process has added a backup. A running Prune might then delete c.Previous's files, which m shares.
+	// Fail if another process has added a backup since c.Previous. m reuses files of c.Previous, and those files are
+	// safe from a concurrent Prune only while c.Previous is the newest backup that the Prune sees.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()
@@ -261,7 +266,7 @@ func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 
 var errRemoved = errors.New("a file of the new backup was removed from the repository")
 
-// checkStored returns errRemoved if a file of m is missing. A Prune may have removed it if the lock has expired.
+// checkStored checks that all files of the backup m are in the repository. It returns errRemoved if any is missing.
 func (c *Creation) checkStored(ctx context.Context, m *Manifest) (err error) {
 	if c.stored, err = c.storedFiles(ctx); err != nil {
 		return err

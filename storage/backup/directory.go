@@ -28,8 +28,8 @@ const (
 const (
 	dirMode       = 0o700
 	writeCategory = "pebbledash-backup"
-	// segmentTemp is the name prefix of a segment's temporary file. Segment writers take no lock, so Clean spares these
-	// files for segmentTempLife.
+	// segmentTemp is the name prefix of the temporary file to which a segment is written. Clean deletes such a file
+	// only when it is older than segmentTempLife, because another process may be writing it without a lock.
 	segmentTemp     = "segment-"
 	segmentTempLife = time.Hour
 )
@@ -61,8 +61,9 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		}
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
-			// Stat may be wrong, so list manifests and REPOSITORY anyway. Otherwise Prune could delete a backup's
-			// files, or a writer could overwrite REPOSITORY.
+			// The file was listed, but Stat cannot find it. Either it was just deleted, or the file system is
+			// unreliable. To be safe, report manifests and the REPOSITORY file as present. If a manifest is overlooked,
+			// Prune deletes that backup's files. If REPOSITORY is overlooked, a writer overwrites it.
 			if dir == backupsName || name == labelName {
 				err = fn(name, 0)
 			}
@@ -155,8 +156,8 @@ func (u *fileUpload) Abort() {
 }
 
 func (d *directory) Remove(_ context.Context, names []string) error {
-	// A killed Prune may have removed a manifest without syncing. Sync now, or a power failure could bring the manifest
-	// back without its files.
+	// Sync the manifests' directory first, in case an earlier Prune deleted a manifest and crashed before syncing.
+	// Otherwise a power failure could bring that manifest back after we have deleted its backup's files.
 	if err := engine.SyncDir(d.fs, d.path(backupsName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -191,7 +192,8 @@ func (d *directory) Clean(context.Context) error {
 			return err
 		}
 	}
-	// A killed writer may have left a directory unsynced. Sync it before the next backup reuses its files.
+	// Sync all directories of backup files. A crashed backup may have added files without making them durable, and the
+	// next backup may reuse those files.
 	dirs, err := d.fs.List(d.path(filesName))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -13,7 +13,9 @@
 //   - A line is one unbroken sequence of a cluster's revisions. Restoring or replacing the cluster begins a new line.
 //     Backups and segments combine only within a line. A member checks a [Mark] to confirm that its revisions continue
 //     a line.
-//   - A generation is a suffix of a file's name in a bucket. It keeps Prune from deleting the files of a backup in
+//   - A manifest is the file that describes one backup and lists its files.
+//   - Pruning ([Repository.Prune]) deletes old backups, and the files that no manifest lists.
+//   - A generation is a suffix of a file's name in a bucket. It lets Prune recognize and keep the files of a backup in
 //     progress: see [File.Generation].
 //
 // A restore takes the newest backup before the moment, and applies the segments up to the moment.
@@ -22,7 +24,7 @@
 //
 //	repository.go           opening of a repository, and access to its objects
 //	store.go, directory.go  the Store interface, and its implementation in a directory
-//	encryption.go           encryption of objects with age
+//	encryption.go           encryption of objects, using the library filippo.io/age
 //	manifest.go             the manifest, which describes a backup and its files
 //	create.go               creation of full and incremental backups
 //	changes*.go             format, writer and reader of change sets
@@ -46,8 +48,8 @@
 //	lock, create.lock, tmp/ in a directory: locks, and objects that are being written
 //	locks/                  in a bucket: locks
 //
-// With a [Key], everything in backups/, files/ and changes/ is an age file. The layout is a file format, and should not
-// be changed.
+// If the repository has a [Key], everything in backups/, files/ and changes/ is encrypted. The layout is a file format,
+// and should not be changed.
 //
 // # Invariants
 //
@@ -56,13 +58,11 @@
 //  2. A manifest exists only if all its files do. A backup writes its manifest last. Only Prune removes
 //     files, and it removes manifests first. A backup that has lost its lock removes its own manifest if
 //     files are missing.
-//  3. Prune does not start while a Creation holds a lock. The new backup has no manifest yet, so its files would look
-//     unused. In a bucket, the lock of a frozen Prune can expire, and a backup can then start. Prune spares that
-//     backup's files too: see [Repository.Prune].
-//  4. Segments need no lock. The segments of two writers overlap, and a restore skips duplicate changes.
-//  5. Retention does not read the clock, so a clock jump cannot expire all backups (nextSteadyTime).
-//  6. A location that holds objects with unrelated names cannot become a repository, because Clean and Prune could
-//     delete them.
+//  3. Prune never deletes the files of a backup in progress. A lock keeps the two from running at the same time. In a
+//     bucket, Prune's lock can expire, so generations protect these files as well.
+//  4. Segments need no lock. If two processes store the same changes, a restore skips the duplicates.
+//  5. A backup's age is measured against the newest backup, not the clock. So a clock jump cannot expire all backups.
+//  6. A repository cannot be created in a place that holds unrelated files, because they could be deleted as garbage.
 //
-// A Repository is safe for concurrent use. A Creation or a Restore is not.
+// A [Repository] is safe for concurrent use. A backup in progress ([Creation]) or a [Restore] is not.
 package backup

@@ -20,8 +20,8 @@ import (
 const (
 	// basicFormat is the only format that older releases accept.
 	basicFormat = 1
-	// extendedFormat adds Manifest.Increments and File.Generation. Older releases must refuse it, or they would prune
-	// its files.
+	// extendedFormat adds the fields Manifest.Increments and File.Generation. The new number makes older releases
+	// reject the manifest. Otherwise they would ignore these fields, and delete the backup's files as unused.
 	extendedFormat = 2
 )
 
@@ -52,9 +52,11 @@ type Manifest struct {
 	// Files are the files of a Pebble checkpoint, sorted by name.
 	Files []File `json:"files"`
 
-	// Line names the backup's [Line]. Older releases omit Line, Mark and MemberTime.
+	// Line is the name of the unbroken sequence of revisions to which the backup belongs. This field and the next two
+	// are empty in manifests written by older releases.
 	Line string `json:"line,omitempty"`
-	// Mark identifies the backup's revision unambiguously, even if the cluster has reused revision numbers; see [Mark].
+	// Mark is the backup's revision together with a checksum. The number alone is ambiguous, because a restored cluster
+	// reuses revision numbers.
 	Mark Mark `json:"mark,omitzero"`
 	// MemberTime is the time on the member's clock at the backup's revision.
 	MemberTime time.Time `json:"member_time,omitzero"`
@@ -62,7 +64,8 @@ type Manifest struct {
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 	// Hash is the member's HashKV at Revision, or nil.
 	Hash *Hash `json:"hash,omitempty"`
-	// SteadyTime is like Time, but with jumps of the clock removed. See nextSteadyTime.
+	// SteadyTime is when the backup was added, corrected for clock jumps and long pauses between backups. Retention
+	// rules use it to compute the backup's age.
 	SteadyTime time.Time `json:"steady_time,omitzero"`
 	// Interval is the time since the previous backup.
 	Interval time.Duration `json:"interval,omitempty"`
@@ -126,10 +129,11 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is the ID of the backup that was newest when the file was written, or firstGeneration. In a bucket, it
-	// ends the file's name. In a directory, it is "".
+	// Generation is a suffix of the file's stored name, which protects a backup in progress from [Repository.Prune]. It
+	// is the ID of the newest finished backup at the time of the upload, or firstGeneration if there was none. Prune
+	// keeps all files whose suffix is the newest backup's ID.
 	//
-	// [Repository.Prune] spares files of the current generation, because a backup in progress may need them.
+	// Only S3 buckets need this protection, because their locks can expire. In a local directory, Generation is empty.
 	Generation string `json:"generation,omitempty"`
 }
 

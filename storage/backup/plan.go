@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// Latest is a special backup ID that selects the newest state. All backups must be from the same cluster.
+// Latest can be given in place of a backup ID to restore the newest state. It is refused if the repository holds
+// backups of more than one cluster.
 const Latest = "latest"
 
 // Plan lists the backup and the [Segment] files that restore a cluster to a given [Point].
@@ -76,8 +77,8 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 	return nil, fmt.Errorf("repository %s has no backup line named %q; run \"pebbledash backup list\" to see the names", c.repository, name)
 }
 
-// Newest returns the plan for the latest state of the named line, or of all lines if line is empty. It fails if a
-// [Hole] makes that state unreachable.
+// Newest returns the plan that restores the most recent state in the repository. A non-empty line argument limits the
+// search to the [Line] of that name. Newest fails if changes that the restore needs are missing.
 func (c *Catalog) Newest(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
 		return nil, fmt.Errorf("cannot restore the latest state, because the newest backup is unreadable: %w; "+
@@ -97,8 +98,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the end of the line with the newest data. That is the last line, unless it came from a lagging
-// member.
+// newestEnd finds the line with the most recent data, and returns that line's last point. It normally picks the line
+// that was backed up last. It skips a line whose backup was taken from a member with outdated data.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -113,7 +114,8 @@ type lineEnd struct {
 	Point
 	// plan is the [Plan] for the newest restorable revision of the [Line].
 	plan *Plan
-	// hole is set if missing changes make the end unrestorable. plan then stops before the hole.
+	// hole describes the missing revisions that prevent a restore up to the line's newest point. It is nil if that
+	// point can be restored.
 	hole *Hole
 }
 
@@ -127,12 +129,14 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e came from a lagging member, and so has older data than other.
+// isBehind reports whether the receiver holds older data than the argument, despite being backed up later. This happens
+// when a backup is taken from a member that lags behind its cluster.
 //
-// REQUIRES: e's line has a more recent backup than other's.
+// REQUIRES: the receiver's line was backed up more recently than the argument's line.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// Compare the times too, because a restored cluster also has a lower revision. Ignore the time of an Unconfirmed
-	// backup, whose data may be stale.
+	// A lower revision alone does not prove that e is outdated: the cluster may have been restored to an earlier
+	// revision. So require a second sign. Either e has an earlier timestamp, or e's only data is a backup that is
+	// flagged as possibly stale.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -181,7 +185,8 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 					found, before = &span, i
 				}
 			case s.Time.Equal(at.Time) || s.Time.Before(at.Time) && at.Time.Before(next.Time):
-				// After a clock jump, several pairs of steps can enclose the time. The narrowest is the most precise.
+				// The requested time lies in the interval from s.Time to next.Time. If the clock has jumped, several
+				// such intervals can match. Pick the shortest, because it is the most precise.
 				if (found == nil || w.Abs() <= width) && !span.jumpsOver(i, at.Time) {
 					found, before, width = &span, i, w.Abs()
 				}
@@ -201,7 +206,8 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the time between two steps above which [Span.jumpsOver] suspects a clock jump.
+// minJump is the threshold for suspecting a clock jump. Consecutive backups or segments are checked for a jump only if
+// their timestamps are more than minJump apart.
 const minJump = time.Minute
 
 // jumpsOver reports whether the member's clock was set forward between span.steps[i] and the next step, and so skipped
@@ -211,8 +217,9 @@ func (span *Span) jumpsOver(i int, t time.Time) bool {
 	if from.Equal(t) || to.Sub(from) <= minJump {
 		return false
 	}
-	// Tell a clock jump from a pause: only a jump leaves steps out of time order. For example, the times 10:00, 15:00,
-	// 10:05 show a jump over 10:07.
+	// A long gap between two timestamps is either a real pause or a clock jump. To decide, look at the earlier and
+	// later timestamps. For example, in the sequence 10:00, 15:00, 10:05, the last value shows that the clock had
+	// jumped to 15:00 and was then corrected.
 	return slices.ContainsFunc(span.steps[:i], func(s step) bool { return s.Time.After(t) && s.Time.Before(to) }) ||
 		slices.ContainsFunc(span.steps[i+2:], func(s step) bool { return s.Time.After(from) && s.Time.Before(t) })
 }
@@ -238,7 +245,8 @@ func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time
 	return rev, err
 }
 
-// segmentAfter returns the first [Segment] that contains revision span.steps[i].Revision+1, or nil if there is none.
+// segmentAfter returns the segment with which a restore can continue from span.steps[i]: the first segment that
+// contains the next revision. It returns nil if there is none.
 func (span *Span) segmentAfter(i int) *Segment {
 	rev := span.steps[i].Revision
 	for _, s := range span.steps[i+1:] {
@@ -251,7 +259,8 @@ func (span *Span) segmentAfter(i int) *Segment {
 
 // plan returns the [Plan] that restores revision rev.
 //
-// REQUIRES: span.steps[last].Revision <= rev. If another step follows, rev <= span.steps[last+1].Revision.
+// span.steps lists the backups and segments in revision order. The argument last is the index of the final element to
+// apply in full. rev must lie between the revisions of that element and the next, inclusive.
 func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	first := last
 	for span.steps[first].backup == nil {
@@ -260,8 +269,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Several writers produce overlapping segments. Skip one that would leave a gap: another has the same
-		// revisions.
+		// Use a segment only if it continues from the revision reached so far. Skipping a segment loses nothing: a
+		// longer segment, written by another backup process, covers the same revisions.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}

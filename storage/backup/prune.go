@@ -18,19 +18,21 @@ type Pruned struct {
 	Bytes int64
 }
 
-// Prune removes the backups that the rule does not keep, and then the files and segments that no backup needs. If it is
-// interrupted, the next Prune completes the work.
+// Prune removes the backups that the rule does not keep. It then removes the files and segments that are no longer
+// needed. If it is interrupted, the next Prune completes the work.
 //
-// Prune never damages a backup that is added meanwhile, even if Prune freezes and its lock on a bucket expires.
+// It is safe to run Prune while other processes create backups. This holds even if Prune's lock expires midway.
 func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err error) {
 	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || rule.Within < 0 || rule == (Retention{}) {
 		return p, errors.New("the --keep flags must not be negative, and at least one must be positive")
 	}
-	// Another process can add a backup if the lock expires. That backup is safe, whatever the clocks show:
+	// If this process stalls, its lock can expire and another process can add a backup. Prune never deletes the files
+	// of that new backup:
 	//
-	//  1. It began after our listing, or listAndLock would have failed.
-	//  2. It may reuse the files of the newest listed backup, which Prune keeps.
-	//  3. Its own files have a recent [File.Generation], so Prune keeps them too.
+	//  1. Prune deletes only files that it listed before taking the lock. The new backup begins after that listing.
+	//  2. The new backup may reuse files of the newest existing backup. Prune always keeps that backup.
+	//  3. The new backup's other files have the newest existing backup's ID in their names ([File.Generation]).
+	//     Prune always keeps such files.
 	//
 	// See TestFrozenPrune.
 	c, unneeded, lock, err := r.listAndLock(ctx)
@@ -110,12 +112,14 @@ func (c *Catalog) isCurrent(name string) bool {
 // checkPrunable returns an error if a Prune might remove something that is needed.
 func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	if c.vanishedErr != nil {
-		// A listed manifest was not found. It may still exist, and then its files are needed.
+		// A manifest appeared in the listing, but reading it returned "not found". The failure may be temporary, so
+		// stop rather than delete that backup's files as unused.
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// An unreadable backup may only need another key or a newer release. Refuse to prune if the rule might keep it.
-		// Any time-based rule might, because the backup's age is unknown.
+		// Refuse to prune if the rule might keep a backup whose manifest we cannot read. That backup may be intact, for
+		// example if it uses a different encryption key or a newer format. Its age is unknown, so assume that every
+		// time-based rule keeps it.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
@@ -134,12 +138,14 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the segments that Prune may remove. needsSegments is the result of [Retention.keeps].
+// unneededSegments returns the segments that Prune may remove. needsSegments[id] is true if the segments that follow
+// the backup with that ID must be kept.
 func (c *Catalog) unneededSegments(needsSegments map[string]bool) []Segment {
-	// Even a future backup cannot use the orphans: a restore replays only segments newer than its backup.
+	// Start with the segments whose line has no backup left. They are useless, because a segment can be restored only
+	// on top of an earlier backup.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
-		// Keep only the segments after the oldest backup that needs them.
+		// Find the oldest backup that is marked in needsSegments. The segments before that backup can be removed.
 		first := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return needsSegments[m.ID] })
 		for _, s := range l.Segments {
 			if first < 0 || s.To < l.Backups[first].Revision || s.To == l.Backups[first].Revision && s.Time.Before(l.Backups[first].Point().Time) {

@@ -162,7 +162,8 @@ func (r *Repository) checkLabel(content []byte) error {
 // LocksName is the directory of the locks in a bucket. It is part of the file format.
 const LocksName = "locks"
 
-// ownNamesPattern matches the names of the objects that a writer of any release creates, except those of segments.
+// ownNamesPattern returns a pattern for the file names that Pebbledash itself creates in a repository, in this or
+// earlier releases. The pattern does not cover segments; use parseSegment for those.
 func ownNamesPattern() *regexp.Regexp {
 	const (
 		random     = `[A-Z2-7]{26}`        // from rand.Text
@@ -187,7 +188,8 @@ func ownNamesPattern() *regexp.Regexp {
 
 // initialize creates the repository by writing its REPOSITORY file. It fails if the store contains unrelated objects.
 func (r *Repository) initialize(ctx context.Context) error {
-	// Check whole names, because Clean and Prune would delete a user's files in tmp/ and files/.
+	// Check that every existing file has a name that Pebbledash itself could have created. A user's own files must not
+	// end up inside a repository, because Clean and Prune could delete them as garbage.
 	ownNames := ownNamesPattern()
 	hasLabel := false
 	err := r.store.List(ctx, "", func(name string, _ int64) error {
@@ -199,7 +201,8 @@ func (r *Repository) initialize(ctx context.Context) error {
 			"choose an empty directory or prefix", name)}
 	})
 	if hasLabel && err == nil {
-		// The label exists after all. Overwriting it could change the repository's encryption key.
+		// The REPOSITORY file already exists, so read it instead of writing a new one. Overwriting it could change
+		// which encryption key the repository expects.
 		return r.readLabel(ctx)
 	}
 	l := label{Format: plainFormat}
@@ -224,9 +227,9 @@ func (r *Repository) initialize(ctx context.Context) error {
 	return nil
 }
 
-// Lock locks the repository, or returns ErrInUse if another lock conflicts (see [LockPurpose]).
+// Lock locks the repository. It returns ErrInUse if a conflicting lock is held (see [LockPurpose]).
 //
-// NB: in a bucket, a ToRead lock has no effect, so [Repository.Prune] can delete a backup that is being read.
+// NB: S3 repositories ignore read locks. So [Repository.Prune] can delete a backup there while it is being read.
 func (r *Repository) Lock(ctx context.Context, use LockPurpose) (Lock, error) {
 	lock, err := r.store.Lock(ctx, use)
 	if err != nil {

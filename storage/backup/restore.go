@@ -137,7 +137,8 @@ func (rs *Restore) Source(p *Plan) string {
 	if len(p.Segments) == 0 {
 		return fmt.Sprintf("backup %s of member %s", p.Backup.ID, p.Backup.MemberID)
 	}
-	// Use checksums, not segment names: two restores can reach the same state from different segments.
+	// Describe the state by its content: the revision, and checksums of the leases and users. Members that restore the
+	// same state then get the same string, whichever segments they used.
 	users := "of backup " + p.Backup.ID
 	if rs.state != nil {
 		users = fmt.Sprintf("%08x", sumOfTables(rs.state.Tables))
@@ -166,7 +167,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		// Increments are applied whole and in order, so the earlier fallback leases are no longer needed.
+		// The fallback map holds spare copies of leases, in case a key's lease is missing at the end of the restore.
+		// Drop the copies collected so far, because this increment brings all keys and leases up to date.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
@@ -220,8 +222,9 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.addFallback(l)
 	}
-	// A restored or replaced cluster reuses revision numbers. So check that the change set and the restored state agree
-	// on the checksum of from.Revision.
+	// Check that the change set belongs to the same history as the data restored so far. Revision numbers cannot prove
+	// this, because a restored or replaced cluster reuses them. So compare both sides' checksums of revision
+	// from.Revision.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

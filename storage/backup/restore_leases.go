@@ -12,11 +12,9 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback supplies a key's lease if the live map lacks it. It holds the leases that change sets mention or remove.
-	// It is needed when:
-	//   - The restore stops in the middle of a segment.
-	//   - The lease was revoked while the member was producing the last change set.
-	//   - Clock skew made the restore skip the segment with the grant (see [ChangesHead.OrderedAfter]).
+	// fallback holds spare copies of the leases seen during the restore, including leases that were later revoked. A
+	// copy is used if a restored key refers to a lease that is missing from the map above. For example, this happens
+	// if the restore stops in the middle of the segment that grants the lease.
 	fallback map[int64]mvcc.Lease
 }
 

@@ -10,20 +10,25 @@ import (
 type Retention struct {
 	// Last is the number of recent backups to keep. Every point since the oldest of them stays restorable.
 	Last int
-	// Within is the period before the newest backup in which every point stays restorable.
+	// Within keeps the backups and segments of a recent period. For example, 24h allows a restore to any time in the 24
+	// hours before the newest backup.
 	Within time.Duration
 	// Hourly keeps the last backup of each hour, for this many recent hours. Hours without a backup do not count. Daily
 	// and Weekly do the same for days and weeks.
 	Hourly, Daily, Weekly int
 }
 
-// minInterval is the shortest time that nextSteadyTime expects between two unscheduled backups.
+// minInterval applies to backups that follow no schedule. If two backups are at most this far apart, nextSteadyTime
+// trusts the clock. A longer gap may be treated as a clock jump.
 const minInterval = time.Hour
 
-// nextSteadyTime returns the steady time of a backup that is added now, and the time since the previous backup.
+// nextSteadyTime returns the timestamp that retention rules will use for a new backup ([Manifest.SteadyTime]). It also
+// returns the time elapsed since the previous backup.
 //
-// Retention measures ages in steady time, so that a clock jump or a long pause cannot expire all backups at once.
-// Steady time advances by at most expectedInterval per backup. Pass 0 if there is no schedule.
+// The timestamp is at most one backup interval later than the previous backup's. This cap keeps a clock jump or a long
+// pause from expiring all backups at once.
+//
+// expectedInterval is the scheduled backup interval. If it is 0, the interval is estimated from earlier backups.
 func nextSteadyTime(previous *Manifest, now time.Time, expectedInterval time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
@@ -33,7 +38,6 @@ func nextSteadyTime(previous *Manifest, now time.Time, expectedInterval time.Dur
 		// There is no backup schedule, so expect the same interval as between the two previous backups.
 		expectedInterval = max(previous.Interval, minInterval)
 	}
-	// Steady time never goes back, even if the clock does, because interval is never negative.
 	return previous.steadyTime().Add(min(interval, expectedInterval)), interval
 }
 
@@ -64,14 +68,15 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// The last backup of a line may be the final copy of a lost cluster. Keep it until it is older than all the backups
-	// chosen above.
+	// Also keep the last backup of each line, because it may be the only copy of a cluster that no longer exists. Such
+	// a backup expires once it is older than every backup kept so far.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// If another line has changes since windowStart, keep the backup needed to restore them.
+		// Every moment since the backup windowStart must stay restorable, in all lines. If l has segments in that
+		// period, they need a backup to start from. So keep l's last backup from before windowStart.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {
@@ -81,7 +86,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 			}
 		}
 	}
-	// Keep the backup that "restore latest" would use. It need not be the newest, which may be from a lagging member.
+	// Keep the backup that "restore latest" would use. This can be an earlier backup, if the newest backup was taken
+	// from a member with outdated data.
 	kept[newestEnd(c.Lines).plan.Backup.ID] = true
 	return kept
 }

@@ -97,8 +97,8 @@ func (r *Restored) Hash(ctx context.Context, compacted int64) (uint32, error) {
 	return sum, err
 }
 
-// Keys calls fn for each existing key in span that filter accepts, group by group. The Version is valid only during the
-// call.
+// Keys calls fn with the current version of each key in span. It skips deleted keys, and keys for which filter returns
+// false. It visits one raft group after another. fn must not retain its argument.
 func (r *Restored) Keys(ctx context.Context, span mvcc.Span, filter func(key []byte) bool, fn func(*mvcc.Version) error) error {
 	stores, err := r.stores()
 	var last []byte

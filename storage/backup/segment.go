@@ -70,7 +70,8 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the newest [Mark] among the line's intact segments and the backup m, or the zero Mark. m may be nil.
+// Tip returns the [Mark] of the newest revision that is backed up for the given line. It looks at the line's undamaged
+// segments, and at the backup m unless m is nil. If it finds nothing, it returns the zero Mark.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
 	if m != nil {
 		tip = m.Mark
@@ -102,10 +103,12 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 	return w.size, nil
 }
 
-// OrderedAfter returns a copy of h, with Time advanced if necessary so that h's segment sorts after the given [Point].
+// OrderedAfter returns a copy of h that sorts after the previous backup or segment. If necessary, it moves the copy's
+// Time forward to achieve this.
 func (h ChangesHead) OrderedAfter(previous Point) ChangesHead {
-	// Segments can end at the same revision if only leases changed. They then sort by time, and a restore would skip
-	// one that is dated too early.
+	// A segment that changes only leases ends at the same revision as its predecessor, so their timestamps decide the
+	// order. Make sure that the new segment has the later timestamp. Otherwise a restore could take it for older data
+	// and skip it.
 	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.Revision && h.Time.Before(earliest) {
 		h.Time = earliest
 	}

@@ -38,8 +38,10 @@ type Upload interface {
 	Abort()
 }
 
-// LockPurpose is the purpose of a lock. ToPrune conflicts with ToPrune and ToCreate. In a directory, ToPrune also
-// conflicts with ToRead, and ToCreate with itself.
+// LockPurpose names the operation for which a repository is locked.
+//
+// While one process prunes, no other process can prune or create a backup. A repository in a local directory has two
+// more rules: pruning also excludes readers, and only one backup can be created at a time.
 type LockPurpose string
 
 // These are the purposes for which a repository can be locked. Adding a [Segment] needs no lock.

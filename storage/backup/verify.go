@@ -21,8 +21,8 @@ type Verified struct {
 	Hash uint32
 	// EqualsMember is true if the hash of the restored backup equals the hash that the member reported for the backup.
 	EqualsMember bool
-	// EqualsChanges is true if replaying the recorded changes on top of the previous backup gives the same hash as this
-	// backup.
+	// EqualsChanges is true if this backup matches the segments that lead up to it. To check this, Verify restores the
+	// previous backup, applies the segments, and compares the result's hash with this backup's hash.
 	EqualsChanges bool
 	// Segments is the number of segments that were applied. Reached is the resulting revision.
 	Segments int
@@ -33,12 +33,13 @@ type Verified struct {
 	Err error
 }
 
-// Check is a backup to verify, with the segments that follow it up to the next backup or [Hole].
+// Check is one unit of work for [Repository.Verify]: restore a backup, and then apply the segments that follow it. A
+// check stops at the next backup, or where revisions are missing.
 type Check struct {
 	Plan *Plan
-	// next is the backup at which the segments end, or nil.
+	// next is the following backup, if the segments of this check lead all the way to it. Otherwise it is nil.
 	next *Manifest
-	// hole is the Hole at which the segments end, or nil.
+	// hole describes the missing revisions that make this check stop early. It is nil if none are missing.
 	hole *Hole
 }
 
@@ -69,7 +70,8 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 // Verify restores each backup into the scratch directory, checks its rows and its hash, and calls onResult. It returns
 // an error only if ctx ends.
 func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onResult func(Verified)) error {
-	// replayedHashes maps a backup's ID to the hash reached by replaying changes onto the previous backup.
+	// replayedHashes holds the hash that each backup is expected to have, by backup ID. The hash comes from restoring
+	// the previous backup and applying the segments between the two.
 	replayedHashes := map[string]uint32{}
 	for _, c := range checks {
 		m := c.Plan.Backup
@@ -132,8 +134,9 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole adds h to v.Damage, unless a compaction caused the hole and a later backup exists. It returns an error if
-// it cannot tell.
+// checkHole records the missing revisions h as damage in v. One case is acceptable and is not recorded: the revisions
+// were compacted before they could be backed up, and a new backup was taken afterwards. checkHole returns an error if
+// it cannot read the segment that it needs to decide.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

@@ -38,7 +38,8 @@ type checker struct {
 func (c *checker) readMeta(size int64) (root uint64, err error) {
 	var txid uint64
 	found := false
-	// Try each usual page size, because page 0 may be damaged.
+	// The two meta pages are at offset 0 and at an offset of one page. The page size is stored in the meta pages
+	// themselves, and the first may be damaged. So look for the second at every common page size.
 	for _, at := range []int64{0, 1 << 10, 2 << 10, PageSize, 8 << 10, 16 << 10, 32 << 10, 64 << 10} {
 		b := make([]byte, headerLen+metaLen)
 		if _, err := c.r.ReadAt(b, at); err != nil {
@@ -87,7 +88,8 @@ func (c *checker) take(id uint64) ([]byte, error) {
 		c.seen[p/64] |= 1 << (p % 64)
 	}
 	for more > 0 {
-		// A page may have a huge number of overflow pages, so read only the bytes that its elements refer to.
+		// The page continues in overflow pages. These can be huge and mostly padding, so read only the part that holds
+		// data.
 		reach := min(usedBytes(b), (1+more)*c.pageSize)
 		if reach <= uint64(len(b)) {
 			break

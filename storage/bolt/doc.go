@@ -17,7 +17,8 @@
 //	leaf     flags (4), position (4), length of the key (4), of the value (4)
 //	branch   position (4), length of the key (4), page (8)
 //
-// A position is relative to its element. A branch refers to each child page by that page's first key.
+// "position" is the distance in bytes from the element to its key. A branch element holds the first key and the page
+// number of one child.
 //
 // # Two passes
 //
@@ -25,12 +26,14 @@
 // the caller supplies the rows twice: [Plan] counts the pages, and [Write] writes them. A tree is built from the leaves
 // up. A page is written as soon as it is full, after its children. At most one page per level of a tree is in memory.
 //
-// If rows are expensive to produce in order, the caller may give Plan only their number and size ([Writer.Reserve]).
-// Plan then reserves pages for the worst case, and some stay unused. Every page must belong to a tree or to the free
-// list, but the free list is already written by then. So the unused pages become padding (overflow pages) of the last
-// bucket's root page. bbolt frees them when it rewrites that page.
+// To avoid producing the rows twice, the caller may give Plan only their number and size ([Writer.Reserve]). Plan then
+// reserves pages for the worst case, so Write has pages left over. bbolt requires every page to be either in a tree or
+// on the free list. The free list is at the start of the file, so it is too late to add them there. Instead, Write
+// attaches the leftover pages to the last bucket's root page, as overflow pages:
 //
-//	... | reserved bucket | later buckets, ending with the last one's root | unused pages | bucket names
+//	meta pages | free list | buckets | last bucket's root page + leftover pages | bucket names
+//
+// bbolt frees the leftover pages when it next rewrites that root page.
 //
 // # Invariants
 //

@@ -82,7 +82,8 @@ type Writer struct {
 	next uint64
 	err  error
 
-	// planned is a copy of Layout.namesPage, or 0 during Plan. The last bucket is padded up to this page.
+	// planned is the page number at which the list of buckets must start, as computed by [Plan]. If the buckets' data
+	// ends earlier, padding fills the gap. The field is 0 while Plan itself runs.
 	planned uint64
 	// names is the top-level tree, which lists the buckets.
 	names tree
@@ -132,8 +133,9 @@ func (w *Writer) Set(key, value []byte) error {
 // maxReserveKey is the longest key that Reserve allows, so that several keys fit into a branch page.
 const maxReserveKey = 512
 
-// Reserve sets aside pages for all rows of the current bucket, so that the rows need not be produced during [Plan]. It
-// fails outside Plan. bytes is the total size of the keys and values.
+// Reserve sets aside enough pages for the current bucket, given its number of rows and the total bytes of their keys
+// and values. Call it during [Plan] as a cheaper alternative to adding every row. At any other time it returns an
+// error.
 func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
@@ -142,14 +144,14 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 		return fmt.Errorf("bolt: cannot reserve pages: a key is too long: got %d bytes, want at most %d",
 			maxKey, maxReserveKey)
 	}
-	// used is the minimum number of bytes that rows occupy in a leaf page.
+	// Assume the worst case, in which every leaf page wastes as much space as is allowed.
 	const used = PageSize - PageSize/maxWaste - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
 	// Add one page to round up, and one because the last leaf may be almost empty.
 	leaves := total/used + 2
 	w.next += leaves
-	// Reserve the branch pages. Each holds one element less than its capacity, because Writer.push moves the last
-	// element to the next page.
+	// Reserve the branch pages, level by level. Writer.push leaves one slot free in each branch page, so subtract 1
+	// from a page's capacity.
 	full := uint64(PageSize-headerLen)/uint64(elementLen+maxKey) - 1
 	for n := min(leaves, uint64(rows)); n > 1; {
 		n = (n-1)/full + 1
@@ -158,8 +160,8 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	return w.err
 }
 
-// Put adds a row. appendValue must append the value, of size bytes, to dst. It is not called during Plan, and is never
-// retained.
+// Put adds a row whose value has the given size. The callback appendValue must append that value to dst. Put does not
+// retain the callback. During [Plan] only the size matters, so the callback is not called.
 func (w *Writer) Put(key []byte, size int, appendValue func(dst []byte) []byte) error {
 	if !w.inBucket {
 		return errors.New("bolt: cannot add a row before the first bucket")
@@ -184,7 +186,8 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	if w.err != nil {
 		return
 	}
-	// Start a new leaf only if the current one is nearly full. Otherwise let it overflow, to avoid wasting space.
+	// If the row does not fit and the current leaf is nearly full, start a new leaf. A leaf with much free space is
+	// extended with overflow pages instead, so that the space is not wasted.
 	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
 	if l.count > 0 && grown > pages && (pages-l.size())*maxWaste <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))

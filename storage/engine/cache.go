@@ -10,7 +10,8 @@ import (
 // [Cache.Fit] keeps the block cache small unless misses are frequent. A large cache would fill with blocks that are
 // read only once, and a miss is cheap because the operating system caches the files too.
 const (
-	// maxHoldGrowth is how many bytes the cache may gain under LimitGrowth. It lets an empty cache store some blocks.
+	// maxHoldGrowth is how many bytes the cache may grow during a full scan (see [Cache.LimitGrowth]). Some growth is
+	// allowed because the cache may be empty when the scan starts.
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the minimum number of bytes by which each step of shrinkLocked lowers the cache's size limit.
 	evictionStep = 1 << 20
@@ -29,7 +30,7 @@ type Cache struct {
 
 	// mu guards the following fields. No lock is taken under it.
 	mu sync.Mutex
-	// budget is the cache size that Fit currently allows, in bytes. Pebble counts memtables against it too.
+	// budget is the current limit on the combined bytes of cached blocks and memtables. [Cache.Fit] adjusts it.
 	budget int64
 	// memTables is the number of bytes that Pebble typically reserves in the cache for memtables.
 	memTables int64
@@ -37,8 +38,8 @@ type Cache struct {
 	holders int
 	// sizeBeforeHold is the cache's size when LimitGrowth took effect.
 	sizeBeforeHold int64
-	// unreserve releases the part of Pebble's cache that limitLocked has reserved. Reserving capacity is how
-	// limitLocked shrinks the cache.
+	// Pebble's cache cannot be resized, so we shrink it by reserving part of its capacity. unreserve cancels the
+	// current reservation.
 	unreserve func()
 	// misses is Pebble's miss count at the last Fit.
 	misses int64
@@ -82,7 +83,8 @@ func (c *Cache) LimitGrowth() (release func()) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.holders--; c.holders == 0 {
-			// Shrink back, or repeated scans would fill the cache.
+			// The last scan has finished, so return the cache to its earlier size. Otherwise each scan would leave the
+			// cache a little larger.
 			c.shrinkLocked(c.sizeBeforeHold)
 			c.misses = c.blocks.Metrics().Misses
 		}
@@ -91,8 +93,8 @@ func (c *Cache) LimitGrowth() (release func()) {
 
 // shrinkLocked evicts blocks until the cache is no larger than size. The cache may then grow again, up to c.budget.
 func (c *Cache) shrinkLocked(size int64) {
-	// Pebble's limit also covers the memtables, whose size is only an estimate. So lower the limit in steps until
-	// enough blocks are evicted.
+	// Force evictions by lowering Pebble's cache limit step by step. We cannot compute the right limit directly,
+	// because it includes the memtables, and we do not know their exact size.
 	limit := c.blocks.Size() + c.memTables
 	for excess := c.blocks.Size() - size; excess > 0 && limit > size; excess = c.blocks.Size() - size {
 		limit = max(limit-max(excess, evictionStep), size)
@@ -120,7 +122,8 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 	case c.holders > 0:
 		// A full scan is running (see LimitGrowth). It reads each block only once, so ignore the cache misses.
 	case float64(misses) > busyMisses*elapsed.Seconds():
-		// Grow only if the cache is filling up. LSM compactions cause misses too, but add no blocks.
+		// Misses are frequent, but a larger cache helps only if the current space is being used. Misses in a mostly
+		// empty cache can come from Pebble's compactions, which do not cache the blocks that they read.
 		if m.Size >= (c.budget-minBytes)/2 {
 			c.budget *= 2
 		}

@@ -2,8 +2,8 @@ package engine
 
 import "fmt"
 
-// Checkpoint copies db to dir, on the same file system, without blocking writers. Tables are hard-linked. The copy
-// holds a prefix of the committed batches, and may lack those that are not flushed yet.
+// Checkpoint copies db to dir without blocking writers. It hard-links the SSTables, so dir must be on the same file
+// system. The copy is consistent, but may lack the latest commits if they are not flushed yet.
 //
 // REQUIRES: dir does not exist, and db has no write-ahead log.
 func Checkpoint(db *DB, dir string) error {

@@ -21,11 +21,11 @@ func IsBroken(err error) bool {
 		err != nil && strings.Contains(err.Error(), "object size mismatch")
 }
 
-// Open opens a database that the Fuse protects, and passes it to load. If load fails, Open closes the database.
-// cfg.Clock must be set.
+// Open opens a database whose fatal errors are reported to f. It then calls load with the database, and closes the
+// database if that call fails. cfg.Clock must be set.
 //
-// If the database is damaged, Open waits for it to close, so that the caller can replace its directory. If closing
-// takes too long, the error matches ErrStillOpen.
+// A damaged database is closed before Open returns, so that the caller can safely replace its directory. If closing
+// times out, the returned error wraps ErrStillOpen.
 func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
 	cfg.Fatal = f.Fatal
 	closed := make(chan struct{})

@@ -94,7 +94,8 @@ func (d *DB) Get(key []byte) (value []byte, closer io.Closer, err error) {
 	}
 }
 
-// The methods below call Pebble directly. They open no read view, so they need not wait for a [Replace].
+// The methods below simply forward to Pebble. They read no rows, so unlike reads they need not wait while [Replace]
+// swaps out a key range.
 
 // NewBatch returns an empty, write-only batch.
 func (d *DB) NewBatch() *Batch { return d.pebble.NewBatch() }

@@ -54,8 +54,9 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 	Enabled: true,
 	// Small values are cheaper to read next to their keys.
 	MinimumSize: 256,
-	// Rewrite the values of a key range once they span more than this many blob files. A limit of 20 would double the
-	// CPU time under sustained 1 KiB puts, and would not speed up range reads.
+	// Pebble rewrites the values of a key range once they are scattered over more than this many blob files. The limit
+	// is high because rewrites are costly: in a benchmark of 1 KiB puts, a limit of 20 doubled the CPU time and made
+	// range reads no faster.
 	MaxBlobReferenceDepth: 80,
 	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,
@@ -68,14 +69,15 @@ const (
 	//   - An LSM compaction starts after about unsortedBytes have been flushed.
 	//   - Writes stall while about unsortedBytes of memtables wait to be flushed.
 	unsortedBytes = 128 << 20
-	// minRuns and maxRuns bound Config.runs. More runs slow down reads, which must visit each one.
+	// minRuns and maxRuns bound the number of memtable flushes that pile up before an LSM compaction. A higher number
+	// slows down reads, because a read must search the output of each flush.
 	minRuns, maxRuns = 4, 16
 )
 
 // runs returns how many memtable flushes trigger an LSM compaction. Each flush adds one sorted run.
 func (c *Config) runs() int {
-	// Let more flushes pile up if memtables are small. With a fixed count, 8 MiB memtables cause 1.3 times the disk
-	// writes of 32 MiB ones.
+	// Compact after a fixed number of flushed bytes, whatever the memtable size. Otherwise small memtables would cause
+	// more compactions, and so more disk writes.
 	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
 }
 
@@ -85,7 +87,7 @@ type Config struct {
 	Dir string
 	// FS defaults to the operating system's file system.
 	FS FS
-	// Log enables the write-ahead log. Without it, only a flushed prefix of the committed batches survives a crash.
+	// Log enables the write-ahead log. Without it, a crash rolls the database back to its last memtable flush.
 	Log bool
 	// CacheBytes bounds the block cache, if Cache is nil.
 	CacheBytes int64
@@ -105,7 +107,8 @@ type Config struct {
 	Clock  clock.Clock
 	// Fatal is called when the disk has failed. It is required, and must not block.
 	//
-	// A commit in progress is then not durable, and must not be acknowledged. Its goroutine exits after Fatal returns.
+	// If the failure interrupts a commit, the data is not durable and must not be acknowledged. So the commit never
+	// returns: the committing goroutine exits after calling Fatal.
 	Fatal func(err error)
 
 	// manifestBytes and longManifest, if not 0, override the constants of the same names. Only tests set them.
@@ -114,8 +117,8 @@ type Config struct {
 
 // Open opens the database, or creates an empty one.
 //
-// NB: after a disk failure, even one during Open, the directory may stay locked until the process ends. Close might
-// never return (see [failStop]).
+// NB: a disk failure during or after Open can block Pebble's goroutines forever (see [failStop]). Close may then hang,
+// and the directory may stay locked until the process exits.
 func Open(cfg Config) (*DB, error) {
 	if cfg.Fatal == nil {
 		return nil, errors.New("engine: Config.Fatal must be set")
@@ -138,7 +141,7 @@ func Open(cfg Config) (*DB, error) {
 		Logger:                      logger{cfg.Logger, stop.abort},
 		EventListener:               listener(cfg),
 	}
-	// Without this call, Pebble detects slow disk operations only if opts.FS is nil.
+	// Turn on Pebble's detection of slow disk operations. It is off by default for a custom file system.
 	opts.WithFSDefaults()
 	stop.FS = &preallocFS{opts.FS}
 	manifests := &shortManifestFS{FS: &markerFS{&bufferedFS{stop}}, minBytes: cmp.Or(cfg.longManifest, longManifest)}

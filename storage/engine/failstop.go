@@ -12,16 +12,16 @@ import (
 // blobSuffix is the extension of Pebble's blob files, which hold separated values.
 const blobSuffix = ".blob"
 
-// failStop is a file system that hides three kinds of failure from Pebble, which mishandles them:
+// failStop is a file system that intercepts the disk errors that would crash Pebble 2.1.7:
 //
-//   - A write, sync or close of a blob file fails. Pebble 2.1.7 dereferences nil (in sstable/blob.FileWriter.Close).
-//   - A sync of a directory fails. Pebble panics.
-//   - A write to any file fails during Open. Pebble tears down state that its flushes and compactions still use.
+//   - A failed write, sync or close of a blob file causes a nil dereference in sstable/blob.FileWriter.Close.
+//   - A failed sync of a directory causes a panic.
+//   - A failed write during Open makes Pebble free state that its background jobs are using.
 //
-// failStop reports such a failure to Config.Fatal. It then blocks the failing goroutine forever, so that the write is
-// never taken as durable.
+// failStop reports such an error to Config.Fatal, and then blocks the calling goroutine forever. The call cannot
+// return: an error would crash Pebble, and success would claim that the data is on disk.
 //
-// failStop is used as a pointer, because Pebble compares FS values with ==.
+// Always use a *failStop, because Pebble compares file systems with ==.
 type failStop struct {
 	vfs.FS
 	// fatal receives the failures that occur after Open has returned.
@@ -52,10 +52,11 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// abort is like fail, but also stops the deletion of files. Use it only for errors that Pebble treats as fatal. After
-// other errors, Pebble should still delete partial tables to free disk space.
+// abort reports the failure err, and blocks all further file deletions. Use it only for errors that Pebble treats as
+// fatal. For other errors use [failStop.fail], which lets Pebble free disk space by deleting half-written tables.
 func (fs *failStop) abort(err error) {
-	// A running LSM compaction could still delete its inputs, which a restart from an older manifest needs.
+	// Pebble's latest manifest update may have failed to reach the disk. A restart would then need files that Pebble
+	// now considers obsolete, so keep all files.
 	fs.aborted.Store(true)
 	fs.fail(err)
 }
@@ -87,8 +88,8 @@ func (fs *failStop) finishOpen() error {
 	}
 }
 
-// check returns err unless it is fatal, in which case check reports it and blocks forever. During Open, all errors are
-// fatal.
+// check handles the result of a disk operation. An error is fatal if alwaysFatal is set or the database is being
+// opened. For a fatal error, check reports the failure and blocks forever. Otherwise it returns err.
 func (fs *failStop) check(err error, alwaysFatal bool) error {
 	if err != nil && (alwaysFatal || fs.opening.Load()) {
 		fs.fail(fmt.Errorf("engine: the disk has failed: %w", err))
@@ -138,7 +139,8 @@ func (fs *failStop) OpenDir(name string) (vfs.File, error) {
 type failStopFile struct {
 	vfs.File
 	fs *failStop
-	// alwaysFatal is set if an I/O error is fatal even after Open.
+	// alwaysFatal makes every I/O error on this file fatal. If it is false, errors are fatal only while the database is
+	// being opened.
 	alwaysFatal bool
 }
 

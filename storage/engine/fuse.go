@@ -6,8 +6,9 @@ import (
 	"sync/atomic"
 )
 
-// Fuse keeps the process running when an optional database fails. After the failure, every call of Do returns
-// an error. Unlike a Guard, a Fuse is safe for concurrent use.
+// Fuse keeps the failure of a non-essential database, such as the history, from crashing the process. Callers run all
+// database operations through [Fuse.Do], which returns an error once the database has failed. A Fuse is safe for
+// concurrent use.
 type Fuse struct {
 	onFailure func(error) error
 	blowing   atomic.Bool
@@ -37,8 +38,9 @@ func (f *Fuse) Err() error {
 	return f.err
 }
 
-// Do calls fn and returns its error. If the database has failed, Do returns that failure instead.
-// NB: if Do returns an error, fn may still be running.
+// Do calls fn and returns its error. If the database fails before or during the call, Do returns that failure at once.
+//
+// NB: Do does not wait for fn in that case, so fn may keep running after Do has returned.
 func (f *Fuse) Do(fn func() error) error {
 	if err := f.Err(); err != nil {
 		return err

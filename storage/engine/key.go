@@ -7,25 +7,25 @@ import (
 	"github.com/cockroachdb/pebble/v2/cockroachkvs"
 )
 
-// An engine key consists of a prefix and an optional version suffix. Keys sort by prefix, and then from the
-// newest version to the oldest:
+// A key in Pebble consists of a name, called the prefix, and an optional revision. It has one of three forms:
 //
-//	prefix bytes | 0x00 | main revision, 8 bytes | sub revision, 4 bytes | length
-//	             '------+------------- only with a version --------------------'
+//	no revision:        prefix | 0x00
+//	sub revision is 0:  prefix | 0x00 | main revision (8 bytes) | 9
+//	otherwise:          prefix | 0x00 | main revision (8 bytes) | sub revision (4 bytes) | 13
 //
-// The sub-revision is omitted if it is 0. The last byte is the length of the suffix, including that byte.
-// A key without a suffix ends with the 0x00, so its last byte also gives the right length: 0. A prefix must not be
-// empty, because Pebble's tables cannot hold such a key.
+// The last byte (0, 9 or 13) is the number of bytes after the 0x00. Keys sort by prefix, and then from the newest
+// revision to the oldest. The prefix must not be empty, because Pebble's tables cannot hold such a key.
 //
-// CockroachDB uses the same key layout for its wall time and logical time. So Pebble's comparer, columnar key
-// schema and bloom filters for CockroachDB work here too (Pebble, cockroachkvs/cockroachkvs.go).
+// This is CockroachDB's key layout, with revisions in place of timestamps. So we can reuse the comparer, key schema and
+// bloom filters from Pebble's package cockroachkvs.
 //
 // The layout is part of the file format, and should not be changed.
 
 // MaxSuffix is the maximum number of bytes that [AppendVersion] appends to a key, including the 0x00 terminator.
 const MaxSuffix = 14
 
-// AppendPrefix turns key into an engine key without a version. The result sorts before every version of key.
+// AppendPrefix appends the 0x00 terminator to key, which makes it a valid Pebble key with no revision. The result sorts
+// before anything that [AppendVersion] returns for the same key.
 func AppendPrefix(key []byte) []byte { return append(key, 0) }
 
 // AppendVersion appends the 0x00 terminator and the revision {main, sub} to key. REQUIRES: main > 0, 0 <= sub < 1<<32.

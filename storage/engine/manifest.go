@@ -24,18 +24,18 @@ const (
 	tagLastSequence   = 4   // sequence number
 	tagDeletedTable   = 6   // LSM level, file number
 	tagNewTable       = 100 // LSM level, file number, size, first and last key, lowest and highest sequence number
-	tagNewTableFields = 103 // the fields of tagNewTable, then optional tagged fields, then the tag tableEnd
+	tagNewTableFields = 103 // like tagNewTable, followed by optional attributes (the table* tags below)
 	tagNewBacking     = 105 // file number and size of a file that backs virtual tables
 	tagDeletedBacking = 106 // file number
 	tagNewBlob        = 107 // blob file ID, file number, size, size of the values, time
 	tagDeletedBlob    = 108 // blob file ID, file number
 
 	tableEnd    = 1
-	tableMarked = 2  // string-encoded flag that marks the table for LSM compaction
+	tableMarked = 2  // whether the table is marked for compaction (a string)
 	tableTime   = 6  // creation time of the table (a string)
 	tablePartOf = 66 // number of a virtual table's backing file
-	tableBlobs  = 69 // blob reference depth, number of blob files, then the ID and value size of each
-	bottommost  = 6  // the number of the lowest LSM level; not a tag
+	tableBlobs  = 69 // the blob files that the table uses: reference depth, count, and (ID, value size) pairs
+	bottommost  = 6  // L6, the bottom level of Pebble's LSM tree
 )
 
 // errUnknownManifest means that a manifest has a field or a sequence of edits that shortManifest does not
@@ -63,10 +63,11 @@ type edit struct {
 type (
 	tableField struct {
 		level, number uint64
-		// backing is the number of the file that contains a virtual table. It is valid only if isPart is set.
+		// isPart is set for a virtual table, which is a part of another SSTable file. The backing field then holds that
+		// file's number.
 		backing uint64
 		isPart  bool
-		// field is the encoded field, with its tag.
+		// field holds the raw bytes that describe this table in the manifest, including the leading tag.
 		field []byte
 	}
 	backingField struct{ number, size uint64 }
@@ -197,7 +198,8 @@ func (l *listing) apply(e *edit) error {
 		if !ok {
 			return wrong("invalid deletion of blob file", b.id)
 		}
-		// Keep the blob file if this edit has replaced it under the same ID.
+		// When Pebble rewrites a blob file, one edit adds the new file and deletes the old file, both under the same
+		// ID. Compare the file numbers to avoid deleting the new file.
 		if have.number == b.number {
 			delete(l.blobs, b.id)
 		}
@@ -230,7 +232,8 @@ func (l *listing) apply(e *edit) error {
 	return nil
 }
 
-// backed reports whether t has a file of its own, or a listed backing file.
+// backed reports whether l contains the backing file of the virtual table t. It returns true for an ordinary table,
+// which needs no backing file.
 func (l *listing) backed(t tableField) bool {
 	_, ok := l.backings[t.backing]
 	return ok || !t.isPart

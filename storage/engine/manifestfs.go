@@ -13,19 +13,21 @@ const (
 	// manifestBytes is a soft limit on the size of a manifest. It is low because Open reads the whole manifest, and
 	// each checkpoint copies it. With Pebble's default of 128 MiB, Open can take 1.2 GB of memory and 20 s.
 	manifestBytes = 1 << 20
-	// longManifest is the size from which Open shortens a manifest. Earlier releases may have left such manifests.
+	// longManifest is the size at which a manifest counts as oversized. To save memory, Open strips the obsolete
+	// entries from such a manifest before Pebble reads it.
 	longManifest = 4 * manifestBytes
 )
 
-// shortManifestFS is a file system that shortens a long manifest in memory while Pebble opens a database. The file on
-// disk does not change. Pebble starts a new manifest as soon as the database is open.
+// shortManifestFS is a file system that reduces the memory needed to open a database. When Pebble reads a large
+// MANIFEST file, it gets an in-memory copy without the obsolete entries. The file on disk does not change.
 //
-// shortManifestFS is used as a pointer, because Pebble compares FS values with ==.
+// Always use a *shortManifestFS, because Pebble compares file systems with ==.
 type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
-	// opened is set once the database is open. Shortening then stops, because checkpoints need the real manifest.
+	// opened is set once the database is open. From then on, reads return the manifest exactly as it is on disk,
+	// because Pebble's checkpoints must copy the original.
 	opened atomic.Bool
 }
 

@@ -10,13 +10,14 @@ import (
 // manifest and format version.
 const markerPrefix = "marker."
 
-// markerFS is a file system that syncs the directory before it creates or removes a marker.
+// markerFS is a file system that syncs the directory before it creates or removes a marker file. It works around issue
+// 5825 in Pebble 2.1.7.
 //
-// When Pebble 2.1.7 switches manifests, it syncs the directory only at the end (Pebble's issue 5825). A power loss
-// could leave a marker that names a missing manifest. It could also leave no marker, and Pebble would then create an
-// empty database.
+// To switch manifests, Pebble creates a new manifest, creates a new marker, and removes the old marker. Without syncs
+// in between, these steps can reach the disk in any order. After a power loss, the marker could name a missing
+// manifest. Or both markers could be gone, and Pebble would create an empty database.
 //
-// markerFS is used as a pointer, because Pebble compares FS values with ==.
+// Always use a *markerFS, because Pebble compares file systems with ==.
 type markerFS struct{ vfs.FS }
 
 // maybeSyncDir syncs the parent directory if name is one of Pebble's marker files (see [markerPrefix]).

@@ -96,8 +96,8 @@ func (r readOnlyFS) MkdirAll(dir string, perm fs.FileMode) error {
 	return readOnlyError("mkdir", dir)
 }
 
-// Lock implements FS. It does nothing if the lock file is missing or on a read-only mount, because no process can hold
-// the lock then.
+// Lock implements FS. It succeeds without locking if the lock file is missing or the file system is mounted read-only.
+// In both cases there is no writer to exclude.
 func (r readOnlyFS) Lock(name string) (io.Closer, error) {
 	if _, err := r.Stat(name); errors.Is(err, fs.ErrNotExist) {
 		return noLock{}, nil

@@ -17,8 +17,8 @@ func setTableOptions(opts *pebble.Options) {
 	opts.Comparer = &cockroachkvs.Comparer
 	opts.KeySchema = cockroachkvs.KeySchema.Name
 	opts.KeySchemas = sstable.MakeKeySchemas(&cockroachkvs.KeySchema)
-	// Use large files. The default of 2 MiB spreads values over too many blob files (see valueSeparation), and causes
-	// 1.2 times the disk writes.
+	// Use 32 MiB files to reduce disk writes. Pebble's default of 2 MiB scatters values over many small blob files,
+	// which Pebble then has to rewrite. That adds 20% to the disk writes.
 	for i := range opts.TargetFileSizes {
 		opts.TargetFileSizes[i] = 32 << 20
 	}
@@ -71,7 +71,8 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 		return nil, fmt.Errorf("engine: cannot create an SSTable: %w", err)
 	}
 	options := opts.MakeWriterOptions(bottomLevel, db.pebble.TableFormat())
-	// A key's versions compress better together, but value blocks would store the older ones apart.
+	// Pebble normally moves the older versions of a key into separate "value blocks". Turn this off in a database that
+	// is tuned for size, because the versions compress better next to each other.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
 		// Sync in steps, so that other syncs do not wait for the whole table.
@@ -109,7 +110,8 @@ func (t *TableWriter) Close() error {
 // REQUIRES: all keys in the files are in [lower, upper), and nothing writes to that range. Neither lower nor
 // upper has a version suffix.
 func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) error {
-	// Make earlier commits durable. Without this flush, the ingest might also block all commits while it flushes.
+	// Flush first, to make earlier commits durable. This also saves IngestAndExcise from doing its own flush, which
+	// could block all commits.
 	if err := db.Flush(); err != nil {
 		return fmt.Errorf("engine: cannot flush the database before replacing a key range: %w", err)
 	}

@@ -11,9 +11,9 @@ var ErrAnswerTooLong = errors.New("evaluate: the response exceeds the size limit
 
 type maxAnswerKey struct{}
 
-// WithMaxAnswer limits the total size of the keys and values in an answer. A request that exceeds the limit fails with
-// ErrAnswerTooLong. The caller should retry such a read as a stream. Sorted or filtered reads cannot be streamed, so
-// they are exempt.
+// WithMaxAnswer returns a context that limits the total bytes of keys and values in an answer. A request that exceeds
+// the limit fails with ErrAnswerTooLong, and the caller should then stream the read instead. The limit does not apply
+// to sorted or filtered reads, because they cannot be streamed.
 func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }

@@ -9,18 +9,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A delete of more than Limits.Listed keys becomes a bulk delete, which needs the number of its keys. Counting them
-// during evaluation would hold up other requests, so:
+// A delete of many keys (more than Limits.Listed) is logged as a bulk delete. Its log entry must state how many keys it
+// deletes. Counting them during evaluation would block other requests, so the work is split:
 //
-//  1. Do returns an UncountedError.
-//  2. The caller counts the keys while the group serves other requests, and retries with the counts.
-//  3. Evaluation corrects the counts for any changes made meanwhile.
+//  1. Evaluation rejects the request with an UncountedError.
+//  2. The caller counts the keys while the group serves other requests. It then retries with the count attached.
+//  3. Evaluation adjusts the count for the writes that have happened since step 2.
 //
-// If too much has changed, the request starts over. The next count is faster, because it usually reads only the
-// changes.
+// If step 3 finds too many writes, the request goes back to step 1. Counting is faster the second time, because it can
+// usually update the first count instead of scanning all keys.
 
-// UncountedError is returned for a request that deletes many keys. The request had no effect. The caller must call
-// Count, and retry with the resulting counts.
+// UncountedError means that a request would delete many keys, and these keys must be counted first. The request had no
+// effect. The caller must call [UncountedError.Count], and retry the request with the result.
 type UncountedError struct{ need []*keyCount }
 
 // Error implements error.
@@ -36,8 +36,9 @@ type keyCount struct {
 	attempts int
 }
 
-// recountLimit returns how many changes may occur before the keys must be counted again. It grows with repeated
-// attempts, so that steady writes do not starve the delete.
+// recountLimit returns the maximum number of writes for which an outdated key count is adjusted. After more writes than
+// that, the keys must be counted again. The limit rises after several attempts, so that the delete of a busy range can
+// finish.
 func (c *keyCount) recountLimit() int {
 	const freeAttempts, maxDoublings = 4, 5
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
@@ -48,7 +49,7 @@ type selectionID struct {
 	group mvcc.GroupID
 	lease int64
 	start string
-	// end is "\x00" if the span has no upper bound. No bounded span ends there.
+	// end is the exclusive end of the key range. As in etcd, "\x00" means no upper bound.
 	end string
 }
 
@@ -75,8 +76,8 @@ func countsOf(ctx context.Context) Counts {
 	return counts
 }
 
-// Count counts the keys that the request would delete. The result includes any earlier counts in ctx. Pass it to the
-// retry with [Counts.With].
+// Count counts the keys that the request would delete. Attach the result to a context with [Counts.With], and retry the
+// request with that context. If ctx holds counts from earlier attempts, they are carried over into the result.
 func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	counts := Counts{}
 	maps.Copy(counts, countsOf(ctx))
@@ -94,8 +95,8 @@ func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	return counts, nil
 }
 
-// Unsettled reports whether a large write or a compaction kept a group from counting its keys. If so, the caller should
-// pause before it retries.
+// Unsettled reports whether [UncountedError.Count] had to skip a key range, because the store was busy with a large
+// write or a compaction. If so, the caller should pause before it retries the request.
 //
 // REQUIRES: counts is the result of u.Count(ctx).
 func (u *UncountedError) Unsettled(ctx context.Context, counts Counts) bool {
@@ -113,12 +114,13 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted is the initial value of [keyCount.recountLimit].
+	// maxRecounted is how many writes may happen between counting the keys of a bulk delete and evaluating the delete.
+	// After more writes, the keys are counted again. Repeated attempts raise this limit.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits a delete's scan to about 17,000 rows (one [boundedContext] check per 1024 rows). It limits
-	// rows rather than keys, because the scan may skip many tombstones.
+	// maxScanChecks limits how long a delete scans for its keys before it switches to a bulk delete. The scan calls
+	// ctx.Err once per 1024 rows, including tombstones, and may make this many calls.
 	maxScanChecks = 16
 )
 
@@ -148,8 +150,8 @@ func (c *boundedContext) Err() error {
 	return c.Context.Err()
 }
 
-// mustList reports whether the keys in span must be deleted one by one: the request also changes one of them, or has
-// too many bulk deletes.
+// mustList reports whether the keys in span must be deleted one by one instead of with a bulk delete. This is the case
+// if another operation of the same request writes to span, or if the request has reached its limit of bulk deletes.
 func (r *request) mustList(span mvcc.Span) bool {
 	if r.numBulk >= maxBulk || len(r.s.w.changed.appendIn(nil, span)) > 0 {
 		return true
@@ -167,7 +169,8 @@ func (r *request) mustList(span mvcc.Span) bool {
 	return false
 }
 
-// countFirst returns one [*UncountedError] for all the counts that the transaction lacks, or nil if it lacks none.
+// countFirst checks that the number of keys is known for each large range that the transaction deletes. If some ranges
+// have yet to be counted, it returns a single [*UncountedError] that lists them all.
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
@@ -211,8 +214,8 @@ func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	return true, nil
 }
 
-// deleteBulk bulk-deletes the keys that match sel, and returns their number. It returns an [*UncountedError] if they
-// must be counted first.
+// deleteBulk deletes the keys that match sel with a bulk delete, and returns how many there are. The keys must have
+// been counted in advance. Otherwise it returns an [*UncountedError].
 func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	need, found, err := r.lookUpCounts(sel)
 	if err != nil {
@@ -228,8 +231,11 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// lookUpCounts looks up how many keys sel matches in each store. need lists the counts that are missing or too old.
-// found has a BulkDelete for each store with matching keys, in key order.
+// lookUpCounts prepares a bulk delete of the keys that match sel, using the key counts that the caller has attached to
+// the request.
+//
+// The first result lists the stores whose keys must be counted before the delete can proceed. The second result holds a
+// BulkDelete for every other store with matching keys, in key order.
 func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {
@@ -251,8 +257,9 @@ func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*m
 	return need, found, nil
 }
 
-// recount sets c to the count from an earlier attempt, corrected for later changes. If ok is false, the keys must be
-// counted again.
+// recount fills in c with the current number of keys to delete. It starts from the count that the caller has attached
+// to the request, and adjusts for the writes since then. It returns false if that count is missing or too old to
+// adjust.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected
@@ -269,8 +276,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 			return false, ErrDrain
 		}
 	}
-	// Find the keys that changed since the count. Read the changes in flight before the store, or a change applied in
-	// between would be missed.
+	// Collect the keys that were written since the count was taken. A write is first in flight and then moves to the
+	// store. Look in the same order, so that a write that moves meanwhile is not missed.
 	keys := map[string]struct{}{}
 	for _, k := range w.keysIn(c.Span) {
 		keys[k] = struct{}{}
@@ -294,7 +301,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 		}
 		c.Change(c.Selection, key, was, there, now, is)
 	}
-	// The count stays valid, because the request makes no other change in the range (see mustList).
+	// Cache the count for the rest of this request. This is safe because no other operation of the request writes to
+	// the range of a bulk delete.
 	if r.counts == nil {
 		r.counts = Counts{}
 	}
@@ -322,8 +330,9 @@ type bulkInFlight struct {
 // hasBulk reports whether there is a BulkDelete that is not applied yet.
 func (w *workingState) hasBulk() bool { return len(w.bulk)+len(w.overlay.bulk) > 0 }
 
-// deletedInBulk reports whether an unapplied BulkDelete removes the version of key at revision mod. It calls readHead
-// only if it needs the key's lease.
+// deletedInBulk reports whether key is about to be removed by a bulk delete that is evaluated but not yet applied. mod
+// is the key's mod revision. readHead fetches the key's metadata, and is called only for deletes that select keys by
+// lease.
 func (w *workingState) deletedInBulk(key []byte, mod int64, readHead func() (mvcc.Head, error)) (bool, error) {
 	by := func(d *mvcc.BulkDelete) (bool, error) {
 		if !d.Deletes(key, mvcc.Head{Mod: mod, Lease: d.Lease}) {

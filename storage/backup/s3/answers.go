@@ -12,8 +12,9 @@ import (
 // maxAnswerBytes limits the size of an XML response. A page of a listing takes up to about a megabyte.
 const maxAnswerBytes = 64 << 20
 
-// wholeAnswers is a RoundTripper that changes status 200 to 500 if the XML body is an error or is truncated. Otherwise
-// minio-go would not retry, and would mistake the error for the end of a listing.
+// wholeAnswers is a RoundTripper that detects failures hidden behind status 200: an XML body that is truncated or
+// reports an error. It changes the status to 500, so that minio-go retries. With status 200, minio-go would accept an
+// incomplete listing as complete.
 type wholeAnswers struct{ http.RoundTripper }
 
 func (t wholeAnswers) RoundTrip(r *http.Request) (*http.Response, error) {

@@ -7,9 +7,8 @@
 //
 // # Invariants
 //
-//  1. An upload holds one part in memory. The bucket checks the MD5 of each part.
-//  2. Every request is retried with a backoff, and has a time limit. The exception is the lookup of the bucket's
-//     region: it is retried at once after a broken connection, and not at all after other network errors. An
-//     interrupted download is resumed.
-//  3. Errors and names contain no credentials.
+//  1. Large objects are uploaded in parts, with one part in memory at a time. S3 verifies the MD5 of each part.
+//  2. Requests have a time limit, and are retried with a backoff. An interrupted download is resumed. The lookup of
+//     the bucket's region is an exception: the only network error that it retries is a broken connection.
+//  3. Credentials never appear in error messages or in the repository's printed name.
 package s3

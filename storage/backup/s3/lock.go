@@ -15,12 +15,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// A lock is an object named "locks/<use>-<random>", which its holder rewrites periodically. A process writes its own
-// lock and then lists all locks, so if two processes race, at least one sees the other. A lock's age is measured by the
-// bucket's clock.
+// To lock a bucket, a process writes an object named "locks/<purpose>-<random>". It then lists all lock objects to look
+// for conflicts. Writing comes first, so at least one of two racing processes sees the other's lock.
 //
-// A process that freezes for longer than lockLife loses its lock, and might not notice. [backup.Repository.Prune] is
-// safe even then.
+// The holder renews its lock by rewriting the object. Without renewal, the lock expires after lockLife, measured by the
+// bucket's clock. So a suspended process can lose its lock without noticing. [backup.Repository.Prune] is designed to
+// tolerate this.
 const (
 	locksName = backup.LocksName
 	// lockRefresh is the interval between two writes of a lock.
@@ -129,9 +129,10 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// A lock has expired if both conditions hold:
-		//   - It is unchanged since firstListing. Timestamps alone can mislead if this process froze.
-		//   - Its timestamp is far from ours, in either direction. The bucket's clock may have been set back.
+		// Another process's lock has expired if its timestamp is more than lockLife away from the current time. A
+		// timestamp in the future counts too, because the bucket's clock may have been set back.
+		//
+		// But a lock that was written since firstListing has a live holder, so it is always treated as valid.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
