@@ -6,12 +6,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// This file turns validated requests into the store's operations. These share the request's bytes, which must not
-// change afterwards.
+// This file turns validated requests into the store's operations. Keys and values are not copied, so the caller must
+// not modify a request after translating it.
 
 // toRange translates a range request.
 func toRange(r *pb.RangeRequest) evaluate.Range {
-	// Do not replace a negative revision with 0. In a transaction, it must fail if the store has ever been compacted.
+	// Pass a negative revision on unchanged, because it is not always the same as 0. Inside a transaction, a read at a
+	// negative revision must fail if the store has ever been compacted.
 	return evaluate.Range{
 		Key:        r.Key,
 		End:        r.RangeEnd,
@@ -198,7 +199,8 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 		if c.Target != pb.Compare_VALUE {
 			return cmp, true
 		}
-		// In etcd, comparing the value of a missing key is false with any operator. So test that the key exists.
+		// There is one exception: in etcd, a value comparison is always false if the key is missing. So replace the
+		// comparison with a test that the key exists (version > 0).
 		return evaluate.Compare{
 			Target: evaluate.CompareVersion, Result: evaluate.CompareGreater, Key: c.Key, End: c.RangeEnd,
 		}, false

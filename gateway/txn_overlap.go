@@ -8,14 +8,14 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// A transaction must not change a key twice, at any depth of nesting. Deletes may overlap each other. So may the two
-// branches of a transaction, because only one of them runs.
+// This file rejects transactions that put a key twice, or that both put and delete a key. Operations in nested
+// transactions are included. Deleting a key twice is allowed. The success and failure branches never conflict with each
+// other, because only one of them runs.
 //
-// etcd's check misses two conflicts that this one finds:
-//   - A nested transaction puts a key, and a later one deletes it.
-//   - A put falls into a deleted range with no upper bound ("\x00").
-//
-// In both cases etcd fails when it applies the transaction, and again at every restart.
+// The check is stricter than etcd's. etcd accepts the following transactions, but then fails while applying them, and
+// again at every restart:
+//   - One nested transaction puts a key, and a later nested transaction deletes the key.
+//   - A transaction deletes a range with no upper bound (range end "\x00"), and puts a key in that range.
 
 // A span is the key range of a delete.
 type span struct {
@@ -164,14 +164,17 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 	return all, all.check()
 }
 
-// check returns an error if changes with different owners conflict. It also sorts c and removes duplicate puts.
+// check returns an error if one operation of a transaction puts a key that another operation puts or deletes. It also
+// sorts c and removes duplicate puts.
 func (c *changes) check() error {
-	// Changes with the same owner come from one nested transaction, which changesOf has already checked.
+	// A change's owner is the operation that contains it, which may be a whole nested transaction. Look for conflicts
+	// only between different owners, because the caller has already checked each nested transaction.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Sweep in key order, and track two deletes. farthest has the greatest end so far. runnerUp has the greatest end
-	// among the deletes whose owner differs from farthest's.
+	// Walk through the puts in key order, and look for a deleted range that covers each key. Of the ranges that have
+	// started so far, remember the one that ends last (farthest). A put cannot conflict with its own operation, so also
+	// remember the last-ending range from any other operation (runnerUp).
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {
@@ -194,7 +197,8 @@ func (c *changes) check() error {
 				runnerUp = d
 			}
 		}
-		// Of the other owners' deletes, it is enough to test the one that ends last.
+		// Check whether another operation deletes put.key. All ranges seen so far start at or before this key. So if
+		// any range of another operation covers the key, the range that ends last does.
 		other := farthest
 		if farthest != nil && farthest.owner == put.owner {
 			other = runnerUp

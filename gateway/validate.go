@@ -100,7 +100,8 @@ func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	}
 	for _, branch := range [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
 		for _, op := range branch {
-			// As in etcd, the parent's longest list counts against the limit of a nested transaction.
+			// As in etcd, a nested transaction gets the part of the limit that its parent leaves. For example, with a
+			// limit of 128, a parent with a branch of 100 operations leaves 28.
 			if err := checkOp(op, maxOps-longest, maxDepth-1, opsLeft); err != nil {
 				return err
 			}

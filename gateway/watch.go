@@ -20,7 +20,8 @@ const (
 	minProgressInterval = 100 * time.Millisecond
 	// maxWatchRequests is the backlog of unhandled requests at which a stream stops receiving.
 	maxWatchRequests = 16
-	// maxEndedIDs limits watchStream.endedIDs, in case a client never cancels its ended watches.
+	// maxEndedIDs limits how many IDs of ended watches a stream remembers. An ID is normally kept until the client
+	// cancels the watch, but a client might never do so.
 	maxEndedIDs = 1 << 16
 
 	// autoWatchID is the watch ID that a client sends to let the server choose the ID.
@@ -47,13 +48,14 @@ type watchServer struct {
 
 	// interval is the time between periodic progress notifications.
 	interval time.Duration
-	// largeResponse lets one stream at a time assemble a large response without measuring it first (see
-	// watch_large.go).
+	// largeResponse is a semaphore with one slot. The stream that holds it may build a large response in memory right
+	// away. Other streams must first compute the size of their response (see watch_large.go).
 	largeResponse chan struct{}
-	// measuredBytes limits the total memory of the large responses that are measured and then assembled.
+	// measuredBytes is a memory budget for large responses. A stream computes the size of its response, and acquires
+	// that many bytes before building the response.
 	measuredBytes *semaphore.Weighted
-	// previousBytes is like measuredBytes, for responses that are large only because of their previous values. It is
-	// separate so that they do not delay the others.
+	// previousBytes is a second memory budget, for responses that are large because they include previous values
+	// (PrevKv). The budgets are separate so that these responses cannot delay other large responses.
 	previousBytes *semaphore.Weighted
 
 	// mu guards streams. No other lock is taken while mu is held.
@@ -117,7 +119,9 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 		progressWatches: map[*watch]struct{}{},
 	}
 	defer ws.events.Close()
-	ws.woken.Store(true) // Make ws.serve check at once whether the server has already stopped.
+	// The server may have stopped already. Start the stream as woken, so that ws.serve checks for a stop before it
+	// waits.
+	ws.woken.Store(true)
 	s.add(ws)
 	defer s.remove(ws)
 	defer context.AfterFunc(rpc.Context(), ws.wake)()

@@ -16,16 +16,16 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
-// One revision may have any number of events, and etcd's protocol requires them in a single response unless the client
-// accepts fragments. These rules bound the memory of such responses:
+// This file sends very large watch responses with bounded memory. One revision may have any number of events, and
+// etcd's protocol requires them in a single response unless the client accepts fragments.
 //
-//   - One stream at a time may simply assemble its response in memory.
-//   - Other streams measure their response first, because a gRPC message begins with its length. They then read the
-//     events again, and send the message in parts.
-//   - With grpc-go, JSON or compression, a message cannot be sent in parts. Such a stream waits for room to assemble
-//     it, within Config.MaxWatchResponseBytes.
-//   - If a response is too large for gRPC clients, the watch ends as compacted, and the client lists the keys again. A
-//     client of etcd would retry forever.
+//   - One stream at a time may simply build its response in memory.
+//   - Other streams read the events twice. The first pass computes the length, with which a gRPC message must begin.
+//     The second pass sends the message in parts.
+//   - Sending in parts is impossible with grpc-go, JSON or compression. Such streams build their responses in memory,
+//     and share a budget of Config.MaxWatchResponseBytes.
+//   - If a response is too large for gRPC clients, the server cancels the watch with a "compacted" error. This error
+//     makes the client list the keys again, instead of retrying the same watch forever.
 //
 // The server ends the call if the client stops reading (stall_guard.go).
 
@@ -33,7 +33,8 @@ const (
 	// responseBufferBytes is the minimum size of each buffer into which a [wholeResponse] is encoded.
 	responseBufferBytes = 1 << 20
 
-	// The capacity of watchServer.previousBytes is Config.MaxWatchResponseBytes divided by previousShare.
+	// previousShare sizes the memory budget for responses with large previous values (PrevKv). The budget is
+	// Config.MaxWatchResponseBytes / previousShare.
 	previousShare = 4
 
 	reasonLargeRevision = "pebbledash: the events of one revision do not fit in a watch response: list the keys again, " +
@@ -42,16 +43,17 @@ const (
 
 var (
 	errLargeResponse = errors.New("gateway: a watch response is too long")
-	// errResponseChanged means that a response no longer has its measured length, because a compaction has removed
-	// PrevKvs. The code Unavailable makes the client resume its watches.
+	// errResponseChanged means that a response differs from the length that was computed for it. This happens if a
+	// compaction removes the events' previous values in the meantime. The code is Unavailable so that the client
+	// retries.
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response changed while it was being sent")
 )
 
 // deliverLarge sends the events of a very large revision.
 func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache.Delivery) error {
 	if ws.corker != nil {
-		// Sending a large revision is slow. Uncork first, so that the connection does not hold back other streams'
-		// messages.
+		// The connection may be holding back the messages of all its streams, to send them in one write. Release them
+		// now, because sending a large revision takes a long time.
 		ws.corker.Uncork()
 	}
 	send := ws.sendWhole
@@ -153,8 +155,9 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	}
 	switch {
 	case len(d.Events) > 0 && s.previousBytes.TryAcquire(int64(size)):
-		// Prefer to assemble a response that only its PrevKvs make large. If a compaction removes them, an assembled
-		// response just gets shorter, but one sent in parts is aborted.
+		// The response is large because of its previous values (PrevKv), which a compaction may remove at any time.
+		// Build it in memory, where it can safely shrink. Sending in parts announces the length first, and fails if the
+		// length changes.
 		defer s.previousBytes.Release(int64(size))
 	case transport.CanSendLong(ctx):
 		return ws.sendInParts(ctx, w, d, head, size)
@@ -174,7 +177,8 @@ func (ws *watchStream) sendInParts(
 	var out *transport.LongMessage
 	client, part, left := ws.stallGuard(), head.appendBare(nil), size
 	send := func() (err error) {
-		// Start the message as late as possible. Until then, a compaction can still cancel the watch cleanly.
+		// Start the gRPC message only when its first part is ready. If reading the events fails before then, the watch
+		// can be cancelled without leaving a half-sent message.
 		if out == nil {
 			if out, err = transport.SendLong(ctx, size); err != nil {
 				return err
@@ -283,7 +287,8 @@ type wholeResponse struct {
 
 var _ wireMessage = (*wholeResponse)(nil)
 
-// add extends the response by n bytes, which encode must append to the given buffer.
+// add calls encode to append data to the response. The encode function must append exactly n bytes to the buffer that
+// it is given.
 func (r *wholeResponse) add(n int, encode func([]byte) []byte) {
 	r.size += n
 	last := len(r.parts) - 1

@@ -10,12 +10,13 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// To serve a consistent read from its cache, kube-apiserver reads the resource's root key, such as /registry/pods. It
-// then waits until its watch has reached the revision of that read. With etcd this takes up to 100 ms, the interval at
-// which kube-apiserver requests progress.
+// This file speeds up kube-apiserver's consistent reads from its cache. For such a read, kube-apiserver learns the
+// current revision by reading the resource's root key, such as /registry/pods. It then waits until its watch reports
+// that revision. With etcd the wait takes up to 100 ms, because kube-apiserver asks for progress at that interval.
 //
-// Here, the read of the root key itself triggers a progress notification. Every member is told of the read, because the
-// watch may be on any of them. If that message is lost, kube-apiserver merely waits for its next progress request.
+// Pebbledash sends a progress notification as soon as the root key is read. The watch may be on any member, so the
+// member that serves the read tells all the others. Losing this message is harmless, because kube-apiserver soon asks
+// for progress anyway.
 
 // resourceWatches indexes the watches that cover a whole resource and accept progress notifications.
 type resourceWatches struct {
@@ -26,7 +27,8 @@ type resourceWatches struct {
 	byRoot map[string]map[*watch]*watchStream
 }
 
-// watchProgress tracks the progress notifications that kube-apiserver awaits on a watch of a whole resource.
+// watchProgress tracks whether a watch owes kube-apiserver a progress notification. It is used for watches of a whole
+// resource, such as all pods.
 type watchProgress struct {
 	// root is the resource's root key, such as /registry/pods, or "" if the watch is not in resourceWatches.
 	root string
@@ -34,8 +36,9 @@ type watchProgress struct {
 	wantedRev atomic.Int64
 	// reportedRev is the highest revision that this watch has reported to the client.
 	reportedRev atomic.Int64
-	// awaitedRev is the revision that the next notification must reach. It is a snapshot of wantedRev, which may rise
-	// faster than the watch can follow. Only the stream's goroutine uses it.
+	// awaitedRev is the revision at which the watch will next report progress. It is copied from wantedRev and stays
+	// fixed until it is reported, so that the watch does not chase a moving target. Only the stream's goroutine uses
+	// it.
 	awaitedRev int64
 }
 
@@ -48,8 +51,8 @@ func (rw *resourceWatches) isRootKey(key []byte) bool {
 	return len(path) > 0 && !isObject && string(path) != "health" // kube-apiserver's probes read the key "health", which is not a resource.
 }
 
-// maybeWantProgress asks a resource's watches to report progress at revision, if r is a linearizable read of its root
-// key.
+// maybeWantProgress checks whether r is a linearizable read of a resource's root key, such as /registry/pods. If so, it
+// asks the watches of that resource to send a progress notification when they reach the given revision.
 func (s *kvServer) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	if len(r.RangeEnd) == 0 && !r.Serializable && r.Revision <= 0 && s.resourceWatches.isRootKey(r.Key) {
 		s.store.RequestProgress(r.Key, revision)
@@ -120,13 +123,15 @@ func (rw *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// The loop is costly, so a busy stream with n watches runs it only about once in n turns.
+	// Visiting all watches is costly. So while a stream with n watches is busy, visit them only on about every nth
+	// call.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}
 	ws.progressWanted.Store(false) // NB: clear the flag before the loop, so that a concurrent call of ProgressWanted is not missed.
 	for w := range ws.progressWatches {
-		// Two notifications can be due: one for awaitedRev, and one for a newer wantedRev.
+		// Try twice. The first call may answer an older request for progress, while a newer request is also ready to be
+		// answered.
 		for range 2 {
 			if err := ws.pushProgressOf(w); err != nil {
 				return err

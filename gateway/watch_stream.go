@@ -202,7 +202,8 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 		default:
 		}
 	}
-	// A new request, the end of the RPC and the server's stop all set ws.woken.
+	// Skip the checks below if nothing has happened. ws.woken is set whenever a request arrives, the RPC ends or the
+	// server stops.
 	if !ws.woken.Load() {
 		return nil
 	}
@@ -223,7 +224,8 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 			return err
 		}
 		if r.GetProgressRequest() != nil {
-			// Let serve answer the progress request first, because the next request might cancel the last watch.
+			// Pause here, so that the progress request is answered before the next request is handled. The next request
+			// might cancel the last watch, and a stream without watches reports no progress.
 			ws.wake()
 			break
 		}
@@ -382,12 +384,12 @@ func (ws *watchStream) end(w *watch) {
 	ws.endedIDs[w.id] = struct{}{}
 }
 
-// maxMergedBytes keeps a response with several revisions below gRPC's default limit of 4 MiB.
-// watchcache.Config.ChunkBytes is not enough, because the hub only estimates the size of PrevKvs.
+// maxMergedBytes limits the size of a response that combines several revisions, to stay below gRPC's default limit of 4
+// MiB. The watch cache also limits its batches of events, but only by their estimated size.
 const maxMergedBytes = 3 << 20
 
-// sendEvents sends d's events in one or more responses, split at revision boundaries. If PrevKvs make a revision too
-// large, deliverLarge sends it.
+// sendEvents sends d's events in one or more responses, keeping the events of each revision together. It passes a
+// revision to deliverLarge if the events and their previous values are too large for a normal response.
 func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.Delivery) error {
 	m := &ws.message
 	size := 0

@@ -101,7 +101,7 @@ func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.
 	return res, toGRPC(err)
 }
 
-// do checks the quotas, and passes a write to the store. It does not translate most of the store's errors.
+// do checks the quotas, and passes a write to the store. The caller must convert the error for the client, with toGRPC.
 func (w *writer) do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (res evaluate.Result, err error) {
 	if err := w.quota.check(ctx, op); err != nil {
 		return evaluate.Result{}, err

@@ -67,8 +67,9 @@ func (l *Limiter) classify(method string, req any) call {
 		}
 		return call{class: Mutating}
 	case *pb.LeaseGrantRequest:
-		// kube-apiserver needs a new lease to renew its key under masterleases/. A grant has no key, so recognize it by
-		// its TTL.
+		// kube-apiserver shows that it is alive by regularly rewriting its key under masterleases/ with a new lease.
+		// These grants must not queue behind ordinary writes. The request names no key, so the TTL is the only way to
+		// recognize them.
 		if r.TTL == masterLeaseTTL {
 			return call{class: Leases}
 		}
@@ -98,7 +99,8 @@ type txnSummary struct {
 	hasList bool
 	// hasDelete is set if an operation deletes keys.
 	hasDelete bool
-	// hasPut is set if an operation is a put, or counts as one.
+	// hasPut is set if an operation puts a key. To be safe, it is also set if an operation is empty or nested too
+	// deeply to examine.
 	hasPut bool
 }
 
@@ -160,7 +162,8 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	return c
 }
 
-// pointClass returns Leases for the keys of Kubernetes Lease objects and masterleases, and otherwise the given class.
+// pointClass returns the class of a request for a single key. If the key holds a Kubernetes Lease object or is under
+// masterleases/, the result is [Leases]. Otherwise it is the given class.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
 		// Also match the bare resource path, such as /registry/leases: kube-apiserver reads that key before answering a

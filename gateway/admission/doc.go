@@ -1,6 +1,9 @@
 // Package admission decides whether a request may run now, must wait, or is refused. It is step [2] in the diagram in
 // gateway/doc.go. Connections are limited elsewhere, by pkg/entrance.
 //
+// A request needs seats to run. A gate is a fixed number of seats, with queues for the requests that wait for them.
+// Requests are divided into classes, such as lists and writes, and each class has its own gate.
+//
 // The gateway calls [Limiter.Arrive] before it serves a request, and [Visit.Leave] afterwards. If the request has to
 // wait, the gateway also calls [Visit.Wait] or [Ticket.Enqueue].
 //
@@ -20,9 +23,9 @@
 //
 // # Seats and queues
 //
-// A running request occupies one seat. A list occupies one seat for each 256 KiB that it is expected to return, up to
-// a quarter of its class's seats. The estimate comes from earlier lists of the same kind. A transaction occupies the
-// seats of all its lists, up to the same bound. Its seats and class also depend on its nested transactions.
+// Most requests occupy one seat. A list occupies one seat for each 256 KiB that it is expected to return, judging by
+// earlier lists of the same kind. A transaction occupies the seats of all its lists, including those in nested
+// transactions. A list or transaction is capped at a quarter of its class's seats.
 //
 // A request that finds no free seat waits in a fair queue, as in kube-apiserver. A flow consists of the requests of one
 // client for one resource. Shuffle sharding gives each flow a few of the many queues, so that a flood fills only its
@@ -57,15 +60,17 @@
 // Checking a password deliberately takes a tenth of a second of CPU time, and any client may send a password. So the
 // passwords class always has a limit, regardless of the flags.
 //
-// A gate is a set of seats with its queues. A limit on a resource is an additional gate, which a request passes before
-// the gate of its class. A request that waits at a resource's gate occupies no seat of its class.
+// A resource, such as pods, can be given a limit of its own, which is an additional gate. A request passes the
+// resource's gate first, so it holds no seat of its class while it waits there.
 //
 // # Processors
 //
-// Seats limit memory use and the length of the disk's queue, but not CPU time: Go's scheduler does not distinguish
-// classes. So wide lists (lists that take more than one seat) share GOMAXPROCS/2 threads, with a minimum of one
-// ([Visit.AcquireProcessor]). They also yield periodically. On machines with few processors, cmd/pebbledash/app doubles
-// GOMAXPROCS. Wide lists can then use every processor, and the kernel's scheduler gives other requests their share.
+// Seats do not limit CPU time, so large lists could keep all of Go's threads busy. To prevent this, lists that take
+// more than one seat may use only half of the GOMAXPROCS threads ([Visit.AcquireProcessor]). They also yield
+// periodically.
+//
+// On a small machine, this would leave lists very few processors. So cmd/pebbledash/app doubles GOMAXPROCS there. For
+// example, two processors get four threads. Lists can use two of the threads, and two stay free for other requests.
 //
 // One idea did not help: giving writes fewer seats while many goroutines are runnable. It made writes a third slower,
 // and did not make lease renewals measurably faster.

@@ -8,7 +8,8 @@ import (
 )
 
 const (
-	// numQueues is the number of queues at each gate, as in kube-apiserver's busier priority levels.
+	// numQueues is the number of queues over which waiting requests are spread. kube-apiserver's API Priority and
+	// Fairness also uses this number.
 	numQueues = 64
 	// handSize is the number of queues that one flow may use, as in kube-apiserver. Two flows share all their queues
 	// with a chance of one in several billion.
@@ -18,8 +19,8 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the assumed duration of a request before any has been measured.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the estimate of a request's duration. Otherwise a stall would inflate the estimate, and
-	// queues would be overcharged and delayed.
+	// maxDurationEstimate caps the estimated duration of a request. A higher estimate makes a queue wait longer for its
+	// next turn, so one stall of the server must not inflate the estimate.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 
@@ -48,7 +49,8 @@ type queue struct {
 	length      int
 	// number is the queue's index in fairQueues.all.
 	number int
-	// start is the virtual time at which the first request is due. The earliest queue is served next.
+	// start decides the order of the queues: the queue with the lowest value is served next. The value grows by the
+	// cost (seats times duration) of each request that the queue runs.
 	start time.Duration
 	// executing is the number of running requests that came from this queue.
 	executing int64
@@ -58,19 +60,19 @@ type queue struct {
 
 // fairQueues decides which waiting request runs next. It is guarded by gate.mu.
 //
-// The algorithm is start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996, section 2). A request costs its seats
-// multiplied by its duration. As in k8s.io/apiserver, the queue is charged an estimate when the request starts, and the
-// charge is corrected when the request finishes.
+// Each queue is charged for the requests that it runs, and the queue with the lowest total goes next. A request costs
+// its seats multiplied by its duration. The cost is estimated when the request starts, and corrected when it finishes.
+// This is start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996, section 2).
 //
-// k8s.io/apiserver's own queues are too slow: they take 25 µs of CPU per waiting request, half the cost of a put.
+// k8s.io/apiserver has similar queues, but they are too slow to use here: they take 25 µs of CPU per waiting request.
 type fairQueues struct {
 	all [numQueues]queue
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
-	// now is the virtual time, measured in seats times duration. A queue that was empty starts no earlier than this, so
-	// it cannot save up credit.
+	// now is the virtual time: roughly, the total charge of the queue that was served last. When an empty queue gets a
+	// request, its total is raised to this value, so that a queue gains no advantage from being idle.
 	now time.Duration
-	// latest is the highest virtual start time (queue.start) that any queue has had.
+	// latest is the highest total charge that any queue has ever reached.
 	latest time.Duration
 	// guess is the moving average of the time for which requests hold their seats.
 	guess    time.Duration

@@ -13,18 +13,18 @@ import (
 const (
 	// maxWaitingBytes bounds the total size of the requests that wait at one gate.
 	maxWaitingBytes = 64 << 20
-	// reservedBytes is the part of maxWaitingBytes that is kept for requests that join an empty queue, so that one flow
-	// cannot take all the room.
+	// reservedBytes is the part of maxWaitingBytes that a request may use only if its queue is empty. So a client that
+	// floods its own queues always leaves room for other clients.
 	reservedBytes = 16 << 20
 )
 
-// A gate limits how many requests run at once. Each request takes one or more of its seats, or waits for them in a fair
-// queue. These rules hold:
+// A gate limits how many requests run at once. It has a fixed number of seats. A request takes one or more seats, or
+// waits for them in a queue. These rules hold:
 //
-//  1. While any request is waiting, no request bypasses the queues.
-//  2. A waiting request takes its seats and decrements the waiting count in a single step.
-//  3. A request checks the queues when it begins to wait, and when it frees a seat while others are waiting. So no seat
-//     stays empty if the next request fits.
+//  1. If any request is waiting, new requests must queue as well.
+//  2. When a waiting request gets its seats, one atomic update changes both counts in gate.state.
+//  3. Free seats are offered to the queues whenever a request joins a queue or releases seats. So the next request in
+//     line runs as soon as there is room for it.
 type gate struct {
 	name  string
 	limit int64
@@ -106,14 +106,15 @@ func (g *gate) seatLocked(now time.Time, h *Handoff) {
 type arrival struct {
 	// bytes is the size of the request.
 	bytes int64
-	// flow is the hash of resource and client, which are kept for the debug page.
+	// flow is a hash of the request's resource and client. It selects the queues that the request may join. The next
+	// two fields are only for the debug page.
 	flow     uint64
 	resource string
 	client   *peer.Peer
 }
 
-// enqueue queues a request, or returns the reason for refusing it. It returns [admitted] even if the request is still
-// waiting for seats.
+// enqueue adds a request to a queue, where it waits for seats. It returns the reason if the request is refused. On
+// success it returns [admitted], which here means only "accepted into the queue".
 func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	g.state.Add(oneWaiting)
 	g.mu.Lock()

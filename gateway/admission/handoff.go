@@ -16,8 +16,8 @@ func (h *Handoff) add(w *waiter) {
 	h.last = w
 }
 
-// Notify resumes the requests in h. Each one either waits at its next gate, or is reported to the callback of
-// [Ticket.Enqueue].
+// Notify resumes the requests in h, which have just received seats. A request may have to queue again for another
+// limit. Once a request has finished waiting, Notify tells its caller.
 func (h *Handoff) Notify() {
 	for h.first != nil {
 		w := h.first

@@ -132,7 +132,8 @@ func New(cfg Config) (*Limiter, error) {
 		l.gates[Leases] = newGate(Leases.String(), leases, l.clock)
 		l.gates[Mutating] = newGate(Mutating.String(), max(1, n-leases), l.clock)
 	}
-	// GOMAXPROCS reflects a CPU quota, but on a small machine it exceeds the number of processors.
+	// Find the number of usable processors. Either value alone can be too high: NumCPU ignores a container's CPU quota,
+	// and Pebbledash doubles GOMAXPROCS at startup on small machines.
 	processors := min(runtime.GOMAXPROCS(0), runtime.NumCPU())
 	l.gates[Passwords] = newGate(Passwords.String(), max(1, processors/passwordShare), l.clock)
 	l.cpuSem = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))

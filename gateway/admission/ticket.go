@@ -22,7 +22,8 @@ type Ticket struct {
 	done  chan struct{}
 	timer clock.Timer
 
-	// mu guards the fields below until the request has finished waiting. It must be taken before gate.mu.
+	// mu guards the fields below while the request waits. Afterwards they need no lock. Lock order: take mu before
+	// gate.mu.
 	mu           sync.Mutex
 	visit        Visit
 	err          error
@@ -74,10 +75,11 @@ func (v *Visit) Ticket(caller any) *Ticket {
 	return t
 }
 
-// Enqueue queues the request without blocking. The caller must call Cancel when MaxWait has passed.
+// Enqueue queues the request without blocking. It sets no timer, so the caller must call Cancel after
+// [Limiter.MaxWait].
 //
-// notify is called when the request is admitted or refused, possibly before Enqueue returns. One call of notify can
-// report several tickets, so all tickets of a Limiter must use the same notify function.
+// The notify function is called when the request is admitted or refused, possibly before Enqueue returns. Pass the same
+// function for all tickets of a Limiter, because tickets that finish together are reported in a single call.
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()
@@ -118,7 +120,8 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 		why = timeout
 	}
 	v.recordWait(t.began, why)
-	// If dequeue fails, the request has just received its seats. onSeated will release them.
+	// Remove the request from its queue. This fails if another goroutine has just given the request its seats. That
+	// goroutine will then see the cancellation and free the seats, in onSeated.
 	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
 		g.waitingBytes.Add(-t.arrival.bytes)
 		v.LeaveTo(&h)
@@ -147,7 +150,8 @@ func (t *Ticket) advanceLocked(h *Handoff) {
 	}
 }
 
-// onSeated advances a request that has received its seats at one gate.
+// onSeated is called when a queued request gets the seats that it was waiting for. It lets the request continue, or
+// frees the seats if the request was cancelled in the meantime.
 func (t *Ticket) onSeated(h *Handoff) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -63,8 +63,8 @@ func (v *Visit) width() int {
 	return int(v.seats[v.count-1])
 }
 
-// tryGates tries to admit the request without waiting, and reports whether it did. On failure, the request keeps its
-// seats at the gates that it has passed.
+// tryGates tries to take seats at each of the request's gates (concurrency limits), without waiting. It returns false
+// at the first gate that has no room. The request keeps the seats that it has taken so far.
 func (v *Visit) tryGates() bool {
 	for ; v.entered < v.count; v.entered++ {
 		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {
@@ -87,7 +87,8 @@ func (v *Visit) Leave() {
 	h.Notify()
 }
 
-// LeaveTo is like Leave, but adds the requests that get the freed seats to h. The caller must call h.Notify.
+// LeaveTo frees the request's seats, like Leave. Waiting requests that get these seats are not woken yet, but collected
+// in h. The caller must call h.Notify to wake them.
 func (v *Visit) LeaveTo(h *Handoff) {
 	if v.admitted {
 		v.admitted = false

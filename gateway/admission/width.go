@@ -9,13 +9,13 @@ import (
 const (
 	// A list takes one seat per seatBytes of its answer, so a seat stands for about this much memory.
 	seatBytes = 256 << 10
-	// seatKeys is the number of keys that a count-only list may count for each seat that it takes.
+	// A list that only counts keys takes one seat per seatKeys keys.
 	seatKeys = 10_000
 	// keyBytes is the assumed size of a key in an answer without values.
 	keyBytes = 128
 	// unknownSeats is the number of seats that a list takes if its size cannot be estimated.
 	unknownSeats = 8
-	// One list takes at most 1/listShare of the seats in the lists class.
+	// listShare caps the seats of a single list request, at a quarter of the seats that all lists share.
 	listShare = 4
 )
 
@@ -55,7 +55,7 @@ func (v *Visit) EstimatedBytes(r *pb.RangeRequest) int {
 // width estimates how many seats a list needs. The result may exceed Limiter.maxWidth.
 func (e *estimate) width(r *pb.RangeRequest) int {
 	keys, size := e.keys.Load(), e.bytes.Load()
-	// Clamp the limit, because clients may send any number. Here maxLimit is just a convenient large bound.
+	// A client may send any limit. Clamp it, so that the arithmetic below cannot overflow.
 	limit := min(max(r.Limit, 0), maxLimit)
 	if keys == 0 {
 		if limit == 0 {

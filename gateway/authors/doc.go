@@ -9,13 +9,12 @@
 //  1. A client may send events only if its certificate is verified and has an allowed common name.
 //  2. An event may contain request and response bodies. Only an object's name, UID and resource version
 //     are kept from them. No part of a body is logged or sent back.
-//  3. A request's sender counts as an author if the key and time match, and nothing rules the request out. So if two
-//     requests fit equally well, both senders are shown. If relevant requests cannot be read, only proven authors are
-//     shown.
-//  4. Author.Exact marks a strong match. It is set only if the response to the request identifies the new version or
-//     the deleted object.
-//  5. A patch that changes nothing returns the existing version, which another request wrote. So a patch needs more
-//     evidence to be Exact: normally, the object's managedFields must show the patch's field manager and time.
+//  3. Every user whose request could have made a change is shown as an author, so a change can have several. If needed
+//     parts of the audit log are unreadable, only users who certainly made the change are shown.
+//  4. An author is marked as exact (Author.Exact) only if kube-apiserver's response to the request identifies the new
+//     version or the deleted object.
+//  5. For a patch, the response is not enough, because a patch that changes nothing returns a version that someone else
+//     wrote. So an exact match normally also requires the patch's field manager and time in the object's managedFields.
 //
 // A Webhook and a Finder may be used concurrently.
 package authors

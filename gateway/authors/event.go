@@ -108,8 +108,9 @@ func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 			break
 		}
 		if meta.DeletionTimestamp != "" && meta.DeletionGracePeriodSeconds == 0 && len(meta.Finalizers) == 0 && !e.mayHaveNamespaceFinalizers() {
-			// The object is being deleted and has no finalizers left, so this update probably removed it. Ignore the
-			// response's revision: before Kubernetes 1.38 it is not the revision of the deletion.
+			// This update probably removed the object, because the object is marked for deletion and has no finalizers
+			// left. Record no revision, because before Kubernetes 1.38 the response does not carry the revision of the
+			// removal.
 			r.Verb, r.Revision = auditlog.Finalize, 0
 		} else if expected, _ := strconv.ParseInt(e.ObjectRef.ResourceVersion, 10, 64); expected != 0 && r.Revision != 0 {
 			if r.Wrote = r.Revision != expected; !r.Wrote {
@@ -159,7 +160,8 @@ func (e *event) isNamespace() bool {
 	return e.ObjectRef.APIGroup == "" && e.ObjectRef.Resource == "namespaces"
 }
 
-// mayHaveNamespaceFinalizers reports whether the object is a namespace whose spec has finalizers or is unknown.
+// mayHaveNamespaceFinalizers reports whether the event is about a namespace that has spec.finalizers. If the event
+// omits the namespace's content, it assumes that there are finalizers.
 func (e *event) mayHaveNamespaceFinalizers() bool {
 	type namespace struct {
 		Kind string `json:"kind"`
@@ -189,8 +191,9 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// A delete honours ?dryRun only if it has no body. An empty RequestObject is not proof, because the audit policy
-	// may omit bodies. So also require a recorded response body.
+	// kube-apiserver ignores ?dryRun if a delete request has a body. This event shows no request body, but the audit
+	// policy may have left it out. If the event has a response body, the policy does record bodies, so the request
+	// really had none.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 
@@ -205,8 +208,8 @@ func (e *event) collectionPrefix(prefix route.Prefix, urlPath string) (string, b
 		return "", false
 	}
 	folder := prefix.Join(path) + "/"
-	// Use the event's namespace only if the URL has it too. A request body can name one even for a cluster-scoped
-	// object.
+	// Add the namespace to the prefix if the object is namespaced. Confirm this with the URL, because a client can put
+	// a namespace into the body of a cluster-scoped object, and the event then reports that namespace.
 	urlPath, _ = url.PathUnescape(urlPath) // This cannot fail: kube-apiserver refuses malformed paths.
 	if ref.Namespace != "" && !e.isNamespace() && strings.Contains(urlPath, "/namespaces/"+ref.Namespace+"/") {
 		folder += ref.Namespace + "/"

@@ -33,8 +33,8 @@ type Source interface {
 // Finder finds the Kubernetes users who may have made a change.
 type Finder struct{ Source Source }
 
-// Authors returns the users who may have made a change. If relevant requests cannot be read, it does not guess, and
-// returns only proven authors. It implements historyclient.AuthorsFunc.
+// Authors returns the users who may have made the change between two versions of a key. If needed parts of the audit
+// log are unreadable, it returns only users who certainly made the change. It implements historyclient.AuthorsFunc.
 func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if after.Time == 0 {
 		return nil
@@ -45,7 +45,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find requests for the whole collection. An error here matters only if no other request proves the author.
+	// Also find requests that name no single object, such as deletecollection. The error is checked further down,
+	// because it is harmless if one of the requests found above certainly made the change.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -75,8 +76,8 @@ const (
 	noMatch verdict = iota
 	// maybeMatch means that the request and the change agree in object, verb, field manager and time.
 	maybeMatch
-	// namedMatch means that the response names the change's revision, or lists the object as deleted. A request that
-	// changed nothing could get the same response.
+	// namedMatch means that the request very likely made the change: its response has the change's revision, or lists
+	// the object as deleted. This is not proof, because a later request that changed nothing can get the same response.
 	namedMatch
 	// certainMatch means that the response is proof that this request made the change.
 	certainMatch
@@ -96,8 +97,8 @@ type change struct {
 
 func newChange(before, after *historypb.Version) *change {
 	c := &change{Version: after, cur: decode(after)}
-	// Compare only consecutive versions. Across a gap in the history, the difference would include other users'
-	// changes.
+	// Use the earlier version only if it directly precedes the new one. If versions are missing in between, a
+	// comparison would mix the changes of several users.
 	if before != nil && bytes.Equal(before.Key, after.Key) && (after.Deleted || before.Version+1 == after.Version) {
 		c.prev = decode(before)
 	}
@@ -183,14 +184,16 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// managedFields names another manager, which normally rules out r. But if a change only removes fields,
-		// kube-apiserver records no manager, so the name could be forged.
+		// managedFields credits the change to a different field manager than r's, which normally rules out r. The
+		// exception is a change that only removes fields. kube-apiserver records no manager for such a change, so r's
+		// sender may have written a false name into managedFields.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
 		return noMatch
 	case !c.managedFieldsConfirm(r):
-		// A matching revision proves nothing here, because a patch that changes nothing also returns it.
+		// r may be a patch that changed nothing. Its response would then carry the revision of someone else's write. So
+		// r is at best a possible match.
 		return min(c.matchRevision(r), maybeMatch)
 	}
 	return c.matchRevision(r)
@@ -198,7 +201,8 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 
 // managedFieldsConfirm reports whether the object's managedFields show that r wrote it.
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
-	// Scaling leaves no timestamp in managedFields, so accept any change that it could have made.
+	// A write to the scale subresource leaves no timestamp in managedFields to check. So check only that scaling could
+	// have caused this change.
 	if r.Subresource == "scale" {
 		return c.prev != nil && c.cur != nil && c.allowsSubresource(r)
 	}
@@ -236,8 +240,8 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 	return true
 }
 
-// matchDeletionMark judges whether the delete request r made a change that left the object in place, such as setting
-// its deletionTimestamp.
+// matchDeletionMark rates how likely it is that the delete request r caused c, which is an update of the object. A
+// delete request can update an object, for example by setting deletionTimestamp.
 func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	switch {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
@@ -250,8 +254,9 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 		}
 		return noMatch
 	case r.Revision > c.Revision:
-		// A delete with a grace period of 0 first marks the pod, and then removes it. r has only the revision of the
-		// removal.
+		// r's response has a later revision than this change, but r may have written twice. With a grace period of 0, a
+		// delete first sets deletionTimestamp and then removes the pod. The response has the revision of the second
+		// write.
 		if grace := c.cur.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
 			return maybeMatch
 		}
@@ -262,12 +267,13 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// isListedBy reports whether c begins the object's deletion, and r is a deletecollection whose response lists the
-// object.
+// isListedBy reports whether r is a deletecollection request whose response lists c's object. It returns false if the
+// object was already being deleted before c.
 //
-// REQUIRES: [selects] has matched r's UID with the object.
+// REQUIRES: the caller has checked with [selects] that r refers to this object.
 func (c *change) isListedBy(r *auditlog.Request) bool {
-	// The audit log stores a UID but no revision for each listed object.
+	// An object from a deletecollection response is recognizable in the audit log: its record has a UID but no
+	// revision.
 	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarkedForDeletion()
 }
 
@@ -275,14 +281,16 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// r left the object without finalizers. If it had any before, r removed the last one, and so deleted it.
+		// Kubernetes removes a terminating object when its last finalizer is cleared. r is an update that left no
+		// finalizers. So if the previous version had some, r caused the removal.
 		if hadFinalizers {
 			return certainMatch
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// A matching revision is proof. Otherwise we need the event's bodies to rule out a dry run, and the UID in
-		// c.prev to rule out another object of the same name.
+		// r certainly removed the object if its response has the revision of the removal. Otherwise, two checks must
+		// have been possible: that r was no dry run (visible in the request body), and that r had this object's UID
+		// (visible in c.prev).
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

@@ -6,10 +6,11 @@ import "io"
 // depth.
 const maxDepth = 100
 
-// shallowReader reads JSON from r, and blanks out the contents of objects and arrays at depth maxDepth.
+// shallowReader reads JSON from r, and replaces content that is nested too deeply with spaces.
 //
-// Without it, any user could make a batch of events unreadable. kube-apiserver accepts a patch at encoding/json's limit
-// of 10,000 levels, and its audit event nests the patch even deeper.
+// This protects the decoder, because encoding/json fails beyond 10,000 levels. Any user can send kube-apiserver a patch
+// that is just within this limit. The audit event wraps the patch in a few more levels, so the whole batch of events
+// would fail to decode.
 type shallowReader struct {
 	r                 io.Reader
 	depth             int

@@ -17,7 +17,8 @@ import (
 // the next endpoint.
 var errOldMember = status.Error(codes.Unavailable, "the server does not support \"backup follow\": it is etcd, or an older Pebbledash")
 
-// isDiverged reports whether err means that the cluster does not continue from the requested mark, as after a restore.
+// isDiverged reports whether err means that the cluster's history differs from the backed-up history. This happens, for
+// example, after the cluster is restored.
 func isDiverged(err error) bool { return status.Code(err) == codes.Aborted }
 
 // isCompacted reports whether err means that some of the requested changes have been compacted.
@@ -40,7 +41,7 @@ func startChanges(ctx context.Context, client backuppb.BackupClient, r *backuppb
 	return stream, first, err
 }
 
-// checkMark returns nil if the member confirms that the cluster continues from m.
+// checkMark asks a member whether the backed-up revision m is part of the cluster's history. It returns nil if so.
 func checkMark(ctx context.Context, client backuppb.BackupClient, m backup.Mark) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -34,9 +34,10 @@ type Options struct {
 	// Progress, if not nil, is called on the caller's goroutine.
 	Progress func(Progress)
 
-	// onBegin, if not nil, is called before the transfer.
+	// onBegin, if not nil, is called before the backup's data is transferred.
 	//
-	// NB: only a [Follower] may set it. It also makes Run refuse a member that has no quorum or has a CORRUPT alarm.
+	// NB: only a [Follower] may set this field, because Run uses it to recognize "backup follow". In that mode, Run
+	// refuses members that have no quorum or have a CORRUPT alarm.
 	onBegin func(line string, mark backup.Mark)
 }
 
@@ -55,7 +56,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	// Only a one-off backup accepts a member that has no quorum.
+	// "backup create" may back up a member that has lost its quorum. "backup follow", which sets onBegin, must not.
 	cfg.AllowNoQuorum = c.onBegin == nil
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
@@ -82,7 +83,8 @@ type creator struct {
 	to *backup.Creation
 	// cancel ends all RPCs of the backup.
 	cancel context.CancelFunc
-	// tip is the last mark stored in the previous backup's line, counting segments. It is zero if there is no line.
+	// tip identifies the newest backed-up revision: the end of the previous backup, or of the changes stored after it.
+	// It is zero if there is no earlier backup to continue.
 	tip backup.Mark
 	// acceptsSuspect allows a full backup of a member that has a CORRUPT alarm.
 	acceptsSuspect bool
@@ -104,7 +106,8 @@ func (c *creator) beginInTime(ctx context.Context, conn *grpc.ClientConn) error 
 // begin asks a member to start an incremental backup or, if that is not possible, a full backup.
 func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 	if !c.acceptsSuspect && slices.Contains(c.suspects, conn.Target()) {
-		// The member at conn is already known to have a CORRUPT alarm. Do not make it take another checkpoint.
+		// An earlier attempt found a CORRUPT alarm on this member. Fail early, to spare the member the work of
+		// preparing a backup that would be rejected again.
 		return errSuspect
 	}
 	if !c.Full && c.to.CanExtend() && !isOfSuspect(c.to.Previous) {
@@ -122,8 +125,9 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether an error from the Changes RPC must fail the backup.
 func (c *creator) isFatal(err error) bool {
-	// A one-off backup always falls back to a full backup. A [Follower] does so only if the revisions have diverged.
-	// Any other error may just mean a loss of quorum, which must not start a new line.
+	// A non-fatal error makes the caller start over with a full backup. "backup create" does so after any error.
+	// "backup follow", which sets onBegin, does so only if the cluster was restored or replaced. Other errors may be
+	// temporary, so it fails and retries later.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -168,10 +172,12 @@ func isOfSuspect(m *backup.Manifest) bool {
 	})
 }
 
-// chooseLine returns the line for the full backup m. It starts a new line unless the member confirms that it continues
-// the previous one. If the member cannot tell, chooseLine sets m.Unconfirmed.
+// chooseLine returns the name of the line (unbroken sequence of revisions) to which the full backup m belongs. It asks
+// the member whether the cluster's history includes the newest backed-up revision. If so, m joins the previous backup's
+// line. Otherwise m starts a new line. If the member cannot tell, chooseLine also sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
-	// Name a new line deterministically, so that concurrent backups choose the same name.
+	// If a new line is needed, its name is derived from the IDs of the cluster and the previous backup. So two backups
+	// that run at the same time choose the same name.
 	seed := m.ClusterID
 	if p := c.to.Previous; p != nil {
 		if seed += p.ID; p.Line != "" {
@@ -183,8 +189,8 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// A failed backup may have left segments under this name. Reuse the name only if the cluster continues from
-		// them.
+		// Try names until one is usable. A failed backup may already have stored changes under a name. Such a name is
+		// usable only if those changes are part of the cluster's current history.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

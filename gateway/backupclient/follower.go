@@ -18,8 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing keeps frequent compactions from forcing a backup in every Interval. An unscheduled backup starts at
-	// least this many Intervals after the last successful backup began.
+	// minSpacing is the minimum time from the start of a successful backup to an unscheduled one, in multiples of
+	// FollowConfig.Interval. An unscheduled backup is needed whenever the cluster compacts changes that were not copied
+	// yet, and that can happen very often.
 	minSpacing = 5
 )
 
@@ -53,7 +54,7 @@ type Follower struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// next is where the next segment starts. If it is nil, no segments are stored until a backup begins.
 	next *position
-	// restorable is true if the stored backups and changes can restore the state at Follower.next.
+	// restorable is true if the stored segments have a completed backup to build on. Segments alone cannot be restored.
 	restorable bool
 	// baseID is the ID of a backup that the segments build on. It is valid while restorable is true.
 	baseID string
@@ -195,8 +196,9 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup every FullEvery. Use SteadyTime, which ignores clock jumps. The subtraction gives the last
-		// full backup's age when p was taken. Add one interval to reach the present, and half for jitter.
+		// Take a full backup if the last one, p.Checkpoint(), is about FullEvery old. To be safe from clock jumps,
+		// compute its age as the time from that backup to p, plus one interval from p to now. Another half interval
+		// allows for jitter in the schedule.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -218,11 +220,13 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	return nil
 }
 
-// onBackupBegin makes segments go to the line of the backup that is beginning.
+// onBackupBegin is called when a backup begins. It makes the Follower store the cluster's further changes in the same
+// line as that backup.
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	// Start storing segments now. By the end of the backup's transfer, the cluster may have compacted the changes.
+	// Start copying changes without waiting for the backup to finish. A backup can take long, and the cluster might
+	// compact the changes in the meantime.
 	if f.next == nil || f.next.line != line {
 		f.next, f.restorable, f.end = &position{line, mark}, false, backup.Point{}
 	}

@@ -35,7 +35,8 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		c.suspects = append(c.suspects, conn.Target())
 		return errSuspect
 	}
-	// Release c6eac26 sends no Mark and does not report a lost quorum, so test for the quorum here.
+	// A backup is unconfirmed if the member has no quorum. Members of the old release c6eac26 do not report this, so
+	// test their quorum here. They are recognized by the missing Mark.
 	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
 	if mark := head.Mark; mark != nil {
 		m.Mark = backup.Mark{Revision: mark.Revision, Sum: mark.Sum, Lineage: mark.Lineage}
@@ -72,11 +73,11 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 	return err == nil
 }
 
-// askHash asks the member for its HashKV at the backup's revision. It returns nil if the request fails, or if a restore
-// could not reproduce the hash.
+// askHash asks the member for its HashKV at the backup's revision, so that the restored data can be verified later. It
+// returns nil if no suitable hash is available.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
-	// Reject a hash that predates the last compaction: it covers versions that the backup lacks. HashKV returns such a
-	// hash at exactly the compacted revision.
+	// If the member was compacted at exactly head.Revision, HashKV returns the hash of the data as it was before that
+	// compaction. Discard such a hash, because the backup has only the data that remained afterwards.
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash
 	}

@@ -21,12 +21,13 @@ const (
 	headLimit = 10 * time.Second
 	// lastSegmentLimit is the timeout for each attempt to store the last changes at shutdown.
 	lastSegmentLimit = 5 * time.Second
-	// lastSegmentAttempts is how many times a stopping Follower tries to store the last changes. Two are too few: both
-	// can go to the same frozen member.
+	// lastSegmentAttempts is how many times a stopping Follower tries to store the last changes. The first two attempts
+	// may both go to the same unresponsive member, so a third is needed to reach another member.
 	lastSegmentAttempts = 3
 	// logInterval is the minimum time between two log lines about failures to fetch or store a [backup.Segment].
 	logInterval = time.Minute
-	// stepsPerCheck is the number of steps between two calls of checkLine.
+	// stepsPerCheck is how often a Follower checks that its base backup has not been deleted: once in this many
+	// attempts to store a segment.
 	stepsPerCheck = 30
 )
 
@@ -109,7 +110,8 @@ func (s *segmenter) step(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.next != from: // A new backup has changed where the next segment starts, so ignore the result of s.add.
+	case s.next != from:
+		// A new backup moved s.next while this segment was being stored. Keep the position that the backup has set.
 	case err == nil:
 		s.extendLocked(backup.Point{Revision: s.last.To.Revision, Time: s.last.Time})
 		if s.next = (&position{from.line, to}); s.restorable {
@@ -197,8 +199,8 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	defer changes.close()
 	// Advance the new segment's timestamp if necessary, so that it sorts after the previous backup or segment.
 	head := changes.head.OrderedAfter(previous)
-	// While the cluster is idle, store a segment only once per idleInterval. head.To covers keys and leases, and
-	// TablesSum covers users, roles and alarms.
+	// Skip this segment if nothing has changed and the last segment is recent. Changes of keys and leases show in
+	// head.To. Changes of users, roles and alarms show in head.TablesSum.
 	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.storedAt) < idleInterval {
 		return head.To, nil
 	}

@@ -21,7 +21,8 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {
-			// m may have just served a backup, so do not warn.
+			// This member sent no report, so it may have served a recent backup that we cannot see. Suppress the
+			// warning about overdue backups.
 			knownSince = now
 			continue
 		}
@@ -75,8 +76,8 @@ func regularInterval(times []time.Time) time.Duration {
 	}
 	slices.Sort(gaps)
 	least, median, most := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
-	// Very short or uneven intervals suggest manual backups. Allow some slack, because a member may record a backup up
-	// to sampleInterval late.
+	// Backups at very short or uneven intervals were probably made by hand. Tolerate small differences between the
+	// intervals, because the recorded times are only accurate to sampleInterval.
 	if least < 4*sampleInterval || most-least > median/10+2*sampleInterval {
 		return 0
 	}

@@ -18,7 +18,8 @@ const (
 
 // diskLevel rates the free space. It warns below 15%, as the monitoring alerts do.
 func diskLevel(left, total uint64) Level {
-	// Clamp the percentages, or the warning would come too late on a small volume, and too early on a large one.
+	// The thresholds are 3% and 15% of the volume, each with a minimum and a maximum in bytes. A plain percentage would
+	// warn too late on a small volume, and too early on a large one.
 	switch {
 	case total == 0:
 		return Good

@@ -10,7 +10,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// A [sample] records these metrics. It also records the metric of each [rule].
+// These are the names of Prometheus metrics that the health checks read. Each [rule] names a further metric.
 const (
 	syncMetric        = "etcd_disk_wal_fsync_duration_seconds"
 	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
@@ -169,8 +169,9 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the 99th percentile of the observations between two samples of a histogram, or 0 if there are none. It
-// treats at least the slowest minOutliers observations as outliers. The result is the bound of a finite bucket.
+// p99 returns the 99th percentile of the values that a histogram recorded between two readings, or 0 if there are none.
+// It discards the largest 1% of the values, or minOutliers values if that is more. It returns the upper bound of the
+// highest remaining bucket, but never +Inf.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]
 	if total == 0 {
@@ -185,7 +186,8 @@ func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) 
 	return bound
 }
 
-// addFindings adds the problems that the metrics show to a health report. ago(d) returns the sample taken d earlier.
+// addFindings looks for problems in the metrics, and adds them to the health report r. It compares s with older
+// samples: ago(time.Minute) must return the sample from a minute earlier.
 func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 	r.Sync = time.Duration(p99(s.syncs, ago(shortWindow).syncs, 0) * float64(time.Second))
 	if p99(s.syncs, ago(shortWindow).syncs, fewOutliers) > slowSync {

@@ -22,8 +22,8 @@ const (
 	readTimeout = time.Second
 	// maxBackups is how many backups a member remembers.
 	maxBackups = 4
-	// minFetches is the threshold for detecting "backup follow", in calls of Backup.Changes per shortWindow. A one-off
-	// backup makes fewer calls.
+	// minFetches is used to detect a running "backup follow". A member assumes that one runs if it gets this many
+	// Backup.Changes calls within five minutes. A single backup makes fewer calls.
 	minFetches = 5
 )
 

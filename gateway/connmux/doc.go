@@ -3,13 +3,13 @@
 //
 // The gRPC server is either gateway/transport or grpc-go. The HTTP server is net/http.
 //
-// The gRPC server accepts every connection, and leaves the handshake to the server's transport credentials. The [Mux]
-// acts as those credentials. It does the TLS handshake and reads the first bytes. If the connection is not HTTP/2, the
-// Mux passes it to the HTTP server. Otherwise the gRPC server keeps the connection, with or without TLS.
+// The gRPC server accepts every connection, and calls a hook to do the handshake. [Mux] implements this hook
+// (credentials.TransportCredentials). It does the TLS handshake, if any, and looks at the first bytes. As a rule, it
+// returns HTTP/2 connections to the gRPC server, and passes all others to the HTTP server.
 //
-// Some clients offer both HTTP/2 and HTTP/1.1, such as curl, proxies, and gRPC clients built on net/http. They get
-// HTTP/2, and may send both gRPC calls and plain HTTP requests over it. gateway/transport serves both kinds, but
-// grpc-go cannot. So with grpc-go, these connections go to the HTTP server, which forwards the gRPC calls, as in etcd.
+// There is one exception, for clients such as curl and proxies that offer both HTTP/2 and HTTP/1.1. They get HTTP/2,
+// and may send both gRPC calls and plain HTTP requests over it. gateway/transport serves both kinds, but grpc-go
+// cannot. So with grpc-go, these connections go to the HTTP server, which forwards the gRPC calls, as in etcd.
 //
 // # Invariants
 //

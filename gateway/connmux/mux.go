@@ -55,11 +55,12 @@ type Mux struct {
 	failed throttle.Throttle
 
 	onlyGRPC bool
-	// http2Conns maps *tls.Conn to *conn for the HTTP/2 connections that net/http serves if onlyGRPC is set.
+	// http2Conns holds the HTTP/2 connections that were handed to net/http. It maps each *tls.Conn to its *conn. It is
+	// used only if onlyGRPC is set.
 	http2Conns sync.Map
 
-	// limiter tracks the open and pending connections. Close closes the pending ones, or gRPC's shutdown would wait for
-	// their handshakes.
+	// limiter tracks all connections, including those in their handshake. [Mux.Close] uses it to abort the handshakes,
+	// so that they cannot delay gRPC's shutdown.
 	limiter *entrance.Limiter
 }
 

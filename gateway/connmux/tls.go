@@ -8,8 +8,8 @@ import (
 // connKey is the context key under which a TLS handshake finds its *conn.
 type connKey struct{}
 
-// ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1. Use it for a TLS listener of your own. A Mux
-// already applies it to any tls.Config that it is given.
+// ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1 with each client. Call it for listeners that do
+// not use a [Mux]. A Mux calls ServerTLS itself.
 func ServerTLS(base *tls.Config) *tls.Config {
 	with := func(c *tls.Config, proto string) *tls.Config {
 		c = c.Clone()
@@ -20,7 +20,8 @@ func ServerTLS(base *tls.Config) *tls.Config {
 	http1, http2 := with(base, "http/1.1"), with(base, "h2")
 	outer := base.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		// If the client offers both protocols, a Mux chooses HTTP/2. Other listeners choose HTTP/1.1.
+		// Prefer HTTP/1.1 by default, but prefer HTTP/2 on connections that a Mux has accepted. Those connections have
+		// a *conn in their context.
 		wantsHTTP1 := slices.Contains(hello.SupportedProtos, "http/1.1")
 		if c, ok := hello.Context().Value(connKey{}).(*conn); ok && slices.Contains(hello.SupportedProtos, "h2") {
 			c.offersBoth, wantsHTTP1 = wantsHTTP1, false

@@ -57,7 +57,8 @@ type changesPage struct {
 // maxNamed limits how many objects are named in the page's suggested command.
 const maxNamed = 5
 
-// arguments returns the arguments of "pebbledash history" that select the page's keys, or nil if none can.
+// arguments returns the arguments that make "pebbledash history" show the same keys as this page. It returns nil if the
+// command cannot express the page's selection.
 func (p *changesPage) arguments() (args []string) {
 	switch s := p.scope; {
 	case p.Of == "":
@@ -115,8 +116,8 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	}
 	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
 	ask.Changed = true
-	// Prefer readByKey for a narrow scope: its cost grows with the number of keys. readByRevision's grows with the
-	// number of changes.
+	// There are two ways to find the changes. readByKey visits every selected key, so it suits a single namespace or
+	// object. readByRevision visits every change in the period, so it suits large selections.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
 	if !isNarrow {
@@ -306,10 +307,12 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 	return nil
 }
 
-// continueAt makes the next, older page start at nextRev. newestRev is at the top of the current page.
+// continueAt sets the link to the next page of older changes, which starts at nextRev. newestRev is the newest revision
+// shown on the current page.
 func (p *changesPage) continueAt(nextRev, newestRev int64) {
 	if p.Older = nextRev; nextRev == newestRev {
-		// Skip the rest of this revision, or the next page would repeat this one.
+		// A single revision fills the whole page, so starting there again would show the same page. Skip the revision's
+		// remaining changes, and mark the page as incomplete.
 		p.Older, p.Partly = nextRev-1, true
 	}
 }

@@ -207,8 +207,8 @@ func isForeign(r *http.Request) bool {
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
 		return true
 	}
-	// Allow a request with neither Sec-Fetch-Site nor Origin, as from an old browser. The browser still hides the
-	// response from other sites.
+	// Also check the Origin header. An old browser may send neither header, and its request is then allowed. This is
+	// safe, because the browser's same-origin policy keeps other sites from reading the response.
 	return httpaccess.HasForeignOrigin(r)
 }
 

@@ -19,8 +19,8 @@
 //	scope.go                 the selection of keys on the History and Live pages
 //	moment.go                moments and time zones in URL parameters
 //
-// The directory pages holds the templates, the style sheet and the browser script. gateway/objects supplies the
-// lines that diff.go compares, and gateway/historyclient parses moments.
+// The templates, the style sheet and the browser script are in pages/. gateway/objects formats objects as text for
+// diff.go, and gateway/historyclient parses moments.
 //
 // # Access
 //
@@ -30,7 +30,7 @@
 //     header must be an IP address or localhost, because any other name may be a DNS rebinding attack.
 //  3. Pages change nothing. Other sites can neither read them nor show them in a frame.
 //  4. Values of Secrets are hidden until the user asks for them.
-//  5. Keys and values appear only as text.
+//  5. Keys and values are always escaped, so a browser never interprets them as HTML.
 //
 // # Large stores
 //

@@ -135,7 +135,8 @@ func (c *console) fillTimes(ctx context.Context, e *entry) (err error) {
 	return err
 }
 
-// keyAfter returns the first key that sorts after the entry prefix+name. For a folder, it skips all keys inside.
+// keyAfter returns the key at which a listing continues after prefix+name. If name is a folder (ends with "/"), the
+// result is past all keys in the folder.
 func keyAfter(prefix, name string) []byte {
 	if strings.HasSuffix(name, "/") {
 		return endOf(prefix + name)
@@ -179,7 +180,7 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys is how many of a folder's keys are counted between two checks of countTime.
+	// fewKeys is how often the time limit is checked while counting: once per this many keys.
 	fewKeys = 250
 )
 
@@ -221,8 +222,8 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// maxSkipped is how many keys of a subfolder listAt skips one by one. After that, it starts a new read past the
-// subfolder.
+// maxSkipped limits the keys that a listing reads and discards inside a subfolder, of which it needs only the name.
+// After this many keys, the listing jumps past the subfolder with a new read.
 const maxSkipped = 20
 
 // listAt lists the keys that existed at the past time or revision t.

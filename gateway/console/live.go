@@ -75,9 +75,10 @@ type changes struct {
 	Next int64 `json:"next"`
 	// Missed is set if the requested revisions are compacted.
 	Missed bool `json:"missed,omitempty"`
-	// Cut is set if the response reached maxChanges in the middle of a revision, and omits the rest of it.
+	// Cut is set if the response is full and holds only some of its last revision's changes.
 	Cut bool `json:"cut,omitempty"`
-	// OlderFrom and OlderTo bound the revisions for which a newly opened page had no room, if any.
+	// OlderFrom and OlderTo give a range of older revisions whose changes did not fit on the page when it was first
+	// loaded. They are 0 if there is no such range.
 	OlderFrom, OlderTo int64 `json:"-"`
 }
 

@@ -18,7 +18,8 @@ type finding struct {
 	Advice string `json:"advice"`
 }
 
-// A part is a fragment of a finding's advice. Each flag is a separate part, so that the page keeps it on one line.
+// A part is a piece of advice text: either a command-line flag, or the words between flags. The text is split this way
+// so that the page can prevent line breaks inside a flag.
 type part struct {
 	Text   string
 	IsFlag bool

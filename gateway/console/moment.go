@@ -99,8 +99,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // pin sets t to the revision h.From, so that the page's later reads use that revision too.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Never reset t.Lacks. Only the first read can tell that the requested time predates the history, because later
-	// reads ask for a revision.
+	// t.Lacks means that the requested time is before the start of the history. Once set, it must stay set. The page's
+	// later reads ask for the pinned revision instead of the time, so they cannot detect the problem.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

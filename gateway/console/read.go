@@ -12,8 +12,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The pages read keys only through this file, Config.History and Config.Find, which all check the caller's permissions.
-// loadPrevious reads only keys that have passed such a check.
+// Every read of keys must check the caller's permissions. So pages must read through the functions in this file,
+// Config.History or Config.Find. The one exception is loadPrevious, which reads an older version of a key that was
+// already checked.
 
 // checkRange returns errForbidden unless the request's caller may read the keys from key to end.
 func checkRange(ctx context.Context, key, end []byte) error {

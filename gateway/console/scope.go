@@ -77,8 +77,8 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 		return scope{Prefix: of}, nil
 	}
 	resource, rest, hasSlash := strings.Cut(of, "/")
-	// First try the input as a namespace or, if it has a slash, as a key without kube-apiserver's prefix. The History
-	// page shows keys in that form.
+	// First guess that the input is a namespace, such as "default". If it has a slash, guess that it is a key without
+	// the leading /registry/, because the History page displays keys that way.
 	guess, at := scope{Prefix: c.root(), Namespace: of}, search.ObjectRefOf(c.Prefix, []byte(c.root()+of))
 	if hasSlash {
 		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}
@@ -99,7 +99,8 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 	if status.Code(err) != codes.NotFound {
 		return scope{}, err
 	}
-	// Finally, try the input as a literal prefix. Other clients' keys need not begin with a slash.
+	// Finally, try the input as a plain key prefix, such as "myapp/". Clients other than Kubernetes may store keys
+	// without a leading slash.
 	if ok, _ := c.hasVersions(r, scope{Prefix: of}, member.Moment{}); ok {
 		return scope{Prefix: of}, nil
 	}

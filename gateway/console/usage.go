@@ -22,7 +22,8 @@ const replacedSpan = 24 * time.Hour
 // resourceRow is the table row for one stored resource.
 type resourceRow struct {
 	v1alpha1.StoredResource
-	// Percent is this row's share of the total in the column by which the table is sorted.
+	// Percent is this resource's share of the total of all resources. It refers to the table's sort column, such as the
+	// size.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
 	// Plot is an SVG path of the bytes replaced or deleted over time, or "" if there is no data.
@@ -122,7 +123,8 @@ func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList
 		defer func() { <-c.countSem }()
 		var of result
 		defer func() {
-			// k8s.io/apiserver panics when a response times out, and net/http cannot recover on this goroutine.
+			// c.list calls into k8s.io/apiserver, which panics when a response times out. Recover here, because
+			// net/http catches panics only on the handler's own goroutine.
 			if p := recover(); p != nil {
 				of.err = fmt.Errorf("cannot count the stored resources: %v", p)
 			}

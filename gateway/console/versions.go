@@ -178,8 +178,8 @@ func octal(s string) string {
 	return string(format)
 }
 
-// commandFor returns a command line for one key, or "" if the command would mistake the key for something else, such as
-// a flag.
+// commandFor returns a command line that runs the named subcommand on one key. It returns "" if the key lacks a leading
+// slash or ends with a slash, because the subcommand could misread such a key as a flag or a prefix.
 func (c *console) commandFor(key, name string, args ...string) string {
 	if !strings.HasPrefix(key, "/") || strings.HasSuffix(key, "/") {
 		return ""

@@ -84,8 +84,8 @@ func isCorrupt(err error) bool { return errors.Is(err, rpctypes.ErrGRPCCorrupt) 
 func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) error {
 	ctx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
-	// Probe with an invalid Range, which needs no permission. The member checks the alarm before it validates the
-	// request.
+	// Send a Range request without a key. A corrupt member answers with its alarm, and a healthy member rejects the
+	// request as invalid. Neither answer requires any permission.
 	if _, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Serializable: true}); isCorrupt(err) {
 		return err
 	}
@@ -164,7 +164,7 @@ func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Cont
 		if cannotServe(err) {
 			return nil, err
 		}
-		return ctx, nil // AuthStatus is only a probe. Even if it failed, the server is up.
+		return ctx, nil // Any other result, error or not, shows that the server is up.
 	}
 	r, err := auth.Authenticate(asking, &pb.AuthenticateRequest{Name: cfg.User, Password: cfg.Password})
 	switch {

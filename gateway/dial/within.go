@@ -5,8 +5,11 @@ import (
 	"time"
 )
 
-// Within calls fn. If fn is still running after limit, Within calls cancel and returns tooLate. Unlike a context
-// deadline, the limit does not end a stream that fn has opened in time.
+// Within calls fn with a time limit. If fn takes too long, Within calls cancel to interrupt it, and returns the error
+// tooLate.
+//
+// Use Within to limit the time for opening a stream. A context deadline is unsuitable, because it would also end the
+// stream later on.
 func Within[R any](limit time.Duration, tooLate error, fn func() (R, error), cancel context.CancelFunc) (R, error) {
 	waiting, stopWaiting := context.WithTimeout(context.Background(), limit)
 	defer stopWaiting()

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
-// AuthorsFunc returns the users who may have written v. prev is the key's previous version if that is known. Otherwise
-// it is nil or belongs to another key.
+// AuthorsFunc returns the users who may have written the version v. prev is normally the previous version of the same
+// key. An implementation must also accept a prev that is nil or has a different key.
 type AuthorsFunc func(prev, v *historypb.Version) []*historypb.Author
 
 // Managers returns the names of the field managers that made the change.

@@ -57,7 +57,7 @@ type Describer struct {
 	key string
 	// last is the version last passed to Describe.
 	last *historypb.Version
-	// lastKnown is set if the content of Describer.last is known: either its value was decoded, or it is a deletion.
+	// lastKnown is set if the last version was decoded successfully or was a deletion.
 	lastKnown bool
 }
 
@@ -71,7 +71,8 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 	if d.Authors != nil {
 		r.Authors = d.Authors(d.last, v)
 	}
-	// Do not compare across missing versions, or v's author would be credited with their changes.
+	// Check whether versions are missing between d.last and v. If so, the two must not be compared, because the
+	// difference would include changes that v's author did not make.
 	isGap := v.CreateRevision != d.last.GetCreateRevision() || v.Version > d.last.GetVersion()+1
 	d.last = v
 	if v.Time > 0 {

@@ -46,8 +46,8 @@ func New(cfg Config) *Policy {
 	if p.AllowsOrigin(wildcard) {
 		return p
 	}
-	// Refuse requests from other origins. CORS headers alone would hide the response, but still let a page submit a
-	// form.
+	// Refuse requests from other origins outright. CORS headers only keep a foreign page from reading the response. The
+	// page could still cause a write, by submitting a form.
 	p.protection = http.NewCrossOriginProtection()
 	for _, o := range p.origins {
 		if err := p.protection.AddTrustedOrigin(o); err != nil {

@@ -22,15 +22,16 @@ const (
 	forwardedFor = "x-forwarded-for"
 )
 
-// forwardedKeys lists the metadata keys that OnBehalfOf passes on. It must include every key that affects
-// authentication. For example, users.JSONHeader makes the server ignore the client's certificate, which may be a
-// proxy's.
+// forwardedKeys lists the gRPC metadata that OnBehalfOf copies from a client's call to the server's call to itself. It
+// must include every key that affects authentication, so that both calls run as the same user. users.JSONHeader is such
+// a key, because it turns off authentication by certificate.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }
 
-// OnBehalfOf returns a context for calls on [Loopback.Trusted]. Until release is called, they carry the token,
-// certificate and address of the client in ctx.
+// OnBehalfOf returns a context with which the server can call itself as the client of ctx. Such calls have that
+// client's token, certificate and address. Make the calls on the [Loopback.Trusted] connection, and call release
+// afterwards.
 func (l *Loopback) OnBehalfOf(ctx context.Context) (outgoing context.Context, release func()) {
 	md := metadata.MD{}
 	for _, key := range forwardedKeys {
@@ -50,8 +51,8 @@ func (l *Loopback) FromAddress(ctx context.Context, remoteAddr string) (outgoing
 	return l.withCaller(ctx, metadata.MD{}, p)
 }
 
-// withCaller returns a context for calls with the metadata md. Unless p is nil, the calls have p as their peer until
-// release is called.
+// withCaller returns a context for outgoing calls with the metadata md. If p is not nil, the server treats these calls
+// as coming from the client p. Call release when the calls are done.
 func (l *Loopback) withCaller(
 	ctx context.Context, md metadata.MD, p *peer.Peer,
 ) (outgoing context.Context, release func()) {

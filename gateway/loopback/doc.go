@@ -4,10 +4,11 @@
 //
 // # Invariants
 //
-//  1. A call on the [Loopback.Trusted] connection can act for a client, as locks do. An ID in the metadata names the
-//     client, and is valid only while the client's own call runs. Logins over HTTP also use this connection, but pass
-//     on only the client's address ([Loopback.FromAddress]).
-//  2. The [Loopback.Untrusted] connection ignores such IDs. It carries JSON calls, whose metadata a client can forge.
+//  1. On the [Loopback.Trusted] connection, the server can act on behalf of a client. For example, it writes a lock's
+//     key with the permissions of the client that called Lock. The server names the client by a temporary ID in the
+//     gRPC metadata. The ID expires when the client's call ends.
+//  2. JSON requests use the [Loopback.Untrusted] connection, where these IDs are ignored. A JSON client controls the
+//     metadata, and could otherwise pose as another client.
 //  3. A connection is made at its first use, and never after [Loopback.Shutdown].
 //
 // All methods may be called concurrently.

@@ -30,25 +30,27 @@ type Loopback struct {
 	serve   func(net.Listener)
 	options []grpc.DialOption
 
-	// callers maps a caller ID to the *peer.Peer of the original call, while that call runs.
+	// callers holds the clients on whose behalf the server is currently calling itself. It maps an ID, which is sent in
+	// the call's metadata, to the client's *peer.Peer.
 	callers    sync.Map
 	lastCaller atomic.Uint64
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// conns holds the open connections. The key is true for the trusted one.
+	// conns[true] is the trusted connection, and conns[false] is the untrusted one.
 	conns  map[bool]*grpc.ClientConn
 	closed bool
 }
 
-// New returns a Loopback. serve is called with the listener of each connection, and must start a goroutine that serves
-// it with [Credentials].
+// New returns a Loopback. For each of its connections, the Loopback creates an in-memory listener and passes it to the
+// serve function. That function must run a gRPC server on the listener, in a new goroutine. The server must use
+// [Credentials].
 func New(serve func(net.Listener), options ...grpc.DialOption) *Loopback {
 	return &Loopback{serve: serve, options: options, conns: map[bool]*grpc.ClientConn{}}
 }
 
-// Trusted returns the connection for calls whose gRPC metadata comes from the server, not from a client. Only these
-// calls can run with a client's identity.
+// Trusted returns the connection on which the server can call itself on behalf of a client. A call's metadata names the
+// client, and is believed without a check. So never pass a client's unfiltered metadata on this connection.
 func (l *Loopback) Trusted() (*grpc.ClientConn, error) { return l.dial(true) }
 
 // Untrusted returns the connection for calls whose metadata comes from a client.

@@ -26,8 +26,9 @@ const (
 	maxUnacked = 2
 	// lostTTL is the TTL, in seconds, for a lease that is gone from the source but appears in an old version of a key.
 	lostTTL = 3600
-	// spreadRevisions is used in the advice for errTooLarge: compact the source this far past the oversized revision. A
-	// huge deletion can then be spread over the resulting [gap].
+	// spreadRevisions is used in an error message. If revision N deletes too many keys for one batch, the message tells
+	// the user to compact the source at N+spreadRevisions. The compacted revisions need not be copied exactly, so the
+	// next run can divide the deletions among them.
 	spreadRevisions = 100
 )
 
@@ -163,8 +164,8 @@ func (b *batch) revoke(id int64) {
 	b.next.Revokes = append(b.next.Revokes, id)
 }
 
-// flushLeases sends the batch once its grants and revocations fill a message. Only a batch's first message can carry
-// them.
+// flushLeases sends the batch if its lease grants and revocations have reached the size of one gRPC message. A batch
+// can span several messages, but all its lease changes must fit in the first.
 func (b *batch) flushLeases(ctx context.Context) error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil
@@ -213,15 +214,16 @@ func (b *batch) drain(ctx context.Context) error {
 	return nil
 }
 
-// receive reads one response from the destination. If sendErr is set, it reads until the stream fails, because only
-// Recv reports why a Send failed.
+// receive reads one response from the destination. After a failed Send, pass the error as sendErr. The function then
+// keeps reading until Recv fails, because gRPC reports the real cause through Recv.
 func (b *batch) receive(sendErr error) error {
 	for {
 		r, err := b.stream.Recv()
 		// The destination has refused a batch as too large. The wording of this error differs between releases, but
 		// always contains "batch".
 		if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "batch") {
-			// A batch takes no more revisions once it is full, so the oversized revision is its last one.
+			// The oversized revision must be the last one in the refused batch, because a batch is sent as soon as a
+			// revision fills it.
 			revision := b.sent[0].lastRevision
 			return fmt.Errorf("source revision %d: %w; if that revision deletes many keys, compact the source at "+
 				"revision %d or later (etcdctl compact --physical), then run this command again; "+

@@ -58,7 +58,8 @@ func (t token) GetRequestMetadata(context.Context, ...string) (map[string]string
 // RequireTransportSecurity implements credentials.PerRPCCredentials. Like etcd, it allows tokens without TLS.
 func (t token) RequireTransportSecurity() bool { return false }
 
-// connect connects to a member and logs in. Successive attempts rotate through the URLs. Only tests pass options.
+// connect connects to one of e's URLs and logs in. The attempt number selects the URL, so that each retry goes to the
+// next member. The dial options are for tests.
 func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialOption) (*cluster, error) {
 	if len(e.URLs) == 0 {
 		return nil, errors.New("no endpoint specified")

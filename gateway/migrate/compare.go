@@ -41,8 +41,9 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 		return 0, 0, errCompactedMeanwhile
 	}
 	if got.Hash != want.Hash && !m.src.runsPebbledash {
-		// The mismatch may be harmless. An etcd restored with --bump-revision hashes a dummy KeyValue, which is not
-		// migrated. Hash a snapshot of the source, and leave the dummy out.
+		// The hashes can differ although all keys are equal. Restoring etcd with --bump-revision adds a dummy record,
+		// which etcd hashes but the migration does not copy. So compute the source's hash again from a snapshot,
+		// without that record.
 		if want.Hash, err = m.hashSnapshot(ctx, revision, got.CompactRevision); err != nil {
 			return 0, 0, err
 		}
@@ -79,8 +80,9 @@ func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (u
 
 // hash returns the hash of the cluster's stored versions up to the given revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
-	// NB: at exactly the compacted revision, HashKV hashes the data from before the compaction, which the destination
-	// might never have held. Ask for the current hash instead.
+	// NB: if the cluster is compacted at this very revision, ask for the hash of its current data instead. HashKV for
+	// that revision would include versions that the compaction removed, and the destination may never have received
+	// those.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
@@ -106,7 +108,8 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for id := range ids {
-		// Read the destination first, or a lease that ends between the two reads would seem to be missing there.
+		// Read the destination before the source, because the lease may end between the two reads. In this order, such
+		// a lease is missing at the source, which the check below ignores.
 		has, err := m.dst.ttl(ctx, id)
 		if err != nil {
 			return 0, fmt.Errorf("destination: %w", err)

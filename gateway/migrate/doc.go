@@ -11,12 +11,12 @@
 //     source for them. It also fetches a lease when a key first refers to that lease.
 //  4. At the end it compares the hashes of both clusters ([Finish]).
 //
-// A restart loses the spool, but keeps a snapshot that has not been replayed yet. The destination's revision shows how
-// far the migration has come, so the migration fetches the later changes again. If the source has compacted them, it
-// takes them from a newer snapshot (gap.go).
+// A migration can be restarted. It reuses a downloaded snapshot that it has not replayed yet, but starts with an empty
+// spool. It asks the destination for its revision, and watches the source from there. If the source has already
+// compacted that revision, the migration catches up from a new snapshot (gap.go).
 //
-// The destination skips changes that it already has (evaluate.Mirror). So it is safe to run two migrations between the
-// same clusters at once, such as [Finish] beside [Run].
+// The destination skips changes that it already has. So two processes can safely work on the same migration. For
+// example, one can call [Finish] while the other is in [Run].
 //
 // All functions may be called concurrently. Calls that share a WorkDir copy their snapshots one at a time. The
 // callbacks Config.Report and Config.Retrying are called on the goroutine of Run or Finish.

@@ -22,8 +22,8 @@ var ErrSourceWritten = errors.New("clients may still be writing to the source: s
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash of both clusters, and Compared is its revision. A later lease expiry can make the final revision
-	// higher.
+	// Hash is the hash on which both clusters agreed. Compared is the revision at which they were hashed. It is below
+	// the final revision if leases expired after the comparison.
 	Hash     uint32
 	Compared int64
 	Leases   int
@@ -121,8 +121,8 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err := noSpaceError(m.noRoom); err != nil {
 		return done, err
 	}
-	// Fetch the users before catching up. The fetch may need a slow snapshot download, which must not delay the
-	// clients' switch to the destination.
+	// Fetch the users first, because this can be slow: it may download a snapshot. The steps from the catch-up to the
+	// end should be quick, so that clients can switch to the destination promptly.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err
@@ -176,7 +176,8 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) 
 
 // end finishes the migration at the destination's current revision, and returns that revision.
 func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
-	// Finish must name the destination's current revision. Retry if a concurrent [Run] has advanced it.
+	// The destination accepts the Finish request only if it names the destination's current revision. Another migration
+	// process may advance that revision at any time, so retry with the new value.
 	for revision := m.batch.lastAcked; ; {
 		if err := guard.check(ctx, m); err != nil {
 			return revision, err

@@ -16,23 +16,25 @@ import (
 const (
 	// keysPerPage is how many keys of the destination are listed at once.
 	keysPerPage = 1000
-	// minDeletions is the lower bound of gap.perRevision, the number of keys to delete in each revision of a [gap].
+	// minDeletions is the minimum chunk size when the deletion of many keys is divided among several revisions.
 	minDeletions = 1000
 )
 
 // A gap is a range of revisions that the source compacted before the destination received them.
 //
-// A snapshot does not record which keys were deleted during the gap. So the migration deletes the keys that only the
-// destination has, in the gap's first revisions. It then compacts the destination at gap.end, which drops these
-// tombstones and leaves both clusters with the same versions.
+// The migration fills a gap from a new snapshot of the source. But the snapshot has no record of the deletions in the
+// gap. So the migration looks for keys that the destination has and the snapshot lacks, and deletes them at revisions
+// inside the gap. The exact revisions do not matter, because the destination is then compacted at the end of the gap.
 //
-// Invariant: all deletions are added before any revision above gap.end, so that an interrupted migration still sees the
-// gap when it resumes.
+// Invariant: all these deletions are sent before any revision after the gap. Once the destination is past the gap, a
+// restarted migration would not look for missing deletions.
 type gap struct {
 	batch *batch
-	// snapshotKeys maps the snapshot's keys to their mod revisions at the end of the gap. It is nil after replan.
+	// snapshotKeys maps each key in the source's snapshot to its mod revision, as of the end of the gap. It is set to
+	// nil once the list of keys to delete is final.
 	snapshotKeys map[string]int64
-	// toDelete lists the keys that still have to be deleted. Each revision deletes up to perRevision of them.
+	// toDelete lists the keys that remain to be deleted at the destination. They are deleted in chunks of perRevision
+	// keys, one chunk per revision.
 	toDelete    []string
 	perRevision int
 	// nextRev is the destination's revision at which the next keys in toDelete will be deleted.
@@ -41,7 +43,9 @@ type gap struct {
 	end int64
 }
 
-// findGap returns the [gap] between the destination and the snapshot, with its deletions planned. It may be empty.
+// findGap returns the range of revisions that the source compacted before the destination received them. The range may
+// be empty. The result also lists the keys that the destination must delete, because the source's snapshot no longer
+// has them.
 func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int64) (*gap, error) {
 	at := m.batch.lastAcked
 	g := &gap{batch: m.batch, nextRev: at + 1, end: compacted}
@@ -91,13 +95,14 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.toDelete)
-	// Try to fit all deletions below g.end. The compaction at g.end then drops their tombstones, which the source
-	// lacks.
+	// Delete enough keys per revision to finish before revision g.end, where the destination will be compacted. That
+	// compaction removes the tombstones. They must go because the source has already compacted its own, and both
+	// clusters must end up with the same hash.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
-// advance adds to the batch the deletions planned for revisions below the given one. Call it before adding that
-// revision's changes.
+// advance prepares the batch for the given revision, by adding all deletions that are scheduled for earlier revisions.
+// Call it before adding a revision's changes, so that the batch stays in revision order.
 func (g *gap) advance(ctx context.Context, revision int64) error {
 	if last := g.end - 1; g.snapshotKeys != nil && revision >= last && g.batch.lastAdded < last {
 		if err := g.replan(ctx, last); err != nil {
@@ -107,8 +112,10 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 	return g.deleteBefore(ctx, revision)
 }
 
-// replan plans the remaining deletions anew, from the given revision on. Some deletions may have been lost, because the
-// destination skips revisions that a delayed batch or a second migration has already written.
+// replan lists the destination's keys again, and schedules any missed deletions, starting at the given revision.
+//
+// Deletions can be missed if another run of the migration writes the same revision first. The destination accepts each
+// revision only once, so it ignores our copy and the deletions in it.
 func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {
@@ -130,7 +137,8 @@ func (g *gap) replan(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// deleteBefore adds planned deletions to the batch, and stops before the given revision.
+// deleteBefore moves keys from g.toDelete into the batch, as deletions. It adds one chunk of keys at each revision from
+// g.nextRev to revision-1, until no keys are left.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	for ; len(g.toDelete) > 0 && g.nextRev < revision; g.nextRev++ {
 		n := min(g.perRevision, len(g.toDelete))

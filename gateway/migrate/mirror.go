@@ -64,7 +64,8 @@ type Progress struct {
 	Of int64
 	// Lag is how long the first change of the latest batch waited to be acknowledged.
 	Lag time.Duration
-	// NoRoom is a warning that the destination is low on space. Finish fails unless it is empty.
+	// NoRoom holds a warning if the destination is low on space, and is "" otherwise. [Finish] fails while there is
+	// such a warning.
 	NoRoom string
 }
 
@@ -79,7 +80,7 @@ type mirror struct {
 	workers  sync.WaitGroup
 	cancel   context.CancelFunc
 
-	// noRoom is reported as Progress.NoRoom.
+	// noRoom holds a warning if the destination is low on space, and is "" otherwise.
 	noRoom string
 	// The source's current revision and its compacted revision, as last seen.
 	head, compacted int64
@@ -88,7 +89,8 @@ type mirror struct {
 	lag           time.Duration
 	// The revision and sub-revision of the last change received from the watch.
 	revision, sub int64
-	// needsSnapshot is set if the previous attempt's watch skipped revisions. A new watch might skip them again.
+	// needsSnapshot makes this attempt catch up from a snapshot of the source instead of a watch. It is set if the
+	// previous attempt's watch skipped revisions, because a new watch might do the same.
 	needsSnapshot bool
 }
 
@@ -137,16 +139,16 @@ func isTransient(err error) bool {
 	switch s.Code() {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Aborted, codes.Unauthenticated,
 		codes.NotFound, codes.Internal:
-		// NotFound means that a concurrent migration has revoked a lease at the destination. The next attempt grants
-		// the lease again.
+		// NotFound is worth a retry. It means that a key needs a lease that another migration process has revoked at
+		// the destination, and the next attempt grants that lease again.
 		return true
 	default:
 		return false
 	}
 }
 
-// destinationOf returns the destination's URL index for attempt n, such that every source URL is tried with every
-// destination URL. The caller must reduce the index modulo the number of URLs.
+// destinationOf chooses the destination URL for attempt n, given the number of source URLs. Successive attempts try
+// every pair of source and destination URL. Use the result as an index, modulo the number of destination URLs.
 func destinationOf(n, sources int) int { return n%sources + n/sources }
 
 func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
@@ -257,8 +259,8 @@ func (m *mirror) begin(ctx context.Context) error {
 		err = m.copyNewSnapshot(ctx)
 	}
 	if errors.Is(err, errTooLarge) {
-		// Remove the snapshot. It would still hold the oversized revision after the user compacts the source, and so
-		// fail the next run too.
+		// The error tells the user to compact away the oversized revision and run again. Remove the downloaded
+		// snapshot, because it contains that revision and the next run would reuse it.
 		return errors.Join(err, removeSnapshot(m.snapshotPath()))
 	}
 	if err != nil {
@@ -319,7 +321,8 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	if st.On || st.FinishedRevision == 0 || st.Source.GetClusterId() != m.source.ClusterId {
 		return nil
 	}
-	// "migrate finish" may have been killed before it could report lost writes.
+	// Check for writes that reached the source after the migration ended. "migrate finish" normally reports them, but
+	// it may have been killed first.
 	switch lost, err := m.countLost(ctx, st.FinishedRevision); {
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
@@ -331,7 +334,8 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	return fmt.Errorf("%w (final revision: %d); there is nothing left to mirror", ErrFinished, st.FinishedRevision)
 }
 
-// forwardCompaction adds the source's latest compaction to the batch, once the batch has reached that revision.
+// forwardCompaction makes the destination repeat the source's latest compaction, by adding it to the batch. It does
+// nothing until all changes up to the compacted revision have been added.
 func (m *mirror) forwardCompaction() {
 	if m.compacted > m.sentCompacted && m.compacted <= m.batch.lastAdded {
 		m.batch.next.CompactRevision, m.sentCompacted = m.compacted, m.compacted
@@ -414,8 +418,9 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 				return err
 			}
 		}
-		// NB: ignore etcd's progress notifications, which may overtake their events (etcd issue 15220). Every etcd
-		// revision has an event anyway.
+		// A response without events is a progress notification. Use it to advance the revision, but only if the source
+		// is Pebbledash. etcd may send a notification ahead of its events (etcd issue 15220). With etcd the events are
+		// enough, because every revision has one.
 		if at := r.Header.GetRevision(); m.src.runsPebbledash && len(r.Events) == 0 &&
 			at > max(m.batch.lastAdded, m.batch.lastAcked) {
 			if err := m.batch.startRevision(ctx, at); err != nil {
@@ -427,8 +432,9 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld keeps the reported lag accurate during a backlog, when the source is not polled. It updates m.head
-// from the watch if changes have been queued for longer than pollInterval.
+// refreshHeadIfOld updates m.head, the source's last known revision, if the current change has been queued for a long
+// time. Polling normally updates m.head, but pauses while the migration works through a backlog. The progress reports
+// would then understate the lag.
 func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
 	if m.cfg.Clock.Since(queuedAt) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())
@@ -474,7 +480,8 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	for id := range want {
-		// refreshTTLs is needed because the source may have reused a lease ID with another TTL.
+		// Skip leases that the destination already has, unless the caller wants their TTLs copied again. A TTL can be
+		// outdated if the source has reused the lease's ID.
 		if there[id] && !refreshTTLs {
 			continue
 		}

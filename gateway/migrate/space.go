@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// memberTimeout limits a request to one member of the destination.
+// memberTimeout is how long to wait for an answer from a single member of the destination cluster.
 const memberTimeout = 5 * time.Second
 
 // checkSpace returns why the destination would soon refuse writes, or "" if it has room. It skips unreachable members.

@@ -26,8 +26,8 @@ type spool struct {
 	// mu guards the fields below, and the file.
 	mu            sync.Mutex
 	read, written int64
-	// completeEnd is the offset just past the last complete response. The fragments beyond it may end in the middle of
-	// a revision.
+	// completeEnd is the file offset at which the last complete watch response ends. Data after this offset is not
+	// ready to be read, because it is the start of a fragmented response and may hold only part of a revision.
 	completeEnd int64
 	// newest is the highest header revision of all WatchResponses written to the spool.
 	newest int64

@@ -11,10 +11,11 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
-// A writeGuard detects client writes to the source across all attempts of [Finish].
+// A writeGuard checks that clients have stopped writing to the source while [Finish] runs. Finish keeps the same guard
+// when it retries.
 //
-// It ignores lease expiries, which go on for an hour after the last kube-apiserver has stopped. That is safe, because
-// the leases also expire at the destination.
+// Deletions caused by expiring leases do not count as writes, because leases keep expiring for an hour after
+// kube-apiserver has stopped. Ignoring them is safe, because the same leases expire at the destination.
 type writeGuard struct {
 	// force makes the guard ignore clients' writes instead of returning an error.
 	force bool
@@ -22,7 +23,8 @@ type writeGuard struct {
 	head int64
 }
 
-// check advances g.head. Unless g.force is set, it fails if a client has written to the source since the first check.
+// check returns an error if a client has written to the source since the first call. On success it saves the source's
+// current revision in g.head. If g.force is set, writes are not an error.
 func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	if g.force || g.head == 0 {
 		head, err := m.src.head(ctx)
@@ -48,7 +50,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 
 // writes summarizes the client writes that mirror.writesAfter has found at the source.
 type writes struct {
-	// head is the last revision of the source that writesAfter has searched for writes.
+	// head is the source's revision when the search began. Later writes are not counted.
 	head int64
 	// count is the number of revisions that clients have written. Lease expiries do not count.
 	count int64
@@ -120,7 +122,8 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 		if err != nil {
 			return false, err
 		}
-		// A lease with a TTL of 0 has not ended: it has under a second left.
+		// r is nil if the lease has ended. Do not test for r.TTL == 0, because a live lease reports 0 in its last
+		// second.
 		leaseEnded[id] = r == nil
 	}
 	return leaseEnded[id], nil

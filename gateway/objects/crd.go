@@ -17,8 +17,9 @@ type CustomResource struct {
 // CustomResourceDefinition.
 func (c CustomResource) String() string { return c.Plural + "." + c.Group }
 
-// CustomResourceOf returns the resource that definition defines, and reports whether name refers to it. name may be a
-// plural, singular, short name or kind, with an optional ".group" suffix.
+// CustomResourceOf returns the resource that a CustomResourceDefinition describes. It also reports whether the given
+// name refers to this resource. As in kubectl, the name may be a plural, singular, short name or kind, with an optional
+// ".group" suffix.
 func CustomResourceOf(definition *unstructured.Unstructured, name string) (c CustomResource, ok bool) {
 	text := func(fields ...string) string {
 		s, _, _ := unstructured.NestedString(definition.Object, append([]string{"spec"}, fields...)...)

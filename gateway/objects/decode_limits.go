@@ -18,8 +18,8 @@ const (
 	// maxMessages limits the number of protobuf messages in an object. An empty message takes two bytes, but decodes to
 	// a struct of several hundred bytes.
 	maxMessages = 200_000
-	// maxPathBytes limits the combined length of an object's field paths. Long paths enlarge its YAML and the output of
-	// Changes.
+	// maxPathBytes limits the total length of all field paths in an object, such as "spec.template.metadata". A diff
+	// prints the full path of each field, so a small but deeply nested object could produce huge output.
 	maxPathBytes = 64 << 20
 	// maxQuantityBytes and maxExponentBytes limit the length of a resource.Quantity and of its exponent. Parsing a
 	// quantity such as 1e-2000000000 is very slow.
@@ -86,8 +86,9 @@ func (b *protobufBudget) check(typ reflect.Type, content []byte, depth int) erro
 	return nil
 }
 
-// pathBytes returns the combined length of the paths to v and to everything in it. The result exceeds maxPathBytes if v
-// is nested too deeply.
+// pathBytes adds up the lengths of the field paths, such as "spec.replicas", of v and all values nested in it. pathLen
+// is the length of v's own path. If the nesting is too deep, it returns more than maxPathBytes, so that the caller
+// rejects the object.
 func pathBytes(v any, pathLen, depth int64) int64 {
 	if depth > maxDepth {
 		return maxPathBytes + 1

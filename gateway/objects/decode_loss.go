@@ -48,7 +48,8 @@ func Losses(value []byte) []Loss {
 
 type losses []Loss
 
-// message records a Loss for each field of a protobuf message that typ lacks.
+// message finds the fields of an encoded protobuf message that the Go struct typ does not have. Decoding drops such
+// fields, so each is recorded as a Loss.
 func (l *losses) message(path string, typ reflect.Type, message []byte) {
 	fields := protobufFields(typ)
 	if len(fields) == 0 {
@@ -81,8 +82,8 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 	case reflect.Pointer, reflect.Slice:
 		l.value(path, typ.Elem(), content)
 	case reflect.Map:
-		// Skip maps of lists, such as map[string]ExtraValue. Protobuf wraps each list in a message that the Go type
-		// does not describe.
+		// Check the map's values, unless they are slices. Protobuf encodes a slice in a map with an extra wrapper
+		// message, so the encoded bytes would not match the Go type.
 		if typ.Elem().Kind() != reflect.Slice {
 			_, content = find(content, mapValue)
 			l.value(path, typ.Elem(), content)

@@ -107,7 +107,8 @@ type Span struct {
 	From, To backup.Point
 }
 
-// WaitFor waits until the repository's last span is restorable and reaches revision. It returns all spans.
+// WaitFor waits until the repository can restore the given revision or a later one. It returns the rows of "backup list
+// --coverage".
 func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 	tb.Helper()
 	Eventually(tb, fmt.Sprint("the repository reaches revision ", revision), func(ctx context.Context) error {
@@ -167,7 +168,8 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 	}
 }
 
-// lacksHistory reports whether key, as formatted by [describe], is compact_rev_key. The history never keeps that key.
+// lacksHistory reports whether key is kube-apiserver's compact_rev_key, whose old versions are never kept. The argument
+// is a string from [describe], which begins with the quoted key.
 func lacksHistory(key string) bool { return strings.HasPrefix(key, `"compact_rev_key" `) }
 
 func describe(key []byte, create, mod, version, lease int64, value []byte) string {

@@ -31,18 +31,18 @@
 // Every value that is written is unique and names its request, so each revision can be traced to the one
 // request that made it. The tests check these rules:
 //
-//  1. An acknowledged write is in the history at exactly the revision of its response, with
-//     exactly its changes. A write that changed nothing made no revision.
-//  2. An unacknowledged write is applied once and completely, or not at all. Its fate is settled by the time the
-//     restarted server first answers.
-//  3. Revisions are consecutive and never used twice. A kill may leave a gap, but only above the highest
-//     revision that any client had seen before the kill.
+//  1. An acknowledged write is stored unaltered, at the revision that its response gave. A write that changes nothing
+//     creates no revision.
+//  2. An unacknowledged write is applied once and completely, or not at all. If it is absent when the restarted server
+//     first answers, it never appears later.
+//  3. Revisions are consecutive and never used twice. After a kill, the server may skip revision numbers, but they must
+//     be higher than any revision that a client has seen.
 //  4. A response is correct at the revision in its header. That revision is at least as new as
 //     any that a client had seen before the request was sent.
 //  5. A watcher gets every event of its keys exactly once, in order, in whole revisions. It
 //     gets no event at or below the revision of an earlier progress notification.
-//  6. A kill does not change revisions that are not compacted. The tests check this with ranges at old
-//     revisions, a watch from the compacted revision, and HashKV. Compactions are not undone.
+//  6. Old revisions read the same before and after a kill, and compacted revisions stay compacted. The tests check this
+//     with ranges, a watch and HashKV.
 //  7. A granted lease exists until it is revoked or its TTL has passed.
 //     All its keys are then deleted in one revision.
 //  8. After the server has logged "ready", it returns no errors until the kill.

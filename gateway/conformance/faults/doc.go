@@ -4,7 +4,7 @@
 //	main_test.go        flags, and one trial for each fault
 //	fault_test.go       the faults: how each begins, lasts and ends
 //	stage_test.go       rare operations: restores, membership changes, ...
-//	interruption_test.go  failures in the middle of a stage
+//	interruption_test.go  failures in the middle of those operations
 //	changes_test.go     members are added and removed, step by step
 //	outage_test.go      kills and restarts all members after a membership change
 //	witness_test.go     reads the members' logs and metrics
@@ -58,23 +58,20 @@
 //
 // # The faults
 //
-// The tests make rare states common. A session is one run of a cluster under one fault. Some sessions keep the raft
-// logs so short that a member needs a snapshot after a brief absence. With -short-logs, all sessions do.
+// A session is one run of a cluster under one kind of fault. Some sessions keep the raft logs very short, so that a
+// member needs a snapshot after a brief absence. With -short-logs, all sessions do.
 //
-// A stage is a rare operation: a restore, start, stop, membership change, compaction, snapshot or backup. The faults
-// whose names begin with "in a" start a stage and then interrupt it.
+// Some faults, such as the one named "in a restore", start a rare operation and then interrupt it. The code calls such
+// an operation a stage: a restore, start, stop, membership change, compaction, snapshot or backup. An interruption may
+// come too late, so the test counts the "hits" that arrive while the operation is running. A session fails unless it
+// hits each of its stages at least once. The last table of the report shows the counts.
 //
-// An interruption is a "hit" if it arrives while the stage is still running. A session fails if one of its stages is
-// never hit. The test detects hits from log lines and from the time at which the stage ends. The last table of the
-// report counts the hits.
+// Three faults test that members remember the cluster's membership after a crash. They change the membership, kill all
+// members, and restart them in the order in which they were killed. Until a majority is up, only serializable reads may
+// be answered. Soon after a majority is up, writes must succeed.
 //
-// A killed member must remember the configuration that it last used. Three faults test this with an outage: they change
-// the membership and then kill all members. In some outages the oldest members are killed first, while the others keep
-// running for a while. Members restart in the order in which they were killed. Until a majority is up, only
-// serializable reads may be answered. Soon after a majority is up, writes must be answered too.
-//
-// These three faults also test that an idle member saves its commit index. A busy member saves it with each new entry
-// anyway, so the faults pause the load during most membership changes. Such a session passes only if it kills a member
-// that has the last membership change in its log, but not yet in its state on disk. This condition does not apply to
-// etcd, or with -short-logs.
+// The risky case is a member that is killed when the membership change is in its raft log, but not yet in its database.
+// After the restart, this member relies on its saved commit index to apply the change again. A session fails if it
+// never produces this case, except on etcd or with -short-logs. The load is paused during most membership changes,
+// because every write saves the commit index and would hide an idle member's failure to save it.
 package faults

@@ -5,7 +5,8 @@ import (
 	"sort"
 )
 
-// Model holds every expected version of every key, and ignores compactions. T is a test's representation of an Item.
+// Model holds the versions that a test expects each key to have. It keeps all of them, regardless of compactions. T is
+// the type in which the test stores one version of a key.
 type Model[T any] struct {
 	// Revision is the last applied revision.
 	Revision int64

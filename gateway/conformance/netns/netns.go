@@ -14,8 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Rerun runs this program again in a new network namespace, and returns the child's exit code. The child recognizes its
-// role by marker, a NAME=value pair in its environment. It must call RaiseLoopback.
+// Rerun runs this program again as a child process in a new network namespace, and returns the child's exit code. It
+// adds marker ("NAME=value") to the child's environment, so that the program can tell that it is the child. The child
+// must call RaiseLoopback.
 func Rerun(marker string) (int, error) {
 	self, err := os.Executable()
 	if err != nil {

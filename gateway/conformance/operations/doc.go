@@ -1,10 +1,10 @@
-// Package operations checks that the commands in the documentation still work. It runs the pages in docs/operations and
-// manifests/systemd. It has tests only.
+// Package operations checks that the commands in the documentation work, by running them. It covers the Markdown pages
+// in docs/operations and manifests/systemd, and has only tests.
 //
-// A page's bash blocks form one script, which runs from top to bottom and stops at the first failure. Blocks in other
-// languages are not run. An HTML comment that begins with "run" is part of the script too; it holds checks that readers
-// need not see.
+// The bash blocks of a page are joined into one script, which stops at the first failure. A page can add checks that
+// are hidden from its readers, in HTML comments that begin with "run".
 //
-// The pages' machines m1, m2 and m3 are all this machine. Addresses and folders are replaced (see [machines]). ssh runs
-// its command locally. systemctl runs the unit in manifests/systemd, with the unit's env file.
+// The pages describe three machines: m1, m2 and m3. The tests simulate all three on the local machine, by rewriting
+// addresses and folders (see [machines]). A fake ssh runs its command locally. A fake systemctl starts the server from
+// the unit file and env file in manifests/systemd.
 package operations

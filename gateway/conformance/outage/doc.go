@@ -16,9 +16,14 @@
 //	go test ./gateway/conformance/outage -count=1 -v -args -rounds=100 -programs=today
 //	PEBBLEDASH_SEED=7 go test ./gateway/conformance/outage -count=1 -v -args -rounds=1
 //
-// -programs lists one or more of "today" (the program under test), "released" (the release at commit c6eac26) and
-// "upgraded" (that release until the kill, then the program under test). For "upgraded", rule 2 applies only once all
-// members are running.
+// The -programs flag selects one or more builds to test:
+//
+//   - "today" is the current code.
+//   - "released" is the release at commit c6eac26.
+//   - "upgraded" runs that release before the kill, and the current code afterwards. In this case, a leader is required
+//     only once all members are running.
+//
+// The files are:
 //
 //	main_test.go     flags, rounds and the table
 //	round_test.go    the events of a round

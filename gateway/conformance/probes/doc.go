@@ -1,5 +1,6 @@
-// Package probes tests the table of probes in docs/http.md. It puts members into most states that the table lists, and
-// sends the requests of a kubelet and of a client. It has only tests, most of which also run against etcd:
+// Package probes tests that /livez, /readyz and /health answer as docs/http.md says. Each test puts a member into some
+// condition, such as having lost its quorum. It then checks the answers to health probes and to client requests. The
+// package has only tests, most of which also run against etcd:
 //
 //	PEBBLEDASH_CONFORMANCE_TARGET=etcd go test ./gateway/conformance/probes
 package probes

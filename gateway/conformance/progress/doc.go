@@ -1,4 +1,4 @@
-// Package progress tests a feature that etcd lacks: a read of a resource's root key, such as /registry/pods, sends
-// progress notifications to the watches of that resource. This must work on every member. A notification must never
-// arrive before an event at or below its revision.
+// Package progress tests a feature that etcd lacks. When a client reads a key such as /registry/pods, the watches of
+// all pods get a progress notification. The tests check that this works on every member. They also check that a
+// notification for revision N arrives after all events up to N.
 package progress

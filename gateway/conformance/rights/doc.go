@@ -1,7 +1,7 @@
-// Package rights checks from outside the server that a caller without permission can neither read data nor disrupt the
-// server. It has only tests.
+// Package rights tests a running server's access control. A caller without permission must be unable to read data or
+// disrupt the server. The package has only tests.
 //
-// testdata/table.txt lists the expected result of each route, for each caller and object. The test gets the routes from
-// the running member, so it fails if a new route has no row in the table. The rows for callers that go through
-// kube-apiserver are in gateway/conformance/kube.
+// testdata/table.txt lists the response that each kind of caller must get from each HTTP path and gRPC method. The test
+// asks the server for its paths and methods, and fails if one is missing from the table. Access through kube-apiserver
+// is tested in gateway/conformance/kube.
 package rights

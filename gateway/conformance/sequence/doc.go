@@ -8,7 +8,7 @@
 //	system_test.go   a system: etcd or Pebbledash, with one member or three
 //	watch_test.go    a system's watch streams, and their responses
 //	runner_test.go   sends the requests, and reports the first difference
-//	lost_test.go     provokes exception 11 below
+//	lost_test.go     compacts a new watch's start revision (exception 11 below)
 //	shrink_test.go   shortens a sequence that shows a difference
 //
 // Run it with one of:
@@ -35,18 +35,17 @@
 //     includes the lease, as etcd's documentation says.
 //  3. If a range has a sort target but no order, etcd applies the limit in key order, before it
 //     sorts. The test sends such requests without a limit.
-//  4. etcd's sort is not stable for more than twelve elements. The test sends such requests without
-//     a limit, and sorts equal elements by key before comparing.
+//  4. When etcd sorts more than twelve keys, ties come out in any order. So the test sends such ranges without a limit,
+//     and orders the ties by key before comparing.
 //  5. RangeStream with a sort target and no order is not sent, because etcd sorts each chunk separately.
-//  6. If the store was compacted at exactly the revision that HashKV asks for, etcd returns an earlier hash.
+//  6. If HashKV asks for exactly the compacted revision, etcd returns the hash from before the compaction.
 //  7. The seconds that a lease has left may differ, and so may the order of leases and of a lease's keys.
 //     No lease expires during the test.
 //  8. Pebbledash refuses a transaction if one nested transaction puts a key and a later one deletes the key.
-//     etcd refuses only the opposite order. Such transactions are not sent.
+//     etcd refuses it only if the delete comes first. The test does not send such transactions.
 //  9. If a compaction cancels a watch, the header of that response may differ. etcd's header is empty.
 //  10. A member may lag when it answers from its own state (serializable reads, leases, hashes, the start
 //     of a watch). The test therefore sends the member a linearizable read before such a request.
-//  11. etcd reads the past events of a new watch only ten times a second. If the watch's start revision is
-//     compacted before that read, etcd cancels the watch. Pebbledash has delivered the events by then.
-//     The test stops comparing such a watch.
+//  11. etcd waits up to 100 ms before it sends past events to a new watch, while Pebbledash sends them at once. So a
+//     compaction during that wait cancels the watch only in etcd. The test stops comparing such a watch.
 package sequence

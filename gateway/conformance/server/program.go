@@ -20,8 +20,9 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// dieWithParent requires a locked thread. Unlock it at the end. Otherwise Go terminates the thread, which kills
-		// any other process started from it.
+		// The kernel kills the child when the thread that started it ends, so hold this thread until the child exits.
+		// Unlock it afterwards, because Go destroys a thread that is left locked. That would kill other children
+		// started from the same thread.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

@@ -85,7 +85,8 @@ func (c *Config) args() []string {
 }
 
 func (c *Config) environ() []string {
-	// Make Go's test cache depend on these variables. The cache tracks reads during a test, but not in TestMain.
+	// Read these variables so that "go test" discards cached results when they change. TestMain also reads them, but
+	// "go test" notices only reads made during a test.
 	_, _ = os.Getenv(TargetVariable), os.Getenv(BinaryVariable)
 	var env []string
 	for _, kv := range os.Environ() {

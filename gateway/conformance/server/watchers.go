@@ -12,8 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// AwaitWatchers waits until the server at endpoint has exactly n watches. Use it before cancelling a Lock or Campaign
-// call, which may leave its key behind if its watch has not started yet.
+// AwaitWatchers waits until the server at endpoint has exactly n watches.
+//
+// Call it before cancelling a blocked Lock or Campaign call. Such a call creates a key and then waits on a watch. If it
+// is cancelled before the watch starts, the key may be left behind.
 func AwaitWatchers(tb testing.TB, endpoint string, n int) {
 	tb.Helper()
 	want := fmt.Appendf(nil, "\netcd_debugging_mvcc_watcher_total %d\n", n)
