@@ -65,8 +65,8 @@ func (k *keeper) BeginRound(from, to int64) {
 // maxScrubBytes limits the bytes that one round of a scrub copies to the history.
 const maxScrubBytes = 256 << 20
 
-// MaxRoundBytes implements mvcc.Keeper. It limits how much a scrub copies to the history in one round. The history
-// enforces its size limit only between rounds, so a large round could overshoot that limit by far.
+// MaxRoundBytes implements mvcc.Keeper. It limits how much a scrub copies to the history in one round. The copies
+// cannot be deleted until the round ends, so a large round could push the history far over its size limit.
 func (k *keeper) MaxRoundBytes() int64 { return min(k.history.MaxBytes()/4, maxScrubBytes) }
 
 // momentsPerRead is how many revision timestamps ([mvcc.Moment]) BatchEnd reads at once.
