@@ -12,7 +12,7 @@ const closeTimeout = 10 * time.Second
 
 // ErrStillOpen means that a damaged database has not closed. It might still change its files, so its directory must not
 // be reused.
-var ErrStillOpen = errors.New("engine: the damaged database did not close; the member's next start begins a new one")
+var ErrStillOpen = errors.New("engine: the damaged database did not close; restart the member to replace it")
 
 // IsBroken reports whether an error from opening a database means that a file is corrupt, missing or of the wrong size.
 func IsBroken(err error) bool {
