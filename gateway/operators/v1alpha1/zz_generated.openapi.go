@@ -90,7 +90,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Author(ref common.ReferenceCal
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "Author is a kube-apiserver user who may have written a version, according to the audit events. The details come from the user's request. If several of the user's requests could have written the version, the details in which they differ are left empty.",
+				Description: "Author is a Kubernetes user who may have written a version of an object. Its fields come from the audit event of the user's request. If several of the user's requests match the version, only the fields on which they agree are set.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"user": {
@@ -150,7 +150,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Author(ref common.ReferenceCal
 					},
 					"exact": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Exact is true if the request is known to have made this change, because kube-apiserver's response identifies the written version or the deleted object. Otherwise only the object, verb, field manager and time match.",
+							Description: "Exact is true if kube-apiserver's response proves that this request made the change. If it is false, the request is only a likely match, based on its object, verb, field manager and time.",
 							Type:        []string{"boolean"},
 							Format:      "",
 						},
@@ -334,7 +334,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 	return common.OpenAPIDefinition{
 		Schema: spec.Schema{
 			SchemaProps: spec.SchemaProps{
-				Description: "HistoryRange describes a requested period, and how far back the member's history is complete.",
+				Description: "HistoryRange describes the period that a query asked for. It also tells how far back the member has kept all versions.",
 				Type:        []string{"object"},
 				Properties: map[string]spec.Schema{
 					"from": {
@@ -372,7 +372,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "NotKept names the resources for which the history is turned off. Their compacted versions may be missing. \"*\" means that the history is off by default, for every resource without a setting of its own. Events and leases are left out of this list even if their history is off.",
+							Description: "NotKept lists the resources for which the history is turned off, so their old versions may be missing. The entry \"*\" stands for all resources that have no history setting of their own. Events and leases are never listed.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{
@@ -812,7 +812,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_Share(ref common.ReferenceCall
 					},
 					"writes": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Writes is the number of changes in the namespace, or by the field manager, since historySince.",
+							Description: "Writes is the number of changes made in this namespace, or by this field manager, since the last compaction.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
@@ -950,7 +950,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResourceStatus(ref commo
 					},
 					"historyBytes": {
 						SchemaProps: spec.SchemaProps{
-							Description: "HistoryBytes is the size of the versions that the next compactions can free.",
+							Description: "HistoryBytes is the size of the objects' old versions that have not been compacted yet.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
