@@ -209,6 +209,7 @@ func (r *request) checkRange(g *Range) error {
 	}
 	// A read at an explicit revision sees only applied changes. If changes up to that revision are in flight, return
 	// ErrDrain, so that the request is retried once they are applied.
+	// Checking this stage is enough, because a group's [Evaluator] and the [MultiGroup] take turns.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}

@@ -12,7 +12,7 @@ type Remaining struct{ ID, Seconds int64 }
 // survives a leader change, the caller must do one more thing before it answers the client:
 //
 //   - If reset is true, an outdated remaining time may be stored. Clear it by applying a checkpoint of 0.
-//   - Otherwise, confirm with a new round of heartbeats that this member still leads core.
+//   - Otherwise, confirm that this member still leads core. Only heartbeats sent after Renew returns count.
 //
 // If the lease is already being revoked, Renew waits for the revocation and returns ErrNotFound. It returns
 // ErrNotPrimary if this member loses the leadership meanwhile.
