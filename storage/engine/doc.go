@@ -28,5 +28,5 @@
 //	manifest.go, manifestfs.go  shortening of a long manifest during Open
 //	failstop.go                 the stop of a database after a fatal disk error
 //	fuse.go, guard.go           conversion of a database's fatal failures into errors
-//	damage.go                   recognition of a damaged database, and the wait until it has closed
+//	damage.go                   recognition of a damaged database
 package engine

@@ -33,9 +33,6 @@ type (
 // ErrNotFound is returned by DB.Get for a missing key.
 var ErrNotFound = pebble.ErrNotFound
 
-// IsDamage reports whether an error means that the data is corrupt, rather than inaccessible.
-func IsDamage(err error) bool { return pebble.IsCorruptionError(err) }
-
 // A commit with Sync waits until the write-ahead log is synced. A commit with NoSync does not wait.
 var (
 	Sync   = pebble.Sync
