@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pebbledash/pebbledash/gateway/admission"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
 const (
@@ -76,7 +76,7 @@ func checkDelete(r *pb.DeleteRangeRequest) error {
 // checkTxn checks a transaction, including nested transactions. It refuses a transaction that could change a key twice.
 func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	total := totalOpsFactor * maxOps
-	if err := checkTxnOps(r, maxOps, admission.MaxTxnDepth, &total); err != nil {
+	if err := checkTxnOps(r, maxOps, evaluate.MaxTxnDepth, &total); err != nil {
 		return err
 	}
 	if err := checkOverlaps(r.GetSuccess()); err != nil {

@@ -4,6 +4,8 @@ import (
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
 // A Class is a kind of request with its own seats and queues, so that no class can starve another.
@@ -88,9 +90,6 @@ func (l *Limiter) classify(method string, req any) call {
 // masterLeaseTTL is the TTL, in seconds, of kube-apiserver's entry in masterleases.
 const masterLeaseTTL = 15
 
-// MaxTxnDepth limits the nesting of transactions. The gateway refuses a transaction that is nested more deeply.
-const MaxTxnDepth = 128
-
 // txnSummary describes the operations of a transaction, including nested ones.
 type txnSummary struct {
 	// key is the first key that the transaction names.
@@ -141,7 +140,7 @@ func (s *txnSummary) add(r *pb.TxnRequest, maxDepth int) {
 // classifyTxn classifies a transaction by all of its operations, including nested ones.
 func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	var s txnSummary
-	s.add(r, MaxTxnDepth)
+	s.add(r, evaluate.MaxTxnDepth)
 	c := call{key: s.key}
 	if s.hasList {
 		c.txn = r

@@ -4,6 +4,8 @@ import (
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
 const (
@@ -93,7 +95,7 @@ func (l *Limiter) widthOf(c *call, r *resource) int {
 	case c.list != nil:
 		width = l.estimateOf(c.key, r).width(c.list)
 	case c.txn != nil:
-		width = l.txnWidth(c.txn, MaxTxnDepth)
+		width = l.txnWidth(c.txn, evaluate.MaxTxnDepth)
 	}
 	return max(1, min(width, l.maxWidth))
 }

@@ -99,6 +99,10 @@ type Compare struct {
 	Value  []byte
 }
 
+// MaxTxnDepth limits the nesting of transactions, so that a request cannot exhaust the stack. Code that walks an
+// unchecked transaction must stop at this depth.
+const MaxTxnDepth = 128
+
 // Txn runs Success if every Compare holds, else Failure. The ops may be *Range,
 // *Put, *DeleteRange and *Txn.
 type Txn struct {

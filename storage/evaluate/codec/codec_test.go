@@ -211,18 +211,18 @@ func nestedResult(depth int) evaluate.Result {
 }
 
 func TestDepthIsBounded(t *testing.T) {
-	op := nested(codec.MaxTxnDepth)
+	op := nested(evaluate.MaxTxnDepth)
 	got, err := codec.DecodeOp(codec.AppendOp(nil, op))
 	require.NoError(t, err)
 	require.Equal(t, op, got)
-	_, err = codec.DecodeOp(codec.AppendOp(nil, nested(codec.MaxTxnDepth+1)))
+	_, err = codec.DecodeOp(codec.AppendOp(nil, nested(evaluate.MaxTxnDepth+1)))
 	require.ErrorIs(t, err, codec.ErrMalformed)
 
-	r := nestedResult(codec.MaxTxnDepth)
+	r := nestedResult(evaluate.MaxTxnDepth)
 	gotResult, err := codec.DecodeResult(codec.AppendResult(nil, &r))
 	require.NoError(t, err)
 	require.Equal(t, r, gotResult)
-	r = nestedResult(codec.MaxTxnDepth + 1)
+	r = nestedResult(evaluate.MaxTxnDepth + 1)
 	_, err = codec.DecodeResult(codec.AppendResult(nil, &r))
 	require.ErrorIs(t, err, codec.ErrMalformed)
 }

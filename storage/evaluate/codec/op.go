@@ -11,10 +11,6 @@ import (
 // version is the first byte of every encoding.
 const version = 1
 
-// MaxTxnDepth limits the nesting of transactions. The gateway has the same limit. A more deeply nested op can
-// be encoded but not decoded.
-const MaxTxnDepth = 128
-
 // The kinds of ops. They are part of the protocol, and should not be changed.
 const (
 	kindRange           = 1
@@ -69,7 +65,7 @@ func AppendOp(dst []byte, op evaluate.Op) []byte {
 // DecodeOp decodes the result of AppendOp. The op aliases b, which must not be modified afterwards.
 func DecodeOp(b []byte) (evaluate.Op, error) {
 	d := newDecoder(b)
-	op := d.op(MaxTxnDepth)
+	op := d.op(evaluate.MaxTxnDepth)
 	if err := d.finish(); err != nil {
 		return nil, fmt.Errorf("codec: cannot decode a request: %w", err)
 	}

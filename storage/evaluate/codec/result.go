@@ -32,7 +32,7 @@ func DecodeResult(b []byte) (evaluate.Result, error) {
 	d := newDecoder(b)
 	var r evaluate.Result
 	// Results nest one level deeper than transactions, because each op in the innermost transaction has its own result.
-	d.result(&r, MaxTxnDepth+1)
+	d.result(&r, evaluate.MaxTxnDepth+1)
 	if err := d.finish(); err != nil {
 		return evaluate.Result{}, fmt.Errorf("codec: cannot decode a result: %w", err)
 	}
