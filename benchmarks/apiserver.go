@@ -72,8 +72,8 @@ func callAt(ctx context.Context, rate float64, length time.Duration, call apiser
 	var n atomic.Int64
 	begin := time.Now()
 	openloop.Run(ctx, rate, 1, begin, begin.Add(length), func(i int, _ time.Time) {
-		// The call derives the value to write from this number. Adding the start time makes the values differ between
-		// runs, because kube-apiserver skips a write that changes nothing.
+		// Add the start time, so that each run writes different values. kube-apiserver skips a write that changes
+		// nothing.
 		if err := call(ctx, int(begin.UnixMilli())+i); err != nil {
 			fail(err)
 		}
@@ -119,7 +119,7 @@ func measureReads(ctx context.Context, t *turn, api *apiserver.Server, name stri
 			err := api.Renew(ctx, i)
 			select {
 			case renewed <- struct{}{}:
-			default: // The previous read is still running, so skip this one.
+			default: // Each renewal triggers a read in the loop below. That loop is busy, so skip this read.
 			}
 			return err
 		})

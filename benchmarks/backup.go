@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// backupEvery selects the keys that are rewritten between two backups: every 101st. A prime spreads them over all
+// Between two backups, the benchmark rewrites every 101st key. The number is prime, so that the writes reach all
 // resources and namespaces.
 const backupEvery = 101
 
@@ -84,7 +84,7 @@ func (r backupRun) measureSnapshots(ctx context.Context) error {
 	if i < 0 {
 		return nil
 	}
-	// etcdctl and etcdutl are in the same directory as etcd.
+	// Look for etcdctl and etcdutl next to the etcd binary.
 	dir, name := filepath.Split(r.peers[i].binary)
 	etcdctl, restorer := dir+strings.Replace(name, "etcd", "etcdctl", 1), r.peer().binary
 	if process.IsEtcd(restorer) {

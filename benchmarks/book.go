@@ -38,7 +38,7 @@ type sample map[*metric]float64
 
 // sheet describes a table: its subject and its columns.
 type sheet struct {
-	// name is the short identifier by which plots and goals refer to the table.
+	// name is the table's short ID in result files.
 	name, title string
 	// first is the title of the first column.
 	first   string
@@ -133,7 +133,6 @@ func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
 	}
 }
 
-// records returns all measurements in machine-readable form.
 func (b *book) records() []record.Row {
 	var rows []record.Row
 	for _, p := range b.pages {

@@ -61,7 +61,7 @@ type bulk struct {
 	// leases is the number of leases that the keys are attached to.
 	leases int
 	run    func(ctx context.Context, kv pb.KVClient, keys int) error
-	// watched is set if a client watches the keys. The measurement then lasts until it has received all events.
+	// watched is set if a client watches the keys. The measurement then ends when the last event arrives.
 	watched bool
 }
 

@@ -31,7 +31,7 @@ const (
 	podsPerNode = 20
 	// podNamespaces is the number of namespaces that the pods are spread over.
 	podNamespaces = 50
-	// pageRequests is the number of requests for each page.
+	// pageRequests is how many times the benchmark loads each web page of the console.
 	pageRequests = 10
 	// pagePuts is the number of puts per second while pages are requested.
 	pagePuts = 500
@@ -242,7 +242,7 @@ func firstContent(ctx context.Context, at string) (time.Duration, error) {
 	}
 }
 
-// putBeside measures puts at a fixed rate while fn runs.
+// putBeside sends puts at a fixed rate while fn runs, and measures their latency.
 func (t *turn) putBeside(ctx context.Context, server process.Cluster, fn func(context.Context) error) (sample, error) {
 	conn, err := process.Dial(server[0].Address)
 	if err != nil {

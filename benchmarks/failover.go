@@ -22,7 +22,7 @@ const (
 	probeInterval = 10 * time.Millisecond
 	// probeTimeout is the timeout of one put. Puts may overlap.
 	probeTimeout = 5 * time.Second
-	// failoverTimeout bounds the wait for a write.
+	// failoverTimeout limits the wait for the first successful put after the leader is killed.
 	failoverTimeout = time.Minute
 	// restartPause is the time between a member's restart and the next kill.
 	restartPause = time.Second

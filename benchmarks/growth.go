@@ -100,7 +100,7 @@ func (t *turn) measureFresh(
 	return t.measureGrowth(ctx, server, s, row, p)
 }
 
-// populate puts the keys of p, starting at firstIndex.
+// populate writes the keys of p to the server, starting with key number firstIndex.
 func (t *turn) populate(ctx context.Context, server process.Cluster, p workload.Population, firstIndex int) error {
 	return fill.Run(ctx, fill.Config{
 		Address: server[0].Address, From: firstIndex, To: p.Keys, Key: p.Key, Stride: max(1, p.Resources),

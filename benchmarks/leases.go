@@ -119,7 +119,7 @@ func grantAll(ctx context.Context, t *turn, server process.Cluster, clients []pb
 // aliveStream is a keep-alive stream. Responses arrive in request order.
 type aliveStream struct {
 	stream pb.Lease_LeaseKeepAliveClient
-	mu     sync.Mutex // serializes sends, so that s.due is in request order
+	mu     sync.Mutex // held while a request is sent and its scheduled time is queued, to keep both in the same order
 	due    chan time.Time
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/sysmon"
 )
 
-// These are columns of the per-load tables and of the table of totals.
+// Columns of the result tables.
 var (
 	leaderCPU = &metric{"of it leader"}
 	written   = &metric{"written B/op"}
@@ -31,7 +31,7 @@ var (
 	wholeColumns = []*metric{wholeStart, cpuSeconds, wholeBytes, disk}
 )
 
-// wholeSheet describes the table of totals over all loads.
+// wholeSheet describes the table that shows each server's totals for the whole run.
 func wholeSheet(p *plan) sheet {
 	name := "whole"
 	if p.members > 1 {
@@ -49,11 +49,12 @@ func loadSheet(p *plan, l workload.Load) sheet {
 	return sheet{l.Name, l.Title, "conns/clients", columns}
 }
 
-// runLoads starts a server on an empty directory, runs all loads, and stops it.
+// runLoads runs all workloads against a new, empty server.
 func runLoads(ctx context.Context, t *turn) (err error) {
 	loads, args := t.loads, []string{t.maxQuota()} // Many puts of 16 KiB exceed etcd's default quota.
 	for _, l := range loads {
-		t.book.page(loadSheet(t.plan, l)) // Create the tables now, so that their order does not depend on the servers.
+		// Some servers skip workloads. Create all tables now, so that their order is always the same.
+		t.book.page(loadSheet(t.plan, l))
 	}
 	if process.IsKine(t.peer().binary) {
 		loads, args = slices.DeleteFunc(slices.Clone(loads), workload.Load.Full), nil
@@ -117,7 +118,8 @@ func prepareLeader(ctx context.Context, server process.Cluster, loads []workload
 	return leader, errors.Join(workload.Prepare(ctx, conn), conn.Close())
 }
 
-// totalUsage returns the server's usage over all loads, including deferred flushes and LSM compactions.
+// totalUsage returns the server's CPU and disk usage for the whole run. It first waits for background work, such as LSM
+// compactions, to finish.
 func totalUsage(server process.Cluster, before process.Usage, writes int) (sample, error) {
 	after, space, err := settledOnDisk(server)
 	if err != nil {

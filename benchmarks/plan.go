@@ -42,9 +42,9 @@ type plan struct {
 	// it measures them once, all at the same time.
 	rounds int
 
-	// overloadKinds lists the kinds of clients that overload the server in the mode "overload".
+	// overloadKinds lists the kinds of clients that the "overload" benchmark runs.
 	overloadKinds []string
-	// fill is the total size of the values in a snapshot or a backup.
+	// fill is how many bytes of values the snapshot and backup benchmarks write to the store.
 	fill int64
 	// value is the size of each value.
 	value int64
@@ -68,7 +68,7 @@ type plan struct {
 	puts int
 	// kills is the number of times that the leader is killed.
 	kills int
-	// nodes lists the cluster sizes for the mode "mix".
+	// nodes lists the numbers of Kubernetes nodes that the "mix" benchmark simulates.
 	nodes       []int
 	podsPerNode int
 	// find makes the "mix" benchmark search for the largest number of nodes that a server handles with acceptable
@@ -83,7 +83,7 @@ type plan struct {
 
 	dir      string // where data directories are made
 	profiles string // the folder for CPU profiles, or "" to take none
-	save     string // the folder for the results, or "" not to save them
+	save     string // the folder for the results; if empty, they are not saved
 	commit   string
 }
 
@@ -300,15 +300,15 @@ func (p *plan) addPeer(text string) error {
 	return err
 }
 
-// withOverrides lists each server twice: once unchanged, and once with [peer.overrides] set.
+// withOverrides returns two entries for each server. One is unchanged, and the other imitates kube-apiserver's
+// --etcd-servers-overrides.
 func withOverrides(peers []peer) []peer {
 	var all []peer
 	for i, p := range peers {
 		more := p
 		more.name, more.overrides = p.name+"-overrides", true
 		if i == len(peers)-1 {
-			// Reports compare all servers with the last one in the list. Append p last, so that it remains this
-			// baseline.
+			// Keep p at the end of the list, because reports use the last server as their baseline.
 			all = append(all, more, p)
 		} else {
 			all = append(all, p, more)

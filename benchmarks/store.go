@@ -24,7 +24,8 @@ func (p *plan) filling() string {
 	return fmt.Sprintf("%d MiB of values of %d B, put %s", p.fill>>20, p.value, order)
 }
 
-// fillStore puts a subset of the store's keys. With every=10 it puts each tenth key, and with every=1 all keys.
+// fillStore writes the benchmark's keys to the server. With every=1 it writes all keys, and with every=10 one key in
+// ten.
 func (t *turn) fillStore(ctx context.Context, server process.Cluster, every int) error {
 	return fill.Run(ctx, fill.Config{
 		Address: server[0].Address, To: int(t.fill/t.value) / every, Stride: len(families),

@@ -22,7 +22,7 @@ import (
 type turn struct {
 	*plan
 	book *book
-	// repetition numbers the runs against this server, starting at 0.
+	// repetition is 0 for the first run against this server, 1 for the second, and so on.
 	repetition int
 	// peerIndex is the server's index in plan.peers.
 	peerIndex int
@@ -50,8 +50,8 @@ func (t *turn) peer() peer { return t.peers[t.peerIndex] }
 
 func (t *turn) add(s sheet, row string, one sample) { t.book.add(s, row, t.peerIndex, one) }
 
-// start starts the server in an empty directory, with additional arguments. The returned function stops the server and
-// removes the directory.
+// start launches the server in an empty directory. The given flags are added to the server's command line. The returned
+// function stops the server and removes the directory.
 func (t *turn) start(ctx context.Context, more ...string) (server process.Cluster, stop func() error, err error) {
 	t.starts++
 	dir := filepath.Join(t.dir, fmt.Sprint(t.starts))

@@ -84,8 +84,8 @@ func versions(text string) string {
 	return strings.Join(told, ", ")
 }
 
-// Command returns the command line that repeats a measurement. Each flag named in textByFlag is replaced, along with
-// its value, to hide local paths. For example, {"save": "-save"} turns "-save /home/me/out" into "-save".
+// Command returns the command line that repeats a measurement. To hide local paths, textByFlag gives the text to print
+// in place of a flag and its value. For example, {"dir": "-dir DIR"} turns "-dir /home/me" into "-dir DIR".
 func Command(script string, args []string, textByFlag map[string]string) string {
 	words := []string{script}
 	for i := 0; i < len(args); i++ {

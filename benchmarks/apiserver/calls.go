@@ -27,7 +27,7 @@ func (s *Server) send(ctx context.Context, method, path, format string, args ...
 	return s.call(ctx, method, path, fmt.Sprintf(format, args...), io.Discard)
 }
 
-// Populate creates the objects that the calls use.
+// Populate creates the benchmark's namespace, Leases, pods and ConfigMaps.
 func (s *Server) Populate(ctx context.Context) error {
 	err := s.send(ctx, http.MethodPost, "/api/v1/namespaces", `{"metadata":{"name":"bench"}}`)
 	for i := 0; i < nodes && err == nil; i++ {

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 )
 
-// ledger records the calls of the load's clients. All methods may be called concurrently.
+// ledger holds the latencies and failures of the benchmark's API calls. It is safe for concurrent use.
 type ledger struct {
 	mu       sync.Mutex
 	calls    map[string][]time.Duration // latencies of the calls that did not fail, by kind
@@ -42,7 +42,6 @@ func (l *ledger) add(kind string, took time.Duration, err error) {
 	l.failed++
 }
 
-// counts returns the numbers of answered and of failed calls.
 func (l *ledger) counts() (answered, failed int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -20,7 +20,7 @@ const (
 	podsPerDeployment = 10
 	// lagNamespace holds the timestamped objects that measure watch lag.
 	lagNamespace = "kubemark-lag"
-	// clients is the number of clients of the load, each with its own connection.
+	// clients is the number of API clients that send requests. Each client has its own connection.
 	clients = 10
 	// drainTimeout limits the waits for pods to run and for namespaces to be deleted.
 	drainTimeout = 8 * time.Minute
@@ -97,7 +97,7 @@ func (l *load) prepare(ctx context.Context) error {
 	return nil
 }
 
-// fill creates deployments at l.rate pods per second, and returns when all pods run.
+// fill creates the deployments, and waits until all their pods run. It paces itself to add l.rate pods per second.
 func (l *load) fill(ctx context.Context, progress func(done, all int)) error {
 	interval := time.Duration(podsPerDeployment / l.rate * float64(time.Second))
 	for n := range l.deployments() {
@@ -134,7 +134,7 @@ func (l *load) activities() []activity {
 	pods := func(n int) time.Duration { return time.Duration(float64(n) / (l.rate / 2) * float64(time.Second)) }
 	const more = 5
 	return []activity{
-		{pods(more) / 2, l.scale}, // Only every second call of l.scale adds pods, so call it twice as often.
+		{pods(more) / 2, l.scale}, // Half of the calls scale down and add no pods, so halve the interval.
 		{pods(podsPerDeployment), l.roll},
 		{50 * time.Millisecond, l.event},
 		{100 * time.Millisecond, l.configMaps},
@@ -165,7 +165,7 @@ func (l *load) scale(ctx context.Context, n int) {
 
 // roll makes a deployment replace all its pods.
 func (l *load) roll(ctx context.Context, n int) {
-	// Visit the deployments from last to first. This is the opposite of the order in load.scale.
+	// Successive calls go through the deployments from last to first.
 	which := l.deployments() - 1 - n%l.deployments()
 	_ = l.client(n).do(ctx, "patch deployments", http.MethodPatch, deploymentPath(which),
 		patch(fmt.Sprintf(`{"spec":{"template":{"metadata":{"annotations":{"rolled":"%d"}}}}}`, n)), nil)

@@ -32,7 +32,7 @@ type plan struct {
 	steady time.Duration
 	during string // the name of the operation to run during the load, or ""; see the operations map
 
-	name, dir    string // the run's folder is dir/name
+	name, dir    string // the run's name, and the directory in which its folder is created
 	save, commit string
 	keep         bool
 }

@@ -43,7 +43,8 @@ func (s *store) patiently(ctx context.Context, endpoints []string, args ...strin
 	}
 }
 
-// memberID returns the ID of the first member that satisfies predicate. An unstarted learner has no name.
+// memberID returns the ID of the first member that satisfies the predicate. The predicate receives an empty name for a
+// learner that has not started yet.
 func (s *store) memberID(ctx context.Context, endpoints []string, predicate func(name string, learner bool) bool) (string, error) {
 	out, err := s.etcdctl(ctx, endpoints, "member", "list", "--write-out=json")
 	if err != nil {

@@ -19,7 +19,8 @@ type operation struct {
 	run     func(context.Context, *turn) error
 }
 
-// operations holds all operations. Each key is the name of the operation's page in docs/operations.
+// operations holds the maintenance procedures that the -during flag can select. They are named after their pages in
+// docs/operations.
 var operations = map[string]operation{
 	"rolling-restart": {3, rollingRestart},
 	"replace-member":  {3, replaceMember},
@@ -27,7 +28,7 @@ var operations = map[string]operation{
 	"snapshot":        {3, restoreSnapshot},
 }
 
-// A step holds the name, duration and failure count of one finished part of an [operation].
+// A step holds the measurements for one part of a maintenance procedure.
 type step struct {
 	name   string
 	took   time.Duration
@@ -40,8 +41,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// A step's failure count is the total after the step minus the total before it. Store the negative part now;
-	// settleFailures adds the other part later.
+	// Start the step's failure count at -failed, to exclude earlier failures. settleFailures later adds the run's
+	// total.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

@@ -133,7 +133,8 @@ func (r *report) writeSLOs(w io.Writer) error {
 	return table(w, "what Kubernetes promises, of the worst kind of request, by "+sliHistogram, head, rows)
 }
 
-// decidingP99 returns the p99 latency that decides whether an SLO is met, and its label in the report.
+// decidingP99 returns the p99 latency that decides whether an SLO is met. It also returns a description of what was
+// measured.
 func (r *report) decidingP99(store, slo string) (p99 float64, kind string) {
 	if slo == podStartup {
 		if all := r.durations(store, func(t *result) []time.Duration { return t.startup }); len(all) > 0 {

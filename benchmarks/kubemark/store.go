@@ -17,7 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// The first member's ports. Each further member adds portStep. All ports are free in the private network namespace.
+// Member i listens on clientPort+i*portStep and peerPort+i*portStep. Fixed ports are safe, because the benchmark runs
+// in its own network namespace.
 const (
 	clientPort = 2379
 	peerPort   = 2380
@@ -26,7 +27,7 @@ const (
 	readyTimeout = 3 * time.Minute
 )
 
-// store is the system under comparison: one server, or the members of a cluster.
+// store is the server or cluster being measured, such as etcd or Pebbledash.
 type store struct {
 	name     string
 	binaries binaries
@@ -72,7 +73,7 @@ func newStore(dir, name string, b binaries, members int) *store {
 	return s
 }
 
-// member prepares the process of member i, but does not start it. The given flags are appended to its command line.
+// member returns an unstarted process for the i-th server. The given flags are appended to its command line.
 func (s *store) member(i int, more ...string) *child {
 	name, folder, peer := memberName(i), filepath.Join(s.dir, memberName(i)), memberURL(peerPort, i)
 	return &child{
@@ -81,7 +82,7 @@ func (s *store) member(i int, more ...string) *child {
 			"--name=" + name, "--data-dir=" + dataDir(folder),
 			"--listen-client-urls=" + s.urls[i], "--advertise-client-urls=" + s.urls[i],
 			"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer,
-			// kube-apiserver needs progress notifications; kubeadm sets the same interval.
+			// kube-apiserver needs progress notifications. 5s is the interval that kubeadm uses.
 			"--watch-progress-notify-interval=5s",
 		}, more...),
 	}
@@ -175,7 +176,7 @@ func (s *store) end(i int) error {
 	return nil
 }
 
-// usage returns the total usage of the members, including stopped processes.
+// usage sums the CPU time and written bytes of all member processes, both running and stopped.
 func (s *store) usage() (process.Usage, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

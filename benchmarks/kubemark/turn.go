@@ -22,7 +22,7 @@ type turn struct {
 	ledger  *ledger
 	load    *load
 	say     func(string)
-	before  reading // the counters at the start of the load; read again if kube-apiserver restarts
+	before  reading // the metrics at the start of the load, or after the latest restart of kube-apiserver
 	result  *result
 }
 
@@ -31,22 +31,23 @@ type result struct {
 	start, fill, removal time.Duration // how long it took to start the cluster, create the pods and remove the namespaces
 	took                 time.Duration // length of the measured period, from pod creation through namespace removal
 	storeUsed, apiUsed   process.Usage // resources used in the measured period
-	peakBytes, diskBytes int64         // the store's peak memory and size on disk
-	answered, failed     int           // counts of the load's calls, by outcome
+	peakBytes, diskBytes int64         // the store's peak memory use, and its size on disk
+	answered, failed     int           // how many of the benchmark's API calls were answered, and how many failed
 	// requests holds kube-apiserver's request durations, by kind.
 	requests map[string]exposition.Histogram
-	// sli holds the request durations from sliHistogram, by kind.
+	// sli holds the request durations that count for Kubernetes' SLOs, by kind. They exclude time in webhooks and
+	// queues.
 	sli map[string]exposition.Histogram
 	// storage holds the durations of requests to the store, by operation and resource.
 	storage              map[string]exposition.Histogram
 	own                  map[string][]time.Duration // sorted latencies of the load's calls, by kind
 	startup, lag         []time.Duration            // pod startup times and watch lags, sorted
 	groups               map[string]float64         // evaluated requests per second, by raft group
-	fillStartup          []time.Duration            // the startup times of the pods created before the steady load, sorted
+	fillStartup          []time.Duration            // sorted startup times of the initial pods
 	fillIdle, steadyIdle float64                    // average number of idle CPUs before and during the steady load
 	series               []moment
 	failures             map[string]int
-	steps                []step // the steps of the maintenance operation, if any
+	steps                []step // the steps of the -during operation, such as a rolling restart
 }
 
 // runTurn starts a cluster in dir, runs the load, and stops the cluster.
@@ -134,8 +135,8 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// Stop the load when its planned duration is over. If the operation ended late, keep the load running for a
-		// quarter of that duration from now, to observe the recovery.
+		// Keep the load running until its planned end. Allow at least t.plan.steady/4 from now, to observe how the
+		// cluster recovers from maintenance such as a rolling restart.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}

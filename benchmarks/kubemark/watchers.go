@@ -21,12 +21,12 @@ import (
 
 // podWatcher measures the time from a pod's first watch event until the pod is Running.
 type podWatcher struct {
-	mu      sync.Mutex // guards startup
+	mu      sync.Mutex // guards the slice below
 	startup []time.Duration
 	running atomic.Int64
 
 	// Only the watcher's goroutine accesses the following maps.
-	seen    map[string]time.Time // maps the UID of each pod that is not yet running to the time it was first seen
+	seen    map[string]time.Time // when each pending pod was first seen, by UID
 	counted map[string]bool      // UIDs of the pods that podWatcher.running counts
 }
 
@@ -172,7 +172,7 @@ type lagWatchers struct {
 	reopened atomic.Int64
 }
 
-// sentMark is the text that precedes the send time in an object's JSON. The time is in Unix nanoseconds.
+// sentMark locates the timestamp that the benchmark writes into an object's JSON. The timestamp is in Unix nanoseconds.
 const sentMark = `"sent":"`
 
 // run runs one watcher. It measures only the updates that were sent while it was watching.

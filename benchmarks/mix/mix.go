@@ -23,7 +23,7 @@ import (
 // Config configures Run.
 type Config struct {
 	Nodes, PodsPerNode int
-	// Address returns the address of a resource's server.
+	// Address returns the server address to use for a resource, such as "pods". Resources may have different addresses.
 	Address func(resource string) string
 	// Warmup is how long the load runs before the measurement.
 	Warmup time.Duration
@@ -33,7 +33,7 @@ type Config struct {
 	Begin, End func() error
 }
 
-// Report holds the results of the requests that were due during the measurement.
+// Report holds the results of a run. Its latencies exclude the warmup.
 type Report struct {
 	Kinds []KindReport
 	// Refused counts the requests that failed with "too many requests", and the lists whose revision was compacted.
@@ -77,8 +77,8 @@ func (r *Report) Of(k Kind) []time.Duration {
 const (
 	// drainTimeout is how long a run waits for the remaining responses and events after the measurement.
 	drainTimeout = 20 * time.Second
-	// eventTTL is the TTL, in seconds, of kube-apiserver's leases for events. kube-apiserver reuses each lease for a
-	// minute.
+	// eventTTL is the TTL of kube-apiserver's leases for events, in seconds. Events live for an hour, and
+	// kube-apiserver adds a minute so that it can reuse a lease.
 	eventTTL = 3660
 )
 
@@ -177,7 +177,7 @@ func (r *run) open(ctx context.Context) error {
 
 func (r *run) close() {
 	for _, one := range r.resources {
-		_ = one.conn.Close() // No calls are in flight.
+		_ = one.conn.Close() // An error is harmless, because all calls have finished.
 	}
 }
 
@@ -435,8 +435,8 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Several addresses may lead to the same server. The transaction succeeds only once per server, so a failure
-		// means that this server is already compacted.
+		// The transaction creates a marker key. If that key already exists, this server was compacted through another
+		// of its addresses.
 		if !t.Succeeded {
 			continue
 		}

@@ -39,8 +39,7 @@ const (
 
 	// nodePeriod is how often a node renews its lease, in seconds.
 	nodePeriod = 10
-	// minPerSecond is the minimum rate of requests for the current revision, and of requests for watch progress.
-	// kube-apiserver sends both regardless of load.
+	// minPerSecond is how often an idle kube-apiserver asks for the current revision and for watch progress.
 	minPerSecond = 1
 )
 

@@ -25,7 +25,8 @@ const (
 // quietResources is the number of additional resources that are watched but never change.
 const quietResources = 61
 
-// resource is a Kubernetes resource. Each has a separate connection, as in kube-apiserver.
+// resource holds the client's state for one Kubernetes resource. As in kube-apiserver, each resource has its own
+// connection.
 type resource struct {
 	name string
 	conn *grpc.ClientConn
@@ -87,7 +88,7 @@ func (r *resource) populate(ctx context.Context, address string, n int, value fu
 	return nil
 }
 
-// population returns the initial objects.
+// population describes the initial objects of each resource: how many there are, and how to generate their values.
 func (r *run) population() []struct {
 	name  string
 	n     int

@@ -22,7 +22,7 @@ type watcher struct {
 	writeDue map[int64]time.Time
 	// eventArrival maps a revision to the time at which its event arrived, which may be before the write's response.
 	eventArrival map[int64]time.Time
-	// progressDue holds the due times of the unanswered progress requests.
+	// progressDue holds the scheduled send time of each unanswered progress request.
 	progressDue []time.Time
 	progress    *openloop.Recorder
 }
@@ -48,7 +48,7 @@ const (
 	kvMod            = 3
 )
 
-// follow records responses until an error occurs.
+// follow receives the watch's responses and notes when they arrive. It runs until an error occurs.
 func (w *watcher) follow() error {
 	for {
 		var m raw.Message

@@ -16,7 +16,8 @@ type Arrivals struct {
 	last   float64 // the previous result of Next, in seconds since the start
 }
 
-// NewArrivals returns arrivals at an average rate per second. The same seed gives the same times.
+// NewArrivals returns a random schedule with the given average number of requests per second. The same seed gives the
+// same schedule.
 func NewArrivals(rate float64, seed uint64) *Arrivals {
 	return &Arrivals{mean: 1 / rate, random: rand.New(rand.NewPCG(seed, 0))}
 }
@@ -76,7 +77,7 @@ type Recorder struct {
 	latencies []time.Duration
 }
 
-// NewRecorder returns a Recorder for the requests that are due in [from, to).
+// NewRecorder returns a Recorder for the requests that are scheduled to be sent in the interval [from, to).
 func NewRecorder(from, to time.Time) *Recorder { return &Recorder{from: from, to: to} }
 
 // Done records that the response to a request has just arrived. The request was scheduled to be sent at dueTime.

@@ -31,7 +31,7 @@ const (
 	farOff = 24 * time.Hour
 )
 
-// RunUntil sends puts until ctx is done or one fails. It waits for all responses, and records their latencies in r.
+// RunUntil sends puts until ctx is done or a put fails. It waits for all responses, and records their latencies in r.
 func (p *Puts) RunUntil(ctx context.Context, begin time.Time, r *Recorder) error {
 	pool := make([]byte, p.ValueBytes+valueOffsets)
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(pool) // It never fails.

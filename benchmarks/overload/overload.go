@@ -51,7 +51,7 @@ const (
 	podBytes = 2 << 10
 )
 
-// Report holds the results of one process.
+// Report holds the results of one client process.
 type Report struct {
 	// Latencies are the sorted latencies of lease renewals. Other kinds of clients report none.
 	Latencies []time.Duration `json:",omitempty"`
@@ -133,7 +133,7 @@ func setIdlePolicy() error {
 	return nil
 }
 
-// client holds the state that is shared by all simulated clients in one process.
+// client holds the settings and counters of one load-generating process. Its goroutines share them.
 type client struct {
 	address string
 	// The measurement covers the interval [from, to).
@@ -258,7 +258,7 @@ func storm(ctx context.Context, c *client) error {
 	})
 }
 
-// list repeatedly lists all pods, with one connection per client.
+// list reads all pods over and over, on several connections in parallel.
 func list(ctx context.Context, c *client) error {
 	conns, err := dial(c.address, lists)
 	if err != nil {
@@ -310,7 +310,7 @@ func dial(address string, n int) ([]*grpc.ClientConn, error) {
 
 func closeAll(conns []*grpc.ClientConn) {
 	for _, conn := range conns {
-		_ = conn.Close() // No calls are in flight.
+		_ = conn.Close() // An error is harmless, because all calls have finished.
 	}
 }
 

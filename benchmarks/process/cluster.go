@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
-// Cluster is a single server, or the members of one cluster. Its resource usage is the sum over its servers.
+// Cluster holds one or more server processes that form one store. Its resource usage is the sum over these processes.
 type Cluster []*Server
 
 // Start starts a new cluster of n members, and waits until all members answer. Each member gets a subdirectory of dir.
@@ -61,7 +61,7 @@ const leaderTimeout = 10 * time.Second
 // Leader returns the current leader.
 func (c Cluster) Leader(ctx context.Context) (*Server, error) {
 	if len(c) == 1 {
-		return c[0], nil // A single server is its own leader. Do not ask it, because kine reports no leader.
+		return c[0], nil // Skip the Status request: a single server may be kine, which never reports a leader.
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()

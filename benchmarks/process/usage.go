@@ -51,7 +51,7 @@ func (s *Server) Usage() (Usage, error) {
 // cpuTime returns the CPU time of a process. It is more precise than /proc/<pid>/stat, which counts hundredths of a
 // second.
 func cpuTime(pid int) (time.Duration, error) {
-	// Build the ID of the process's scheduler clock in the same way as clock_getcpuclockid(3).
+	// Compute the ID of the process's CPU-time clock, as clock_getcpuclockid(3) does.
 	const schedulerClock = 2
 	var ts unix.Timespec
 	if err := unix.ClockGettime(int32(^pid)<<3|schedulerClock, &ts); err != nil {

@@ -19,7 +19,7 @@ const Suffix = ".jsonl"
 type File struct {
 	// Name is the file's name, without Suffix.
 	Name string `json:"-"`
-	// Mode is the benchmark's mode.
+	// Mode is the name of the benchmark, such as "quick" or "compare".
 	Mode string `json:"mode"`
 	// Last is the name of the last server in the run. It is the baseline for all ratios.
 	Last string `json:"last"`

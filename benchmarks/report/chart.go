@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// point is one server's measurement in one row.
+// point is one server's measurement in a row of a chart.
 type point struct {
 	peer string
 	stats.Summary
@@ -23,7 +23,7 @@ type line struct {
 	points []point
 }
 
-// chart shows one metric, by row and server.
+// chart compares the servers on one metric, such as p99 latency.
 type chart struct {
 	title string
 	lines []line

@@ -7,7 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// goalDots draws each result as a dot, relative to its goal's bound. Further left is better.
+// goalDots draws a chart with one dot for each performance goal. The dot shows how the measured value compares with the
+// target. Further left is better.
 func goalDots(verdicts []Verdict) string {
 	var shares []float64
 	longest := 0

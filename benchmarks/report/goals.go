@@ -100,7 +100,7 @@ var Goals = []Goal{
 // Verdict is the result for a goal.
 type Verdict struct {
 	Goal
-	// Measured is the value or ratio to compare with Bound, or NaN if the goal was not measured.
+	// Measured summarizes the measurements for this goal. Its median is NaN if there are none.
 	Measured stats.Summary
 	// File names the result file from which Measured was computed.
 	File string

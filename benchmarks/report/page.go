@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/svg"
 )
 
-// section is a titled part of the report page. It has one chart for each of its metrics. The data comes from the result
-// tables that the sheets field names.
+// section is a titled part of the report page. It has one chart for each of its metrics. The charts take their data
+// from the result tables listed in section.sheets.
 type section struct {
 	title, text string
 	sheets      []string
@@ -95,7 +95,8 @@ var wholeMetrics = []string{"start ms", "CPU s", "written B/write", "disk MiB"}
 
 var growthMetrics = []string{"put CPU µs/op", "put p50 ms", "get CPU µs/op", "get p50 ms"}
 
-// Page writes a self-contained HTML page with all results in dir.
+// Page writes a self-contained HTML report to w. The report has charts of the given results, followed by the .txt files
+// found in dir.
 func Page(w io.Writer, dir string, files []*record.File) error {
 	out := &strings.Builder{}
 	out.WriteString(head)
@@ -230,7 +231,7 @@ func writeSection(out *strings.Builder, s section, files []*record.File) {
 	fmt.Fprintf(out, "</div>\n<p class=\"from\">from %s</p>\n", html.EscapeString(strings.Join(from, ", ")))
 }
 
-// writeTexts adds all results as they were printed, the newest first.
+// writeTexts copies the .txt result files from dir into the HTML page, newest first.
 func writeTexts(out *strings.Builder, dir string) error {
 	names, err := filepath.Glob(filepath.Join(dir, "*.txt"))
 	if err != nil {

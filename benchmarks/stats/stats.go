@@ -52,8 +52,8 @@ func Format(x float64) string {
 	}
 }
 
-// Ratios returns xs[i]/ys[i] for each complete pair. The two values of a pair are measured back to back, so the
-// machine's noise affects both alike.
+// Ratios returns xs[i]/ys[i] for each index that both slices have, skipping zero divisors. The two values are measured
+// back to back, so the machine's noise affects both alike.
 func Ratios(xs, ys []float64) []float64 {
 	n := min(len(xs), len(ys))
 	ratios := make([]float64, 0, n)
@@ -65,7 +65,8 @@ func Ratios(xs, ys []float64) []float64 {
 	return ratios
 }
 
-// Quantile returns the q-quantile of sorted by the nearest-rank method, or the zero value if sorted is empty.
+// Quantile returns the q-quantile of a sorted slice, using the nearest-rank method. For an empty slice, it returns the
+// zero value.
 func Quantile[T cmp.Ordered](sorted []T, q float64) T {
 	if len(sorted) == 0 {
 		var zero T

@@ -2,7 +2,8 @@ package svg
 
 import "slices"
 
-// peerColors gives the servers the same order and colours in all charts. Other servers are grey.
+// peerColors gives each known server a fixed position and colour in all charts. A server that is not listed here is
+// grey.
 var peerColors = []struct{ peer, color string }{
 	{"pebbledash", "#1f63b5"},
 	{"four-groups", "#1f63b5"},

@@ -16,9 +16,9 @@ import (
 
 // Each [Load] has its own key prefix, called a folder, so that loads do not change each other's keys.
 const (
-	// readKeys is the number of keys that Prepare puts.
+	// readKeys is the number of keys that Prepare creates for the read benchmarks.
 	readKeys = 10_000
-	// putKeys is the number of keys written by the put loads.
+	// putKeys is the default number of distinct keys that a benchmark of puts writes.
 	putKeys = 10_000
 	// txnKeys is the number of keys per client in the txn loads.
 	txnKeys = 16
@@ -132,8 +132,8 @@ func (c *client) create(ctx context.Context, size, i int) error {
 	return err
 }
 
-// beginTxn prepares the client for transactions. The client's keys may already exist, so beginTxn reads their mod
-// revisions.
+// beginTxn reads the mod revisions of the client's existing keys, because each transaction must compare against the
+// key's current mod revision.
 func (c *client) beginTxn(ctx context.Context) error {
 	for _, key := range c.keys {
 		prefix := key[:len(key)-keyDigits]

@@ -15,7 +15,7 @@ type Load struct {
 
 	kind       kind
 	valueBytes int
-	// keys is the number of keys in a put or get load; 0 means the default.
+	// keys is the number of distinct keys to put or get. If it is 0, putKeys or readKeys is used.
 	keys int
 	// folder is the part of a key before its number, as in /registry/benchmark/<folder>/00000042. It defaults to "read"
 	// for gets, and to the load's name for puts.
@@ -47,7 +47,8 @@ var Loads = []Load{
 	{Name: "get1k-serializable", Title: "get, serializable, 1 KiB", kind: serializableGet, valueBytes: readValueBytes},
 }
 
-// Grouped lists the write loads that spread evenly over four raft groups: config maps, events, leases and pods.
+// Grouped contains the workloads that spread their writes evenly over four raft groups. They write config maps, events,
+// leases and pods.
 var Grouped = []Load{
 	{
 		Name: "put256-groups", Title: "put, 256 B, keys of four groups",
@@ -117,7 +118,8 @@ func (p Population) Loads() (putLoad, getLoad Load) {
 	return putLoad, getLoad
 }
 
-// Reads reports whether any of the loads reads keys, and so needs Prepare.
+// Reads returns true if there is a read workload in the list. In that case, the caller must first create the keys with
+// [Prepare].
 func Reads(loads []Load) bool {
 	return slices.ContainsFunc(loads, func(l Load) bool { return !l.Writes })
 }
@@ -184,8 +186,8 @@ func (s Shape) String() string {
 	return text
 }
 
-// ParseShapes parses a comma-separated list of connection and client counts. Each has the form conns/clients or
-// conns/clients@leader.
+// ParseShapes parses a list such as "1/1,8/64@leader". Here "8/64" means 8 connections shared by 64 clients, and
+// "@leader" means that they connect only to the leader.
 func ParseShapes(text string) ([]Shape, error) {
 	var shapes []Shape
 	for one := range strings.SplitSeq(text, ",") {

@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Sample is one line: a metric, its labels, its value.
+// Sample is one line of metrics in the Prometheus text format.
 type Sample struct {
 	Name   string
 	Labels map[string]string

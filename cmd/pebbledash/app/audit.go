@@ -18,7 +18,8 @@ type audit struct {
 	webhook http.Handler
 }
 
-// openAudit opens the audit log, or deletes it if auditing is disabled. A failure does not stop the member.
+// openAudit sets up auditing. If auditing is disabled, it deletes any audit log left from earlier runs. A failure does
+// not stop the member.
 func openAudit(env *Env, m *member.Member, prefix route.Prefix) audit {
 	refuse := func(code int, reason string) audit {
 		return audit{webhook: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { http.Error(w, reason, code) })}

@@ -154,7 +154,8 @@ func (f *repositoryFlags) read(ctx context.Context, fn func(*backup.Repository, 
 	return errors.Join(err, lock.Close())
 }
 
-// writeOut adds the --write-out flag, which defaults to formats[0], and makes cmd call run with the chosen format.
+// writeOut adds the --write-out flag to cmd, with formats[0] as the default. It also installs the given function as the
+// command's action. That function receives the chosen format.
 func writeOut(cmd *cobra.Command, formats []string, run func(cmd *cobra.Command, args []string, format string) error) {
 	format := cmd.Flags().StringP("write-out", "w", formats[0], "Format of the output: "+strings.Join(formats, ", ")+".")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

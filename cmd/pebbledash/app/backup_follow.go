@@ -77,8 +77,8 @@ List all members in --endpoints. If authentication is enabled, only root may run
 	return cmd
 }
 
-// configLoader returns a function that builds the client configuration. Each call reloads the certificates, but reuses
-// the password.
+// configLoader returns a function that builds the client configuration. That function reloads the certificates on every
+// call. The password is read only once.
 func (f *clientFlags) configLoader(cmd *cobra.Command, environ []string) (func() (dial.Config, error), error) {
 	if err := f.fromEnv(cmd.Flags(), environ); err != nil {
 		return nil, err

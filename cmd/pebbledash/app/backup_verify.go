@@ -112,7 +112,7 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 	slices.Sort(bad)
 	advice := `remove the damaged files, and run "pebbledash backup create --full"`
 	if r.IsEncrypted() {
-		// A file that was encrypted with an unknown key looks the same as a file with a damaged header.
+		// Tell the user to check the keys first, because a missing key makes an intact file look damaged.
 		advice = "first check that the key file contains every key that was used to write backups; if it does, " + advice
 	}
 	return fmt.Errorf("%d of %d backups failed the check (IDs: %s; details above); to repair the repository: %s",
@@ -160,9 +160,8 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	err = withScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
 		return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
 			if want.Compacted < restored.Compacted() {
-				// The cluster's hash includes old versions that are compacted away in the backup, so the hashes cannot
-				// match. This happens if the cluster was compacted at exactly p.Revision: like etcd, it then returns
-				// the hash from before that compaction.
+				// The hashes cannot match, because the cluster's hash covers old versions that the backup lacks. This
+				// happens after a compaction at exactly p.Revision, where HashKV returns the pre-compaction hash.
 				return fmt.Errorf("cannot compare hashes at revision %d, because the cluster was compacted at exactly "+
 					"that revision; write any key to the cluster, take a new backup, and try again", p.Revision)
 			}

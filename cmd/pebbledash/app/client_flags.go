@@ -27,7 +27,7 @@ type clientFlags struct {
 	dialTimeout           time.Duration
 }
 
-// clientEnv is the prefix of etcdctl's variables.
+// clientEnv is the prefix of etcdctl's environment variables.
 const clientEnv = "ETCDCTL_"
 
 func (f *clientFlags) add(to *pflag.FlagSet) {

@@ -105,7 +105,8 @@ alarm auth check compaction defrag del elect endpoint get lease lock make-mirror
 // runFunc runs the server until ctx is done. Production code uses Run, and tests substitute their own function.
 type runFunc func(context.Context, *options.CompletedConfig) error
 
-// NewCommand returns the server's command, which calls run with the configuration from its flags and environ.
+// NewCommand returns the root "pebbledash" command. The command builds a configuration from flags and environment
+// variables, and passes it to the given function.
 func NewCommand(run runFunc, environ []string) *cobra.Command {
 	o := options.New()
 	var sections cliflag.NamedFlagSets

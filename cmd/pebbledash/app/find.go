@@ -42,7 +42,7 @@ Secrets are never searched. It fails if nothing matches.`
 	f.add(cmd, environ)
 	flags := cmd.Flags()
 	flags.Lookup("namespace").Usage = "Namespace. Empty for all."
-	flags.Lookup("etcd-prefix").Hidden = true // The member uses its own prefix, so this flag is not needed.
+	flags.Lookup("etcd-prefix").Hidden = true // The search runs on a member, which already knows the prefix.
 	kinds := flags.String("kind", "", "Resource types to search, comma-separated and named as in kubectl, such as deploy,sts.")
 	selector := selectorFlag(cmd)
 	limit := flags.Int64("limit", search.DefaultLimit, fmt.Sprintf("Number of objects to list, at most %d.", search.MaxLimit))

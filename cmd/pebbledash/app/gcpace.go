@@ -12,18 +12,17 @@ import (
 
 // These constants control the heap's headroom: the memory that may be allocated between two garbage collections.
 const (
-	// minHeadroom is the smallest headroom. Raising it noticeably increases the memory use of a member with little
-	// data.
+	// minHeadroom is the smallest headroom. It is kept low, so that a member with little data uses little memory.
 	minHeadroom = 24 << 20
-	// The headroom is at least 1/minShare of the live heap.
+	// Between two collections, the heap is allowed to grow by at least 1/minShare of its live size.
 	minShare = 8
-	// extraHeadroom sets the upper limit: the headroom may exceed the size of the live heap by at most this much.
+	// The maximum headroom is the size of the live heap plus extraHeadroom.
 	extraHeadroom = 128 << 20
 	// The GC percentage is computed as if the live heap held at least minLiveBytes.
 	minLiveBytes = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
-	// calmTime is how long the garbage collector must have had little work before the headroom is halved.
+	// If the garbage collector has little work for calmTime, the heap growth allowed between collections is halved.
 	calmTime = 5 * time.Second
 	// busyRate and calmRate are in collections per second. Above busyRate, the headroom doubles.
 	busyRate, calmRate = 4.0, 1.0
@@ -94,7 +93,7 @@ func paceHeap(ctx context.Context, c clock.Clock, read func() (collections, live
 		collections, live := read()
 		wanted := p.observe(now.Sub(at), collections-before, live)
 		at, before = now, collections
-		// Setting the percentage briefly stops the world, so changes below 10% are skipped.
+		// Skip changes below 10%, because setting the GC percentage stops the world.
 		if wanted*10 < percent*9 || wanted*10 > percent*11 {
 			percent = wanted
 			set(percent)

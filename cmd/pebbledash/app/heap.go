@@ -48,7 +48,7 @@ func scavengeWhenIdle(ctx context.Context, c clock.Clock, read func() heapUse, f
 		case <-ticker.C():
 		}
 		now := read()
-		// Force a collection, or an idle process would keep its garbage for minutes.
+		// An idle process can go minutes without a garbage collection, so force one.
 		if now.collections == before.collections && now.returnable >= minReturnBytes {
 			free()
 			now = read()

@@ -14,11 +14,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// mayExist reports whether the history contains any key of the range t. If the user lacks permission to look, it
-// assumes that a key exists.
+// mayExist reports whether the history contains any key in the range t. It also returns true if the user lacks
+// permission to look.
 //
-// A key may be missing only because the history does not reach back far enough. In that case, hint explains this to the
-// user.
+// If no key is found, the hint may tell the user how far back the history reaches.
 func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *hr, errors.New("found")
 	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
@@ -54,7 +53,8 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 			continue
 		}
 		checked[t.kubeNamespace] = true
-		// The history may have dropped the Namespace object, so fall back to any object in the namespace.
+		// Check that the namespace existed. Any object in the namespace counts as proof, because the Namespace object
+		// itself may be gone from the history.
 		namespace, contents := objectKeyTarget(prefix, prefix.Join("namespaces/"+t.kubeNamespace)), prefixTarget(strings.TrimSuffix(string(prefix), "/")+"/")
 		contents.namespace, contents.kubeNamespace, contents.explicit = t.kubeNamespace, t.kubeNamespace, false
 		namespace.fallback = &contents
@@ -65,8 +65,8 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 	return nil
 }
 
-// checkObjects checks that the objects that the user asked for by name are in the history. It writes a note about each
-// missing object. If nothing is left to show, it returns an error instead.
+// checkObjects searches the history for each object named on the command line, and writes a note if the object is
+// missing. If all targets are missing, it returns an error instead.
 func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string

@@ -25,7 +25,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// kubeFlags are the kubectl flags of the commands that connect to kube-apiserver.
+// kubeFlags holds the --kubeconfig and --context flags, which work as in kubectl.
 type kubeFlags struct{ kubeconfig, context string }
 
 func (f *kubeFlags) add(fs *pflag.FlagSet) {
@@ -60,7 +60,7 @@ func (f *kubeFlags) config(warnings io.Writer) (*rest.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("kubeconfig: %w", err)
 	}
-	config.QPS = -1 // No client-side rate limit: few requests run at once, and kube-apiserver queues them fairly.
+	config.QPS = -1 // Disable the client's rate limit, because kube-apiserver does its own fair queuing.
 	config.WarningHandler = rest.NewWarningWriter(warnings, rest.WarningWriterOptions{Deduplicate: true})
 	return config, nil
 }
@@ -87,7 +87,8 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 	return &kubeHistory{client: client, params: runtime.NewParameterCodec(scheme), prefix: prefix}, err
 }
 
-// versions calls fn for each version in t. Before each page, it calls onHead with the history's current bounds.
+// versions calls fn for each version of the objects selected by t. It fetches the versions in pages. At the start of
+// each page, it passes the history's current bounds to onHead.
 func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *historypb.Moment, changed bool, onHead func(*historypb.Head), fn func(*historypb.Version) error) error {
 	if t.resource == "" && t.explicit {
 		return usageError{fmt.Errorf("cannot look up the raw key %s through kube-apiserver: name an object, such as "+
@@ -103,8 +104,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		}
 	}
 	if k.rejectOldMembers {
-		// Members of older releases may return objects with fields missing, so their answers must not be used. They
-		// reject the FieldChanged selector, so always sending it turns their answers into errors.
+		// Make the request fail on members of older releases, because they may return incomplete objects. Those members
+		// reject any request that has this selector.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}

@@ -19,7 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// plan builds the plan of "history apply". It may wait for pending deletions.
+// plan works out the changes that "history apply" will make. If a needed namespace or CRD is terminating, it waits for
+// the deletion to finish, so that the object can be recreated.
 func (u *undoRun) plan() (*undo.Plan, error) {
 	prefix, err := route.ParsePrefix(u.flags.etcdPrefix)
 	if err != nil {
@@ -146,7 +147,8 @@ func refOf(prefix route.Prefix, key string) undo.Ref {
 	return undo.Ref{Resource: schema.ParseGroupResource(t.resource), Namespace: t.kubeNamespace, Name: cmp.Or(t.object, key)}
 }
 
-// changes calls fn for each object in t that has changed since hr.from. A named object is included even if unchanged.
+// changes calls fn for each object in the range t that has changed since hr.from. If t selects a single object by name,
+// that object is included whether or not it has changed.
 func (hr *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Change)) error {
 	hr.onlyChanged = t.specificity() != undo.ByName
 	root := strings.TrimSuffix(string(prefix), "/") + "/"

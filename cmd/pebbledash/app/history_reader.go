@@ -187,8 +187,8 @@ func objectKeyTarget(prefix route.Prefix, key string) target {
 	return t
 }
 
-// namesOf returns the object names in kubectl-style arguments: "pods a b" gives a and b. It returns an error if a name
-// could also mean a built-in resource type.
+// namesOf returns the object names in kubectl-style arguments: "pods a b" gives a and b. It rejects ambiguous arguments
+// such as "deployment ingress", where the name is also a built-in resource type.
 func namesOf(args []string) ([]string, error) {
 	resource, names := args[0], args[1:]
 	if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/,") }) {
@@ -205,7 +205,8 @@ func namesOf(args []string) ([]string, error) {
 	return names, nil
 }
 
-// objects returns a [target] for each resource and name. An empty name selects all objects of the resource.
+// objects returns a key range for each combination of resource and name. An empty name selects all objects of the
+// resource.
 func (f *historyFlags) objects(prefix route.Prefix, resources string, names []string) (all []target, err error) {
 	for resource := range strings.SplitSeq(resources, ",") {
 		path, err := route.PathOf(objects.Resource(resource))
@@ -255,7 +256,6 @@ func (t *target) String() string {
 	return printable([]byte(text))
 }
 
-// selection parses a command's arguments and label selector. It turns the arguments into key ranges.
 func (f *historyFlags) selection(args []string, labelled string) ([]target, labels.Selector, error) {
 	targets, err := f.targets(args)
 	if err != nil {
@@ -427,7 +427,7 @@ func (hr *historyReader) definitions(f *historyFlags, name string) (found []obje
 	if err != nil {
 		return nil, usageError{err}
 	}
-	ask := *hr // Read up to the present. Use a copy, so that hr keeps its own time range.
+	ask := *hr // The search needs a different time range, so use a copy of the reader.
 	ask.to, ask.onlyChanged = nil, false
 	look := func(definition string) error {
 		of, err := f.objects(prefix, "customresourcedefinitions", []string{definition})
@@ -515,7 +515,8 @@ func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error)
 	}
 }
 
-// pinRevisions sets hr.from and hr.to to the revisions in h, so that later requests read the same range.
+// pinRevisions fixes the reader's time range at the revisions h.From and h.To, so that later requests cover the same
+// period.
 func (hr *historyReader) pinRevisions(h *historypb.Head) {
 	if hr.head != nil {
 		h.Since, h.SinceTime = max(h.Since, hr.head.Since), max(h.SinceTime, hr.head.SinceTime)

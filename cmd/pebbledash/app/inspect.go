@@ -82,7 +82,7 @@ func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	}
 	groups, err := dir.Groups()
 	if err = cmp.Or(err, stateErr); err != nil {
-		// Show the applied state even if the raft log is damaged.
+		// Warn instead of failing, so that the user can inspect a member whose raft log is damaged.
 		_, err = fmt.Fprintf(w, "note: the newest writes may be missing (%v); run \"pebbledash verify\"\n", err)
 		return err
 	}
@@ -159,7 +159,7 @@ type keyJSON struct {
 	Version        int64  `json:"version,omitempty"`
 	Value          []byte `json:"value,omitempty"`
 	Lease          int64  `json:"lease,omitempty"`
-	// Deleted marks a tombstone. etcdctl does not have this field.
+	// Deleted marks a tombstone. This field is an addition to etcdctl's JSON format.
 	Deleted bool `json:"deleted,omitempty"`
 }
 

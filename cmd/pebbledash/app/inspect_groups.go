@@ -32,7 +32,7 @@ func newGroups() *cobra.Command {
 		})
 }
 
-// groupsReport is the output of "groups". Programs read its JSON, so fields may only be added.
+// groupsReport is the output of the "groups" subcommand. Programs read its JSON, so do not rename or remove fields.
 type groupsReport struct {
 	ClusterID string         `json:"cluster_id"`
 	MemberID  string         `json:"member_id"`

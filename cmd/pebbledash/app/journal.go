@@ -19,7 +19,7 @@ import (
 // journalHandler sends log lines to systemd's journal, with the same fields as etcd: PRIORITY, PACKAGE and
 // SYSLOG_IDENTIFIER.
 type journalHandler struct {
-	// formatter formats each record into the buffer shared.line.
+	// formatter writes each log record to the journalWriter's line buffer.
 	formatter slog.Handler
 	shared    *journalWriter
 }

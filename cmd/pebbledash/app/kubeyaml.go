@@ -12,7 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// writeYAML writes kv's value as a YAML document, with its metadata in comments. It decodes Kubernetes objects.
+// writeYAML writes kv's value as a YAML document, decoding it if it is a Kubernetes object. The key, revisions and
+// lease appear as YAML comments.
 func writeYAML(out io.Writer, kv *mvccpb.KeyValue, keysOnly bool) error {
 	about := fmt.Sprintf("revision %d, created at %d, version %d", kv.ModRevision, kv.CreateRevision, kv.Version)
 	if kv.Version == 0 {

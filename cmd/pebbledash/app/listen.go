@@ -22,8 +22,8 @@ type Listener struct {
 	net.Listener
 	// URL is the URL as given on the command line. Port 0 is not replaced by the actual port.
 	URL url.URL
-	// Group is the raft group for which --group-listen-client-urls lists this URL, or "". It does not restrict the
-	// listener: every listener serves the keys of all groups.
+	// Group is the raft group named in --group-listen-client-urls, or "" if the URL comes from another flag. It is only
+	// a label: every listener serves the keys of all groups.
 	Group string
 	// Either is set only if the socket accepts both TLS and plain connections. It configures the TLS connections.
 	Either *tls.Config

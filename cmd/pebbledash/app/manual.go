@@ -59,7 +59,7 @@ func (m *manual) text(s string) {
 	}
 }
 
-// macro writes a line that begins with a macro.
+// macro writes a troff control line, such as .SH "NAME".
 func (m *manual) macro(name string, args ...string) {
 	m.WriteString("." + name)
 	for _, arg := range args {

@@ -303,7 +303,7 @@ func newHub(env *Env, prefix route.Prefix) *watchcache.Hub {
 		cfg.Resources, cfg.MaxBytes = prefix, c.WatchCacheBytes
 		cfg.BufferEvents = c.WatchCacheSize
 		if cfg.BufferEvents == 0 {
-			cfg.BufferEvents = -1 // watchcache treats 0 as its default size; -1 disables its per-resource cache.
+			cfg.BufferEvents = -1 // To disable the buffer, the flag uses 0 but watchcache expects -1.
 		}
 		cfg.BufferSizes = map[string]int{}
 		for _, n := range c.WatchCacheSizes {
@@ -433,11 +433,10 @@ func corruptionError(c member.Comparison, selfID uint64) error {
 	return nil
 }
 
-// Stop implements server.
+// Stop implements the server interface.
 func (s *memberServer) Stop(ctx context.Context) error {
 	s.end()
-	// Close the watch cache (s.hub) while the gateway waits for its calls to finish. Closing the cache ends the watch
-	// streams.
+	// gateway.Stop waits for watch streams to end, and hub.Close ends them. So run the two concurrently.
 	var wg sync.WaitGroup
 	wg.Go(func() { s.gateway.Stop(ctx) })
 	wg.Go(s.hub.Close)

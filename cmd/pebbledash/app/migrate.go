@@ -170,7 +170,7 @@ It also fails if the data uses more than 90% of any quota in the new cluster.`
 	return cmd
 }
 
-// askTimeout is the timeout of "migrate status" and "migrate abort", for each URL.
+// askTimeout is the time that "migrate status" and "migrate abort" allow per endpoint of the new cluster.
 const askTimeout = 10 * time.Second
 
 // newMigrateRequestCommand returns a command that makes one request to the new cluster and prints the answer.

@@ -60,7 +60,7 @@ func screenOf(out io.Writer, environ []string) *screen {
 	return s
 }
 
-// isColoured reports whether out shows colours.
+// isColoured reports whether the writer is a terminal with colours enabled.
 func isColoured(out io.Writer, environ []string) bool {
 	s := screenOf(out, environ)
 	return s != nil && s.coloured
@@ -99,8 +99,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
-	// Ignore a broken output pipe, as in "pebbledash ... | head". Only flushErr proves that the output is broken: an
-	// EPIPE in err could also come from the connection to the server.
+	// Ignore a broken output pipe, as in "pebbledash ... | head". Use Flush to detect this case, because an EPIPE from
+	// the callback could mean a broken connection to the server.
 	flushErr := out.Flush()
 	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		return nil
@@ -108,7 +108,7 @@ func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	return cmp.Or(err, flushErr)
 }
 
-// page runs the pager until the user quits it or the command is stopped.
+// page shows the output in a pager. It returns when the user quits the pager or cmd's context is cancelled.
 func (s *screen) page(cmd *cobra.Command, to io.Writer, write func(*terminal.Writer) error) error {
 	pager := exec.CommandContext(cmd.Context(), "/bin/sh", "-c", s.pager)
 	// Send SIGTERM instead of SIGKILL, so that the pager can restore the terminal.

@@ -70,7 +70,8 @@ func (l *liveLine) show(now time.Time, fraction float64, text string) {
 	l.drawn, l.extraRows, l.columns = true, (utf8.RuneCountInString(text)-1)/columns, columns
 }
 
-// rewind returns the control sequence that moves the cursor to the start of the line, and clears any wrapped rows.
+// rewind returns a control sequence that moves the cursor to the start of the line. If the line has wrapped, the
+// sequence also clears its rows.
 func (l *liveLine) rewind() string {
 	// If the terminal was resized, the number of wrapped rows is unknown. In that case do not clear those rows.
 	if !l.drawn || l.extraRows == 0 || l.columns != columnsOf(l.out) {
@@ -89,7 +90,8 @@ func columnsOf(out io.Writer) int {
 	return 80
 }
 
-// withBar returns a bar followed by text, which must be ASCII. The result is narrower than the given number of columns.
+// withBar puts a progress bar in front of the given text. The text must be ASCII. The result is narrower than the given
+// number of columns.
 func withBar(fraction float64, text string, columns int) string {
 	if width := min(maxBarWidth, columns-1-len("[] ")-max(len(text), barTextWidth)); width >= minBarWidth {
 		full := int(min(1, fraction) * float64(width))

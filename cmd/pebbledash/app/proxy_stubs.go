@@ -6,7 +6,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// newProxyStubCommands returns stubs that refer the user to etcd's proxy commands, which also work with Pebbledash.
+// newProxyStubCommands returns stubs for the "gateway" and "grpc-proxy" commands. The stubs tell the user to run etcd's
+// proxies in front of Pebbledash.
 func newProxyStubCommands() []*cobra.Command {
 	var cmds []*cobra.Command
 	for _, c := range []struct{ use, instead string }{

@@ -57,7 +57,7 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 		// for the kernel's scheduler, which is much quicker.
 		n = 2 * goDefault
 		if n+1 >= minKeepAwakeThreads {
-			n++ // an extra thread for the goroutine that startSysmonKeepAwake starts
+			n++ // Add one for sysmon.KeepAwake, which occupies a thread while it runs.
 		}
 		return n, "extra threads reduce latency when there are few processors"
 	}
@@ -72,8 +72,8 @@ const (
 	memTableShare = 64
 	minCacheMiB   = 8
 	minTableMiB   = 4
-	// memTables times --memtable-mib is the memory reserved for Pebble's memtables. Two shares are for the state. Four
-	// are for the raft log, which older data directories keep in a second Pebble database.
+	// memTables is the number of Pebble memtables to reserve memory for: two for the state, and four for the raft log.
+	// (Older data directories keep the raft log in Pebble.)
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

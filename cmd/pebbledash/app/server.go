@@ -29,7 +29,8 @@ const stopGrace = time.Second
 // resolveTimeout bounds the DNS lookups of a new cluster's members, as in etcd.
 const resolveTimeout = 30 * time.Second
 
-// Env holds the server's configuration and process resources. [Run] closes any listeners that the server leaves open.
+// Env holds what the server needs to run, such as its configuration and listeners. [Run] closes any listeners that the
+// server leaves open.
 type Env struct {
 	Config   *options.CompletedConfig
 	Logger   *slog.Logger
@@ -56,7 +57,7 @@ func (e *Env) closeListeners() error {
 		closeAll(e.MetricsListeners), closeAll(e.OperatorListeners), closeAll(e.PeerListeners))
 }
 
-// server holds the methods that Run needs to start and stop the gateway and its member.
+// server is the interface through which Run starts and stops the gateway and its member.
 type server interface {
 	// Serve serves requests until it fails or Stop is called. After Stop it returns nil. It is called only once.
 	Serve() error

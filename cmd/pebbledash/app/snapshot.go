@@ -242,7 +242,7 @@ func restore(cmd *cobra.Command, f *restoreFlags, skipHash bool, path string) er
 	}
 	res, err := member.Restore(cmd.Context(), cfg)
 	if err != nil {
-		return err // The process is about to exit, so there is no need to close the file.
+		return err // The process is about to exit, so there is no need to close cfg.File.
 	}
 	_, err = fmt.Fprintf(cmd.OutOrStdout(),
 		"restored %s to %s: member %s of cluster %s, revision %d, compacted at %d, %d versions of keys, %d leases\n",

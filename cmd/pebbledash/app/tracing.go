@@ -24,7 +24,7 @@ const serviceName = "pebbledash"
 // traces exports the traces of requests. A nil *traces means that tracing is disabled.
 type traces struct {
 	tracing.TracerProvider
-	// perMillion is the sampling rate for requests whose clients do not ask for a trace.
+	// perMillion is how many requests in a million are traced by default. Clients can ask for additional traces.
 	perMillion int32
 }
 

@@ -8,7 +8,7 @@
 // Each line of FILE has a node's name and the path of its kubeconfig. Nodes listen on all addresses, so run this in a
 // network namespace.
 //
-// NB: ../../build.sh builds this file in a generated module, because the enclosing one does not depend on Kubernetes.
+// NB: This file imports Kubernetes itself, so benchmarks/peers/build.sh builds it in a separate, generated module.
 package main
 
 import (

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// services lists the SRV services to look up, each with the URL scheme of the members that it names.
+// services lists the SRV services to look up, and the URL scheme to use for each.
 var services = [2]struct{ name, scheme string }{{"etcd-server-ssl", "https"}, {"etcd-server", "http"}}
 
 // findInDomain finds the members in the SRV records of a domain. The domain needs records for etcd-server-ssl,

@@ -23,7 +23,7 @@ func newAuthOptions() *AuthOptions {
 	return &AuthOptions{Token: "simple", TokenTTL: uint(auth.DefaultTokenTTL / time.Second), BcryptCost: defaultBcryptCost}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags adds the authentication flags to fs.
 func (o *AuthOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Token, "auth-token", o.Token,
 		"Kind of tokens for users: \"simple\", or \"jwt\" with options, as in jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=10m.")
@@ -35,7 +35,7 @@ func (o *AuthOptions) AddFlags(fs *pflag.FlagSet) {
 // maxTokenTTL is the largest number of seconds that fits in a time.Duration.
 const maxTokenTTL = uint(1<<63-1) / uint(time.Second)
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate returns an error for each problem with the options.
 func (o *AuthOptions) Validate() []error {
 	var errs []error
 	if _, _, err := auth.ParseTokenSpec(o.Token); err != nil {

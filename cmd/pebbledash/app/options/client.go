@@ -101,7 +101,7 @@ func (o *ClientOptions) Complete(wasSet func(flag string) bool, fromFile bool, h
 	}
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate returns an error for each problem with the options.
 func (o *ClientOptions) Validate() []error {
 	var errs []error
 	if len(o.ListenURLs) == 0 {
@@ -151,7 +151,7 @@ func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	if k.MinTime == 0 {
 		k.MinTime = d.MinTime
 	}
-	// As in etcd, pings cannot be disabled.
+	// As in etcd, a value of 0 selects the defaults rather than disabling pings.
 	if k.Interval == 0 || k.Timeout == 0 {
 		k.Interval, k.Timeout = d.Interval, d.Timeout
 	}

@@ -38,7 +38,8 @@ type CompletedConfig struct {
 	InitialName         string
 	Discovery           DiscoveryConfig
 	InitialClusterToken string
-	// NewCluster makes a member without data form a new cluster instead of joining one.
+	// NewCluster is set if the member should start a new cluster instead of joining one. It matters only if the member
+	// has no data.
 	NewCluster bool
 	// HeartbeatInterval is the length of a raft tick.
 	HeartbeatInterval time.Duration
@@ -73,7 +74,8 @@ type CompletedConfig struct {
 	EnablePprof           bool
 	// ExtensiveMetrics adds histograms of the time that calls take.
 	ExtensiveMetrics bool
-	// TLS secures connections from clients. If AutoTLS is set, the file names in this field are filled in at startup.
+	// TLS secures connections from clients. With AutoTLS, the paths of the certificate and key are filled in at
+	// startup.
 	TLS     serving.TLSConfig
 	AutoTLS bool
 	// SelfSignedYears is the lifetime of self-signed certificates.
@@ -184,7 +186,7 @@ type TracingConfig struct {
 	ConfigFile string
 
 	Address, ServiceName, InstanceID string
-	// TracesPerMillion is the sampling rate for requests whose clients do not ask for a trace.
+	// TracesPerMillion is how many requests in a million are traced by default. Clients can ask for additional traces.
 	TracesPerMillion int32
 }
 
@@ -207,7 +209,7 @@ type LogRotation struct {
 	// MaxDays and MaxBackups limit the age and the number of rotated files. 0 means no limit.
 	MaxDays    int `json:"maxage"`
 	MaxBackups int `json:"maxbackups"`
-	// LocalTime uses local time instead of UTC in the names of rotated files.
+	// If LocalTime is set, the names of rotated files use local time instead of UTC.
 	LocalTime bool `json:"localtime"`
 	Compress  bool `json:"compress"`
 }

@@ -43,7 +43,7 @@ type CheckOptions struct {
 
 func newCheckOptions() *CheckOptions { return &CheckOptions{CompactHashTime: time.Minute} }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags adds the flags for feature gates and corruption checks to fs.
 func (o *CheckOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.Var((*gatesValue)(&o.Gates), "feature-gates",
 		"Feature gates of etcd, as comma-separated name=true or name=false pairs. InitialCorruptCheck: a member "+
@@ -93,7 +93,7 @@ func (o *CheckOptions) features() (map[string]bool, error) {
 	return on, nil
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate returns an error for each problem with the options.
 func (o *CheckOptions) Validate() []error {
 	var errs []error
 	if _, err := o.features(); err != nil {

@@ -57,7 +57,7 @@ func newDiscoveryOptions() *DiscoveryOptions {
 	}}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags adds the discovery flags to fs.
 func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.V2, "discovery", o.V2, "Ignored if the data directory already holds a member. Otherwise this flag "+
 		"is an error, because "+whyNoV2Service+".")
@@ -90,7 +90,7 @@ func (o *DiscoveryOptions) AddFlags(fs *pflag.FlagSet) {
 			"setting only in its configuration file.")
 }
 
-// Validate returns an error for each problem with this section's flags.
+// Validate returns an error for each problem with the options.
 func (o *DiscoveryOptions) Validate(hasInitialCluster, hasData bool) []error {
 	var errs []error
 	if o.V2 != "" && !hasData {

@@ -21,18 +21,18 @@ import (
 // variables.
 const ConfigFileFlag = "config-file"
 
-// section describes one level of keys in the configuration file: the top level, or the keys nested under one key.
+// section describes one YAML mapping in the configuration file: either the whole file or a nested block.
 type section struct {
-	// prefix is put in front of a key of the configuration file, to form the name of that key's flag.
+	// prefix turns a YAML key into a flag name. With the prefix "discovery-", the key "cert" sets --discovery-cert.
 	prefix string
 	// flags maps keys of the configuration file to flag names. It overrides the default flag name,
 	// section.prefix + key.
 	flags map[string]string
-	// ignoredKeys maps each key that has no effect in Pebbledash to the reason.
+	// ignoredKeys holds the YAML keys that Pebbledash ignores. Each value explains why.
 	ignoredKeys map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
-	// If onlyListed is set, only the keys in section.flags have an effect. The section's other keys are ignored.
+	// If onlyListed is set, a YAML key is ignored unless it is in the flags map above.
 	onlyListed bool
 }
 
@@ -140,7 +140,8 @@ func (r *fileReader) complain(n *yaml.Node, key, format string, args ...any) {
 	r.errs = append(r.errs, fmt.Errorf("line %d: %s%w", n.Line, key, fmt.Errorf(format, args...)))
 }
 
-// read sets the flags of a section. path is the section's key, with a trailing dot.
+// read applies the YAML mapping n by setting the corresponding command-line flags. For a nested mapping, path is its
+// key followed by a dot.
 func (r *fileReader) read(path string, n *yaml.Node, s section) {
 	if n == nil || isEmpty(n) {
 		return

@@ -10,7 +10,7 @@ type GlobalOptions struct {
 	Help       bool
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags adds --config-file, --version and --help to fs.
 func (o *GlobalOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.ConfigFile, ConfigFileFlag, o.ConfigFile,
 		"Configuration file in YAML, as in etcd. All other flags and variables are then ignored.")

@@ -28,7 +28,7 @@ func newGroupOptions() *GroupOptions {
 	}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags adds the flags for raft groups to fs.
 func (o *GroupOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.ResourceGroups, "resource-groups", o.ResourceGroups,
 		"Kubernetes resources that get their own raft group, separated by semicolons. Each has the form "+
@@ -45,7 +45,7 @@ func (o *GroupOptions) AddFlags(fs *pflag.FlagSet) {
 		"Distribute the groups' leaders over the members. By default one member leads all groups.")
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate returns an error for each problem with the options.
 func (o *GroupOptions) Validate() []error {
 	var errs []error
 	for _, u := range o.ListenURLs.list() {

@@ -35,7 +35,7 @@ func newHistoryOptions() *HistoryOptions {
 	return &HistoryOptions{Enabled: true, Retention: defaultHistoryRetention, MaxBytes: strconv.Itoa(defaultHistoryBytes)}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags adds the history flags to fs.
 func (o *HistoryOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.Enabled, "history", o.Enabled,
 		"Keep versions of keys after compactions, for \"pebbledash history\". With --history=false the member deletes its existing history.")
@@ -47,13 +47,14 @@ func (o *HistoryOptions) AddFlags(fs *pflag.FlagSet) {
 			"1073741824,pods#268435456. The oldest versions are deleted first.")
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate returns an error for each problem with the history flags.
 func (o *HistoryOptions) Validate() []error {
 	_, errs := o.config()
 	return errs
 }
 
-// perResource calls fn for each resource#value in a comma-separated list. For a bare value, path is empty.
+// perResource calls fn for each item of a list such as "24h,secrets#0". In this example, the calls are fn("", "24h")
+// and fn("secrets", "0").
 func perResource(text string, fn func(path, value string) error) error {
 	seen := map[string]string{}
 	for s := range strings.SplitSeq(text, ",") {

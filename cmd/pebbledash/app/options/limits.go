@@ -26,7 +26,7 @@ func newLimitOptions() *LimitOptions {
 	}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags adds the flags for request limits to fs.
 func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.IntVar(&o.MaxRequestsInflight, "max-requests-inflight", o.MaxRequestsInflight,
 		"Maximum number of concurrent reads (0 for no limit). Half of this limit is for list requests, and a large "+
@@ -39,7 +39,7 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 			"group/resource#n. Example: events#50,leases#100.")
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate returns an error for each problem with the options.
 func (o *LimitOptions) Validate() []error {
 	var errs []error
 	for _, f := range []struct {

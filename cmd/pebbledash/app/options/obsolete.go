@@ -88,7 +88,7 @@ var obsoleteFlags = []obsoleteFlag{
 	{name: "vv", reason: whyIgnored},
 }
 
-// ObsoleteOptions are the values of obsoleteFlags.
+// ObsoleteOptions handles etcd's obsolete flags, and collects warnings and errors about their use.
 type ObsoleteOptions struct {
 	// fs contains all of the server's flags, not only the obsolete ones. It is nil until AddFlags is called.
 	fs       *pflag.FlagSet

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// warnOfAliases warns if a resource#value list uses a singular or short name, such as "secret" or "deploy". No
-// Kubernetes key matches such a name.
+// warnOfAliases warns if a flag uses a resource's singular or short name, such as "secret" or "deploy". Such a name
+// matches nothing, because Kubernetes keys use the full plural.
 func (c *CompletedConfig) warnOfAliases(flag, flagValue string) {
 	for element := range strings.FieldsFuncSeq(flagValue, func(r rune) bool { return r == ',' || r == ';' }) {
 		name, _, ok := strings.Cut(strings.TrimSpace(element), "#")

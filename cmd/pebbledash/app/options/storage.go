@@ -20,7 +20,7 @@ const (
 	defaultCatchUpCount  = 5_000
 )
 
-// StorageOptions configure logs, quotas, compaction and caches.
+// StorageOptions configure raft logs, quotas, compaction and caches.
 type StorageOptions struct {
 	SnapshotCount       uint64
 	CatchUpEntries      uint64
@@ -76,7 +76,7 @@ func (o *StorageOptions) AddFlags(fs *pflag.FlagSet) {
 			"default is at most 1/64 of the memory limit.")
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate returns an error for each problem with the options.
 func (o *StorageOptions) Validate() []error {
 	var errs []error
 	if o.CompactionMode != compactionPeriodic && o.CompactionMode != compactionRevision {

@@ -8,7 +8,7 @@ func nearest(input string, names []string) string {
 		return strings.ToLower(strings.NewReplacer("-", "", "_", "", ".", "", " ", "").Replace(s))
 	}
 	input = squeeze(input)
-	// Allow one edit, or up to a quarter of input's length.
+	// Allow one typo for every four characters, and at least one.
 	best, meant := max(1, len(input)/4)+1, ""
 	for _, name := range names {
 		if len(input)-len(name) > best {

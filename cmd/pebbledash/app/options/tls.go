@@ -105,7 +105,7 @@ func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 		"Cipher suites for TLS 1.2, comma-separated, named as in Go's crypto/tls; empty for Go's defaults.")
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate returns an error for each problem with the options.
 func (o *SecurityOptions) Validate() []error {
 	errs := append(o.Client.validate(), o.Peer.validate()...)
 	if o.Peer.AutoTLS && o.Peer.CertFile == "" {
@@ -172,9 +172,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag helps to name the flags that come in pairs such as --client-crl-file and --peer-crl-file. For the client side,
-// it prepends "client-" to name. For the peer side, it returns name unchanged, because the caller prepends "peer-"
-// (o.prefix).
+// flag returns a flag's name without o.prefix, which the caller adds. Given "crl-file", it returns "client-crl-file" on
+// the client side, where the prefix is empty. On the peer side it returns "crl-file", which becomes --peer-crl-file.
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -195,8 +194,8 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// As in etcd, with --discovery-srv and no CA file, a peer's certificate must name the SRV domain instead of its
-		// host.
+		// If --discovery-srv is set, verify peer certificates against the SRV domain instead of the peer's host name.
+		// etcd does the same.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth

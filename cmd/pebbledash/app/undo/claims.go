@@ -29,7 +29,7 @@ type claimUsers struct {
 	// statefulSets finds a StatefulSet by the name prefix of the claims that it creates. For the claims data-web-0 and
 	// data-web-1, the prefix is "data-web-".
 	statefulSets map[Ref][]*Step
-	// byOldUID maps the old UID of a deleted object to the step that recreates it.
+	// byOldUID indexes the steps that recreate deleted objects. The key is the object's UID before the deletion.
 	byOldUID map[types.UID][]*Step
 	plan     *Plan
 }
@@ -48,7 +48,8 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
-			// A selection by resource, name or label may leave out the StatefulSet's claims.
+			// Warn that the StatefulSet may create empty claims. The user is restoring only part of the namespace, so
+			// the old claims may be left out.
 			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) {
 				s.addRisk(riskMaybeEmptyClaims)
 			}
@@ -59,9 +60,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers finds the objects that automatically create the given PersistentVolumeClaim when it is missing, and returns
-// their steps. For a StatefulSet's claim, this is the StatefulSet. For other claims, these are the claim's owners, the
-// owners of those owners, and so on.
+// makers returns the steps that restore the creators of a PersistentVolumeClaim. A creator is an object that makes a
+// new claim if the old one is missing: a StatefulSet, or else a direct or indirect owner of the claim.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
@@ -77,8 +77,8 @@ func (u claimUsers) makers(claim *Step) []*Step {
 	return makers
 }
 
-// resolveClaims pairs each recreated claim with its volume, or refuses to recreate it. An unpaired claim could bind to
-// any free volume, even one with another claim's data.
+// resolveClaims pairs each recreated claim with its volume. If that is impossible, it refuses to recreate the claim,
+// because an unpaired claim could bind to a volume with someone else's data.
 func (p *Plan) resolveClaims(ctx context.Context) error {
 	past, users := sync.OnceValues(p.readVolumes), p.claimUsers()
 	for _, s := range slices.Clone(p.Steps) {
@@ -87,8 +87,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// A claim marked onDemand is restored only if it is needed. It is needed if the plan restores its namespace, or
-		// a workload that uses the claim. In that case clear the mark; otherwise skip the claim.
+		// An on-demand claim is restored only along with its namespace or with a workload that uses the claim. Skip the
+		// claim if the plan restores neither.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -182,12 +182,12 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 	}
 }
 
-// guardDeletingClaim protects the data of a terminating PersistentVolumeClaim. If the disk will be erased along with
-// the claim, it adds a warning to the plan. It also refuses updates of the workloads that use the claim, because
-// restarting their pods would let the deletion finish.
+// guardDeletingClaim handles a terminating PersistentVolumeClaim whose disk is about to be erased. It adds a warning to
+// the plan. It also refuses to update the workloads that use the claim, because restarting their pods would let the
+// deletion finish.
 func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
-	// An empty name means that there is no volume. An invalid one is unsafe to print in the shell command below.
+	// An empty name means that there is no volume. An invalid name is unsafe to print in the shell command below.
 	if len(validation.IsDNS1123Subdomain(name)) > 0 {
 		return
 	}
@@ -197,7 +197,8 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	claim.Urgent = true
 	claim.Reason = "it is being deleted, and its disk will be erased once its pods terminate; to keep the data, run this now: " +
 		fmt.Sprintf(`kubectl patch pv %s -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'`, name)
-	// Kubernetes delays the claim's deletion while pods use the claim. So refuse updates, which could stop those pods.
+	// Refuse to update the workloads that use the claim. An update could stop their pods, and Kubernetes deletes the
+	// claim as soon as no pod uses it.
 	for _, s := range users {
 		if isUpdate(s) {
 			s.skip(Refuse, fmt.Sprintf("an update would replace its running pods, and the disk of claim %s would then "+
@@ -206,9 +207,9 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	}
 }
 
-// keepVolumeBinding prevents two changes to a PersistentVolumeClaim that Kubernetes forbids. If s would switch the
-// claim to another volume, it returns an error. If s would shrink the volume, it makes s keep the current size.
-// isGrowing is true if the volume is being expanded and s cannot undo that.
+// keepVolumeBinding checks an update of a PersistentVolumeClaim against Kubernetes' rules. A claim cannot switch
+// volumes, so such an update is an error. A volume cannot shrink, so such an update is changed to keep the current
+// size. In that case, isGrowing reports whether an expansion is in progress.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.keepsVolume = was == "" || was == is; !s.keepsVolume {
@@ -219,8 +220,8 @@ func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
 	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
-	// Kubernetes accepts the wanted size if it exceeds the volume's actual capacity. Otherwise keep the size that the
-	// claim requests now.
+	// Kubernetes lets a claim lower its size request only to a value above the volume's capacity. If the old request is
+	// too small for that, keep the current request.
 	if wanted.Cmp(capacity) > 0 {
 		return false, nil
 	}

@@ -27,7 +27,8 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 		for n < len(steps) && steps[n].Resource == steps[0].Resource {
 			n++
 		}
-		// A step may have to wait for the control plane to catch up. All steps of a resource share one deadline.
+		// A write is retried while earlier steps, such as creating a CRD, take effect. All steps of a resource share
+		// one deadline for these retries.
 		retryCtx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		inParallel(ctx, steps[:n], func(ctx context.Context, s *Step) error { return p.do(ctx, retryCtx, s) }, func(s *Step, err error) {
 			s.failed = err != nil
@@ -39,7 +40,8 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	return ctx.Err()
 }
 
-// do writes the object of one step. While the control plane is not ready, it retries until retryCtx is done.
+// do carries out one step by creating or updating its object. If the control plane is not ready, the write is retried
+// until retryCtx is done.
 func (p *Plan) do(ctx, retryCtx context.Context, s *Step) (err error) {
 	for _, need := range s.needs {
 		if need.failed {
@@ -64,7 +66,8 @@ func (p *Plan) do(ctx, retryCtx context.Context, s *Step) (err error) {
 	return nil
 }
 
-// isNotReadyError reports whether err may mean that an earlier step, such as a new CRD, has not taken effect yet.
+// isNotReadyError reports whether err may mean that an earlier step has not taken effect yet. For example,
+// kube-apiserver needs a moment to serve a new CRD.
 func (s *Step) isNotReadyError(err error) bool {
 	return s.awaitsDefinition() && (apierrors.IsNotFound(err) || apierrors.IsBadRequest(err) || apierrors.IsInvalid(err) || apierrors.IsMethodNotSupported(err)) ||
 		apierrors.IsForbidden(err) && matchesAny([]string{"*status unknown for quota*", "*looking up service account*", "*being terminated*"}, err.Error())
@@ -111,8 +114,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 		}
 		obj := withChanges(is, s.Before, s.After)
 		if s.reserves {
-			// The volume must stay reserved for its claim. This annotation would allow Kubernetes to cancel the
-			// reservation if the claim got another volume, so remove it.
+			// Remove the annotation that lets Kubernetes unbind the volume, because the volume must stay reserved for
+			// its claim.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())
@@ -128,8 +131,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 // fields belong to controllers.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
-	// Recreating an object makes the undo the manager of all its fields. Collect the controllers' managedFields entries
-	// from the deleted object, so that the controllers get their fields back.
+	// After a recreation, all fields of the object belong to our field manager. Collect the controllers' managedFields
+	// entries from the deleted object, so that the controllers get their fields back.
 	var kept []metav1.ManagedFieldsEntry
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)

@@ -28,8 +28,7 @@
 //  1. Nothing is deleted.
 //  2. An object is written only if it has not changed since the plan was made. Changes to its status are ignored.
 //  3. An object is written only if it can be decoded without losing fields.
-//  4. A volume stays reserved for its former claim, even if Do is interrupted. No claim with another name can
-//     get its data.
+//  4. The data on a PersistentVolume never goes to a claim with a different name, even if Do is interrupted.
 //  5. An object that has not changed since the target time costs no request to kube-apiserver.
 //
 // A Plan may be used by one goroutine at a time.

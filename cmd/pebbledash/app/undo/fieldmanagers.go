@@ -17,7 +17,7 @@ import (
 var tools = []string{
 	"kubectl*", "oc", "kubeadm", "calicoctl*", "istioctl", "k9s",
 	"helm*", "argocd*", "flux", "kustomize-controller", "kapp", "tanka", "skaffold",
-	"terraform*", "hashicorp", "pulumi*", "openapi-generator", // Ansible uses openapi-generator.
+	"terraform*", "hashicorp", "pulumi*", "openapi-generator", // Ansible's field manager is named openapi-generator.
 	"dashboard", "headlamp", "mozilla", "node-fetch", // web consoles and the Lens IDE
 	"curl", "python-*", "before-first-apply", fieldManager,
 }
@@ -37,7 +37,8 @@ type owner struct {
 // owners are the field managers of one field, or of an object.
 type owners []owner
 
-// ownersOf returns an object's field managers, each classed as a person or a controller. extraTools extends [tools].
+// ownersOf returns an object's field managers, each classed as a person or a controller. extraTools holds additional
+// name patterns for managers that count as people.
 func ownersOf(obj *unstructured.Unstructured, extraTools []string) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
 		o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
@@ -118,7 +119,8 @@ func (all owners) names(forPerson bool) string {
 	return strings.Join(names, ", ")
 }
 
-// isDeclared reports whether a person rather than a controller wrote obj. It is true if obj has no field managers.
+// isDeclared reports whether a person rather than a controller wrote obj. An object without field managers is assumed
+// to come from a person.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	// Look separately at the managers of the object's content: everything except metadata and status. If controllers
 	// wrote all the content, the object is theirs, although a person may have added a label.
@@ -131,11 +133,10 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields reassigns the fields that the undo manages to other field managers. It takes an object's managedFields
-// in entries, and returns them without the undo's entry.
+// transferFields hands the fields of the undo's own field manager over to other managers. It returns the updated
+// managedFields entries.
 //
-// Each field goes to the first manager in preferred that lists the field. If there is none, it goes to every manager in
-// fallback that lists it. A field that nobody lists gets no new manager.
+// Each field goes to the first preferred manager that lists it, or else to all fallback managers that list it.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

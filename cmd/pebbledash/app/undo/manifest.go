@@ -50,8 +50,8 @@ func forCreation(m, old *unstructured.Unstructured, by owners) {
 	}
 }
 
-// dropControllerAnnotations removes the annotations that controllers wrote from m, the manifest for recreating a
-// deleted object. Controllers keep state in annotations, and that state would be wrong for the new object.
+// dropControllerAnnotations prepares manifest m for recreating a deleted object. It removes the controllers'
+// annotations, because they hold state that would be wrong for the new object.
 func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	annotations := m.GetAnnotations()
 	maps.DeleteFunc(annotations, func(name, _ string) bool { return by.field("metadata", "annotations", name).onlyControllers() })

@@ -54,7 +54,7 @@ func isA[T any](f field) bool {
 	return ok || !f.exists
 }
 
-// anyElement returns an arbitrary subfield or list item that has a field manager. It looks only one level down.
+// anyElement takes the owners of a map or list, and returns any one of the map keys or list items that they manage.
 func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	take := func(e fieldpath.PathElement) { element, ok = e, true }
 	for _, o := range all {
@@ -126,7 +126,8 @@ func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, 
 	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}, true
 }
 
-// itemsOf returns the items of a list by ID, and the IDs in list order.
+// itemsOf indexes the items of a list by their IDs in managedFields, such as [name="web"]. It also returns the IDs in
+// list order.
 func itemsOf(list field, sampleItem fieldpath.PathElement) (items map[string]field, order []string, ok bool) {
 	values, _ := list.value.([]any)
 	items = make(map[string]field, len(values))

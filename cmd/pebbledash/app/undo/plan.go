@@ -28,8 +28,8 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the earlier values of a PersistentVolume, oldest first. It covers the period being undone, and
-	// excludes the newest value. It is nil for other kinds of objects.
+	// Between holds the values that the object had in the period being undone, oldest first, except for the newest
+	// value. It is set only for PersistentVolumes.
 	Between [][]byte
 }
 
@@ -54,8 +54,8 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// ownersByUID maps the UID of a deleted object to its owner references. It covers objects that the undo leaves to
-	// their controllers to recreate. It is used to walk up the chain of owners of a PersistentVolumeClaim.
+	// ownersByUID holds the owner references of deleted objects that controllers will recreate. The key is the deleted
+	// object's UID.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the undo's target time.
 	releases map[string]bool
@@ -100,9 +100,8 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 	if obj := cmp.Or(s.old, s.newest); obj != nil {
 		s.Resource.Group = obj.GroupVersionKind().Group
 	}
-	// This deleted object may have owned a PersistentVolumeClaim. Save the object's owner references, so that the plan
-	// can later walk from the claim up to its top-level owner. Skip pods and one-off objects such as Jobs, because the
-	// claims that they own hold only scratch data.
+	// Remember who owned this deleted object, so that the plan can find the indirect owners of PersistentVolumeClaims.
+	// Skip pods and one-off objects such as Jobs, because their claims hold only scratch data.
 	if s.Action == Follow && c.Deleted && kindOf(s.old) != kindPod && hazardOf(s.old, nil) != &runsOnce {
 		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
@@ -157,9 +156,8 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Decode the object's newest version, to compare it with the old version. The comparison is misleading if their API
-	// versions differ, or if the decoder drops different unknown fields from each. In that case, let the old version
-	// stand in for the newest.
+	// Check whether the old and the newest object can be compared: they must have the same apiVersion, and lose the
+	// same unknown fields in decoding. If not, assume that the object has changed, and plan from the old object alone.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -234,8 +232,8 @@ func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(o
 func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 	was, is, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
 	s.After = was
-	// Keep the fields that controllers own, unless the user named the object. Always keep them in a Node, where many
-	// controllers store state.
+	// Leave the fields that controllers own at their current values. An object named on the command line is restored in
+	// full instead. Nodes are never restored in full, because many controllers store state in them.
 	if s.specificity != ByName || kindOf(was) == "Node" {
 		var m merger
 		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.newest)})
@@ -247,8 +245,8 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (managed by an autoscaler)")
 	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
-		// A count of 0 without a field manager means that a person scaled the workload down. An autoscaler will not
-		// scale it up again, so always restore the old count.
+		// The workload was scaled to 0, and no field manager shows who did it. Assume that it was a person, because
+		// autoscalers normally do not scale to or from 0. So restore the old count.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}

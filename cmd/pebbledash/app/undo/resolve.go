@@ -18,7 +18,7 @@ import (
 
 var errLeaving = errors.New("the object is still being deleted; try again after the deletion has finished")
 
-// Resolve completes the plan by querying kube-apiserver. It changes nothing in the cluster.
+// Resolve checks the planned steps against the live cluster, and adjusts them. It changes nothing in the cluster.
 func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) error {
 	p.leaveHelmRecords()
 	if err := p.findAutoscalers(ctx); err != nil {
@@ -68,8 +68,7 @@ func (p *Plan) finish() {
 			need.onDemand = false
 		}
 	}
-	// The loop above cleared onDemand on every step that another step needs. Skip the steps that remain marked, such as
-	// the creation of a namespace that would stay empty.
+	// Skip the optional steps that no other step needs, such as creating a namespace that would stay empty.
 	for _, s := range p.writeSteps() {
 		if s.onDemand {
 			s.skip(Leave, undeclaredReason(p.owners(s.old)))
@@ -82,8 +81,8 @@ func (p *Plan) finish() {
 	})
 }
 
-// leaveHelmRecords skips the Helm release records that are unsafe to restore. A release must not end up with two
-// deployed Helm revisions, or with a pending one that blocks Helm.
+// leaveHelmRecords skips the Helm release records that are unsafe to restore. Restoring the record of an unfinished
+// operation would block Helm. Restoring a superseded record could mark two revisions of a release as deployed.
 func (p *Plan) leaveHelmRecords() {
 	for _, s := range p.writeSteps() {
 		release := helmRelease(s.old)
@@ -102,7 +101,8 @@ func (p *Plan) leaveHelmRecords() {
 	}
 }
 
-// resolve compares a step with the live object, and tests the change with a dry run.
+// resolve works out the manifest that s will write. For an update, it reads the live object and tests the change with a
+// dry run.
 func (p *Plan) resolve(ctx context.Context, s *Step) error {
 	if s.Action == Create {
 		p.prepareCreation(s)
@@ -166,8 +166,7 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 			}
 			if _, known := live[ref]; !known {
 				obj, err := p.get(ctx, ref)
-				// A user can have permission to write the object but not to read its parent. Assume that the parent
-				// exists.
+				// The user may lack permission to read the namespace or CRD. In that case, assume that it exists.
 				if apierrors.IsForbidden(err) {
 					obj, err = &unstructured.Unstructured{}, nil
 				}
@@ -205,8 +204,8 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 	case p.owners(liveParent).names(true) != fieldManager:
 		s.addRisk("its namespace was recreated, so users of the new namespace can read this object")
 	case s.Resource == claims:
-		// The namespace was recreated by an earlier undo, which must have stopped before it reached this claim. Finish
-		// that work: restore the claim whether or not a workload needs it.
+		// An earlier undo recreated the namespace, but stopped before it reached this claim. Finish that work by
+		// restoring the claim.
 		s.onDemand = false
 	}
 }

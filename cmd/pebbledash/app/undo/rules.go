@@ -20,7 +20,7 @@ const (
 	ByScope    Specificity = iota // selected by namespace, as with "-n shop" or "-A"
 	ByResource                    // selected by resource, as with "rolebindings"
 	ByName                        // selected by name, as with "jobs/pay"
-	never                         // no selection reaches this level, so a rule that requires it cannot be overridden
+	never                         // marks objects that are never restored, however precisely the user selects them
 )
 
 // These kinds get special treatment. They are spelled as kindOf returns them.
@@ -43,8 +43,7 @@ type rule struct {
 	override Specificity
 	// risk is the warning to show if the user overrides the rule.
 	risk string
-	// kinds holds patterns for the Kubernetes kinds that the rule covers, such as "*.coordination.k8s.io". [ruleFor]
-	// may apply the rule to further objects.
+	// kinds holds patterns for Kubernetes kinds that the rule covers, such as "*.coordination.k8s.io".
 	kinds []string
 }
 

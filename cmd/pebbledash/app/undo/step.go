@@ -54,7 +54,8 @@ type Step struct {
 	Risk string
 	// Urgent is set on a refused step if the user must act at once to avoid losing data. Reason says how.
 	Urgent bool
-	// Before and After are the object's manifests, if the step writes it. Before is nil for a creation.
+	// Before and After are the object's manifests before and after the write. Before is nil for a creation. Both are
+	// nil if the step writes nothing.
 	Before, After *unstructured.Unstructured
 
 	specificity Specificity
@@ -62,8 +63,8 @@ type Step struct {
 	old *unstructured.Unstructured
 	// newest is the object's last known version, even if the object has since been deleted.
 	newest *unstructured.Unstructured
-	// onDemand marks a namespace, CustomResourceDefinition or PersistentVolumeClaim that is created only if other
-	// steps need it.
+	// onDemand is set if the object is restored only when another restored object needs it. It applies to namespaces,
+	// CRDs and PersistentVolumeClaims.
 	onDemand bool
 	// needs lists the steps that must succeed before this step runs.
 	needs []*Step
@@ -71,8 +72,7 @@ type Step struct {
 	reserves bool
 	// keepsVolume is set if the step's PersistentVolumeClaim has not switched volumes in the period being undone.
 	keepsVolume bool
-	// refusal is the error for which the step was refused. It is nil if the step was refused with only a text as the
-	// reason, through [Step.skip].
+	// refusal is the error passed to [Step.refuse], or nil if that method was not called.
 	refusal error
 	failed  bool
 }
