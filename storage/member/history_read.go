@@ -15,8 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Moment is a point in the history, given as either a revision or a time. The zero Moment leaves that end of an
-// interval open.
+// Moment is a point in the history, given as either a revision or a time. The zero Moment means "no limit".
 type Moment struct {
 	Revision int64
 	Time     time.Time
@@ -37,7 +36,7 @@ type VersionsRequest struct {
 	// Changed selects only the keys that have changed after VersionsRequest.From. The values of other keys are not
 	// read.
 	Changed bool
-	// If Few is set, Member.Versions reads in small batches. This suits a caller that needs only the first versions.
+	// Few makes [Member.Versions] read in small batches. Set it if you expect to stop after a few results.
 	Few bool
 	// Visible reports whether the caller may see a key; nil allows all keys. It may be called several times for a key,
 	// and must not retain the key.
@@ -78,16 +77,16 @@ var (
 )
 
 const (
-	// versionsBytes is the approximate memory budget of one call of Versions. fewBytes applies if Few is set.
+	// versionsBytes and fewBytes limit the memory for one call of [Member.Versions]. The smaller limit is for callers
+	// that need only a few results.
 	versionsBytes = 4 << 20
 	fewBytes      = 64 << 10
 )
 
-// Versions streams the key versions that r selects, from both the state and the history. Deletions after r.From count
-// as versions.
+// Versions streams the versions that r selects, from both the state and the history.
 //
 // It first calls onHead with the header. Then it calls onVersion for each version, sorted by key and then oldest first.
-// onVersion may retain its argument.
+// A deletion within the requested interval is passed as a tombstone. onVersion may retain its argument.
 func (m *Member) Versions(
 	ctx context.Context, r *VersionsRequest, onHead func(*VersionsHead) error, onVersion func(*PastVersion) error,
 ) error {
@@ -101,9 +100,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// The header tells the client how far back the history reaches. If versions expire after it is sent, the header is
-	// wrong and the request must fail. For a single key, lower that risk by reading the first page before sending the
-	// header.
+	// The header tells the client how far back the history reaches. If versions expire between sending the header and
+	// reading them, the request fails. A single key usually takes just one read, so avoid this race by reading first
+	// and sending the header afterwards.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -201,8 +200,8 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 				}
 				return nil
 			})
-			// ErrNoTombstones means that a bulk delete is unfinished. A raft snapshot can bring one in at any time, so
-			// go back and finish it.
+			// Retry if a bulk delete has unwritten tombstones. A raft snapshot may have added such a delete after the
+			// call to finishDeletes.
 			if !errors.Is(err, mvcc.ErrNoTombstones) {
 				return err
 			}
@@ -257,7 +256,7 @@ func (kh *keyHistory) namespace(ctx context.Context, allKeys mvcc.Span, name str
 	return spans, nil
 }
 
-// prefixEnd returns the first key that sorts after all keys that start with path. The path must end with a slash.
+// prefixEnd returns the end of the key range under path: for "/a/" it returns "/a0". The path must end with a slash.
 func prefixEnd(path []byte) []byte {
 	end := bytes.Clone(path)
 	end[len(end)-1]++
@@ -300,8 +299,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes a version from the page w if its key was deleted before the requested interval began. Normally the
-// key's tombstone hides such a version, but the tombstone may be lost in a gap of the history.
+// hideStale removes from w the leftover versions of keys that were deleted by revision w.head.From. Normally a
+// tombstone hides these versions, but an incomplete history may lack the tombstone.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -309,9 +308,8 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// The history has a gap after v, which may hide a deletion of the key. To find out, read the key's next
-				// version. If that version belongs to a re-created key, the key was deleted. The same holds if there is
-				// no next version, because v is known to be no longer current.
+				// The history lacks some revisions after v, so the key's tombstone may be lost. Check the key's next
+				// version. If it is missing or has a different create revision, the key was deleted.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},
@@ -330,15 +328,15 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	return nil
 }
 
-// versionsOf reads the versions of the keys in span from r's store, and adds them to the result page w.
+// versionsOf reads the versions of the keys in span from r's store, and adds them to w.
 func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span, w *window) error {
 	for {
 		err := r.store.Versions(ctx, span, w.head.To, w.wants, w.add)
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		// Before reading, Store.Versions completes any pending bulk delete. This error reports that the delete found
-		// unexpected keys. The delete is now done and nothing was read yet, so log the error and retry.
+		// ErrBulkDiffers is not a read failure. It comes from a bulk delete that the store finished before reading. So
+		// log the error and retry.
 		_ = kh.backend.logMismatch(r, err)
 	}
 }

@@ -30,7 +30,7 @@ type window struct {
 	changed bool
 	// visible, if not nil, reports whether the caller may see a key (see VersionsRequest.Visible).
 	visible func(key []byte) (bool, error)
-	// limit is the approximate maximum size in bytes of the versions in the window.
+	// limit is the approximate size of a full page of results, in bytes.
 	limit int
 	lo    versionPosition
 	// hi is where the next page begins. It is valid only if hasHi is set.
@@ -39,17 +39,17 @@ type window struct {
 	all   []PastVersion
 	bytes int
 
-	// lastKey is the key of the previous call of [window.wants]. The next two fields describe this key.
+	// lastKey is the key that the scan visited last.
 	lastKey []byte
-	// sawNewer is set once a version of lastKey inside the requested revision interval has been seen. sawOlder is set
-	// once a version at or before the interval's start has been seen.
+	// sawNewer is set once the scan has seen a version of lastKey in (head.From, head.To]. sawOlder is set once it has
+	// seen an older version.
 	sawNewer, sawOlder bool
 }
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has reports whether a version belongs in this page. If key is past the end of the page, it returns
-// [history.ErrNextSlot], so that the scan skips the keys that follow.
+// has reports whether a version belongs in w. If the key is past the end of w, it returns [history.ErrNextSlot], which
+// tells the scan to skip ahead.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
@@ -92,12 +92,12 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	// The caller wants only keys that changed after v, and v is last on this page. If the next page starts with the
-	// same key, it may hold such a change, so show v.
+	// The caller wants v only if its key has a newer version. v is last on this page, so check whether the next page
+	// starts with the same key.
 	return w.hasHi && bytes.Equal(w.hi.key, v.Key)
 }
 
-// add adds v if it belongs in this page. It returns the errors of [window.has].
+// add adds a copy of v to w, unless [window.has] rejects v.
 func (w *window) add(v *mvcc.Version) error { return w.insert(PastVersion{Version: *v}) }
 
 // addReplaced is like add, but marks v as no longer current. It is for versions from the history store.
@@ -117,8 +117,8 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts the page, and drops duplicates and versions that were replaced before the requested interval. It then
-// cuts the page to w.limit bytes, and leaves the rest for the next page.
+// shrink sorts the collected versions, and removes duplicate and outdated ones. It keeps the first w.limit bytes, and
+// leaves the rest for the next page of results.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -134,8 +134,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// Start the next page at the beginning of this key. Versions arrive in any order, so splitting the key
-				// here could leave an outdated version on this page.
+				// Leave all versions of this key to the next page. Otherwise a version older than v could be added to
+				// this page later, and be mistaken for the key's value at w.head.From.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

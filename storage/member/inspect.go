@@ -52,8 +52,8 @@ func (d *DataDir) loadExistingVersion() error {
 	return err
 }
 
-// CheckReadable returns an error if this process lacks the permission to read a file of the databases. It ignores all
-// other errors. Pebble's own errors do not always distinguish an unreadable file from a damaged one.
+// CheckReadable returns an error if this process lacks permission to read a database file. It ignores all other errors.
+// The check is needed because Pebble can report an unreadable file as damaged.
 func (d *DataDir) CheckReadable() error {
 	for _, sub := range []string{stateName, logName, logFilesName, historyName} {
 		names, err := d.listContents(sub)

@@ -24,10 +24,10 @@ type joinResponse struct {
 	Origin  origin        `json:"origin,omitzero"`
 }
 
-// joinRequest asks a peer for the list of cluster members. Its values are part of the peer protocol.
+// joinRequest is the first byte of a request for the member list. The constants below are part of the peer protocol.
 //
-// On the wire, this byte is followed by the newest format level that the caller can read, as a uvarint. The level
-// defaults to group.FirstFormats if it is absent.
+// The rest of the request is a uvarint: the newest format level that the caller can read. A missing level means
+// group.FirstFormats.
 type joinRequest byte
 
 const (
@@ -80,7 +80,9 @@ func (ms *membership) awaitReplay(ctx context.Context) error {
 // joinTimeout limits how long askFirst waits for answers. askFirst uses twice the dial timeout if that is longer.
 const joinTimeout = 5 * time.Second
 
-// join asks a cluster for this member's identity. The cluster must have added the member.
+// join asks an existing cluster for this member's identity.
+//
+// REQUIRES: the member has already been added to the cluster.
 func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) (Identity, joinResponse, error) {
 	others := othersOf(initial, self)
 	if len(others) == 0 {
@@ -197,8 +199,8 @@ func countURLs(members []Info) int {
 	return n
 }
 
-// askFirst asks the peers at urls for their member lists, and returns the first answer. If selfURLs holds this member's
-// peer URLs, askFirst prefers an answer that includes this member.
+// askFirst asks the peers at urls for their member lists, and returns the first list that includes selfURLs. If
+// selfURLs is empty, any list matches. If no list matches, askFirst returns the last one received.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()

@@ -11,19 +11,20 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// When it sends a snapshot, the leader keeps the later log entries until the replica has fetched them. Otherwise the
-// replica could need one snapshot after another.
+// A follower that receives a snapshot also needs the log entries after that snapshot. The leader keeps these entries
+// until the follower has fetched them. Otherwise the follower could need one snapshot after another.
 
 const (
 	// defaultHeldLogBytes is enough for about ten minutes of a busy cluster's writes.
 	defaultHeldLogBytes = 1 << 30
-	// laggardSilenceTimeouts is how long the leader keeps log entries for a silent laggard, in election timeouts.
+	// laggardSilenceTimeouts is how long the leader keeps log entries for an unresponsive follower, in election
+	// timeouts.
 	laggardSilenceTimeouts = 10
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// After a failed snapshot, the leader pauses for at least as long as the attempt took. maxCostlyPause caps that
-	// pause.
+	// maxCostlyPause replaces maxPause after a slow attempt. For example, a snapshot that fails after 30 seconds is
+	// followed by a pause of 30 seconds.
 	maxCostlyPause = time.Minute
 )
 
@@ -33,7 +34,7 @@ var (
 	errNoRoom      = errors.New("member: not enough disk space for the snapshot")
 )
 
-// laggards are the replicas to which this member, as the group's leader, sends snapshots.
+// laggards tracks the followers in one raft group that are catching up from a snapshot.
 type laggards struct {
 	mu sync.Mutex // guards the map and each laggard's fields; no other lock is taken while it is held
 	// all is keyed by member ID.
@@ -55,7 +56,7 @@ type laggard struct {
 type laggardState int
 
 const (
-	// laggardSent means that a snapshot is being sent.
+	// laggardSent means that a snapshot is on its way to the replica.
 	laggardSent laggardState = iota
 	// laggardRestored means that the snapshot has arrived, and the replica is fetching the later entries.
 	laggardRestored
@@ -145,8 +146,8 @@ func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// updateProgress records how far each follower has caught up since its snapshot. It stops tracking a follower that is
-// gone or has reached caughtUpIndex, because the entries after that index are kept anyway.
+// updateProgress records how far each follower has caught up since its snapshot. It stops reserving log entries for a
+// follower that is gone or has reached caughtUpIndex.
 func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

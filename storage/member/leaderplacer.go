@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// leaderPlacer moves the leadership of each group to the member that should lead it. Only loop's goroutine accesses its
-// mutable fields.
+// leaderPlacer moves the leadership of each group to the member that should lead it. The mutable fields belong to the
+// goroutine that runs [leaderPlacer.loop].
 type leaderPlacer struct {
 	*env
 	backend  *backend
@@ -105,8 +105,8 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == p.id.MemberID:
 	case leaderless:
-		// Start an election, but wait a long time before the next try. If our log is too old to win, the pause gives
-		// another member a chance.
+		// Start an election. Our log may be too old to win, so give other members a chance: the negative tick count
+		// delays our next attempt.
 		p.ticksSinceMove[i] = -2 * p.cfg.ElectionTicks
 		if !p.promises.lagsIn(i) {
 			r.RequestLeadership(true)
@@ -234,9 +234,8 @@ func (p *leaderPlacer) abandonDeposed() {
 		p.leader[0], p.electedAt = leader, now
 	}
 	for _, id := range p.backend.core.Replicas().Voters {
-		// Abort calls only to a member that went silent well before the election, because it is probably dead. Silence
-		// since the election is normal, because followers send each other no raft messages. A former sequencer that is
-		// alive will answer the calls itself.
+		// Assume that a member is dead if it went silent well before the election. Silence since the election proves
+		// nothing, because followers send each other no raft messages.
 		wasOverdue := p.network.silentTicks(id)-int(now-p.electedAt) > p.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && p.network.isSilent(id) {
 			p.network.peers.Abandon(id, isForSequencer)

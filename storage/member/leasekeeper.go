@@ -20,7 +20,7 @@ const (
 	// expiryKeys roughly bounds the number of keys that one batch deletes. For scale: kube-apiserver attaches up
 	// to 1,000 Event objects to one lease.
 	expiryKeys = 1000
-	// checkpointBatch bounds the number of leases in one checkpoint.
+	// checkpointBatch is the maximum number of leases whose remaining TTLs are saved in one write.
 	checkpointBatch = 1000
 )
 
@@ -137,7 +137,7 @@ func (lk *leaseKeeper) serveTimeToLive(ctx context.Context, payload []byte) ([]b
 	return binary.AppendVarint(binary.AppendVarint(nil, granted), remaining), nil
 }
 
-// LeaseKeys returns the keys that are attached to a lease in this member's state, in order.
+// LeaseKeys returns the sorted keys of a lease. It reads only this member's state.
 func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
 	if !m.hold() {
 		return nil, group.ErrStopped
@@ -222,7 +222,7 @@ func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.C
 	wg.Wait()
 }
 
-// demote stops expiring leases when this member ceases to be the sequencer. It cancels the revocations in progress,
+// demote turns off lease expiry when this member stops being the sequencer. It cancels the revocations in progress,
 // because the next sequencer gives those leases more time.
 func (lk *leaseKeeper) demote() {
 	lk.leases.Demote()

@@ -21,10 +21,10 @@ type leases struct {
 	// pauseMu guards leases.released, and serializes the pausing of lease expiry. Take it before the locks of
 	// Member.records and the Lessor.
 	pauseMu sync.Mutex
-	// released is set once Member.ReleaseLeases has been called. From then on, Config.HoldLeases has no effect.
+	// released is set once Member.ReleaseLeases has ended the initial pause in lease expiry.
 	released bool
 
-	mu     sync.RWMutex // guards l.joined; no other lock is taken while it is held
+	mu     sync.RWMutex // guards the map below; no other lock is taken while it is held
 	joined map[int64][]mvcc.GroupID
 }
 

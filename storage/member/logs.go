@@ -20,10 +20,10 @@ type logStore interface {
 	Close() error
 }
 
-// logFiles stores the logs in the files of package raftlog.
+// logFiles is a logStore that keeps the raft logs in plain files.
 type logFiles struct{ *raftlog.Files }
 
-// Metrics reports the size of the log files in the WAL fields of engine.Metrics.
+// Metrics reports the size of the log files as if they were Pebble's WAL.
 func (f logFiles) Metrics() *engine.Metrics {
 	m := &engine.Metrics{}
 	m.WAL.PhysicalSize, m.WAL.BytesWritten = uint64(f.Size()), uint64(f.Written())
@@ -95,7 +95,8 @@ func (be *backend) openLogRows() (logRows, error) {
 // movedBytes is roughly the size of one batch of entries that moveLogs copies.
 const movedBytes = 4 << 20
 
-// moveLogs copies the logs to files in a temporary directory, and then renames the directory.
+// moveLogs copies the raft logs from Pebble to plain files. It writes to a temporary directory, which it renames into
+// place at the end.
 func (be *backend) moveLogs(from group.Logs) error {
 	began := be.cfg.Clock.Now()
 	temp := be.dir.path(tempLogFilesName)
@@ -107,7 +108,7 @@ func (be *backend) moveLogs(from group.Logs) error {
 	}
 	// Remove the temporary directory after a failure, because the next start may need the disk space.
 	moved := false
-	defer func() { // Use defer, because a failed write may terminate the goroutine.
+	defer func() { // Use defer, because a log write calls runtime.Goexit if the disk fails.
 		if !moved {
 			_ = be.cfg.FS.RemoveAll(temp)
 		}

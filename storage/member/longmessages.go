@@ -15,16 +15,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// This file sends "long messages": raft messages that exceed the transport's size limit. They occur only with log
-// entries written by Pebbledash's first release, which did not split large entries.
+// This file sends "long messages": raft messages that exceed the transport's size limit. Large entries are normally
+// split into pieces, but a log from Pebbledash's first release may contain unsplit entries.
 //
-// Each long message gets its own connection, so that it does not delay other messages. A member that runs the first
-// release cannot receive long messages.
+// Each long message gets its own connection, so that it does not delay other messages. Sending fails until the receiver
+// has been upgraded from the first release.
 
-// maxLongMessage is the maximum size of a protobuf message.
+// maxLongMessage limits the size of a raft message. Protobuf supports nothing larger.
 const maxLongMessage = math.MaxInt32
 
-// longMessages tracks the long messages that are being sent.
+// longMessages tracks the oversized raft messages that are being sent.
 type longMessages struct {
 	mu sync.Mutex // mu guards the map below. No other lock is taken while mu is held.
 	to map[longMessage]bool
@@ -85,7 +85,7 @@ func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload [
 	})
 }
 
-// receiveLong reads an oversized raft message in chunks, and passes it to the replica with the given index.
+// receiveLong reads an oversized raft message in chunks, and passes it to rt.backend.replicas[index].
 func (rt *raftTransport) receiveLong(index int, next func() ([]byte, error)) error {
 	var payload []byte
 	for {

@@ -55,7 +55,7 @@ type Member struct {
 
 	// mirroring reports whether this cluster mirrors another, according to this member's replica of core.
 	mirroring atomic.Bool
-	// dropWarnings throttles the warnings about watch events that [revline.Line] has dropped from its buffer.
+	// dropWarnings throttles the warning that watch events were dropped from memory.
 	dropWarnings throttle.Throttle
 	closing      sync.Once
 }

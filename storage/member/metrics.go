@@ -111,7 +111,8 @@ func (m *metrics) confirmation(err error) {
 	}
 }
 
-// endWrite updates the metrics when a write ends. As in etcd, a timeout counts as a failure, but a refusal does not.
+// endWrite updates the metrics when a write ends. As in etcd, a timeout counts as a failure, but an error such as
+// "lease not found" does not.
 func (m *metrics) endWrite(op evaluate.Op, res *evaluate.Result, err error) {
 	m.pendingWrites.Add(-1)
 	switch {
@@ -140,7 +141,7 @@ func (m *metrics) countRequest(op evaluate.Op, res *evaluate.Result) {
 	}
 }
 
-// countTxn counts the operations that a transaction has run. Each comparison counts as a range.
+// countTxn counts the reads and writes that a transaction has run. Each comparison counts as a read.
 func countTxn(t *evaluate.Txn, res *evaluate.Result) (ranges, writes int64) {
 	ranges = int64(len(t.Compare))
 	branch := t.Failure

@@ -17,7 +17,7 @@ type network struct {
 
 	// peers is nil if the member has no peer listeners.
 	peers *peer.Transport
-	// ticks counts the ticks of leaderPlacer.loop.
+	// ticks is a coarse clock that advances once per Config.TickInterval.
 	ticks atomic.Uint64
 	// lastHeard maps each other member to the tick at which its last raft message arrived.
 	lastHeard sync.Map
@@ -58,8 +58,7 @@ func (nw *network) untilAnswered(ctx context.Context, id uint64, ask func(ctx co
 	}
 }
 
-// noteConnected records that member id has just connected. If an earlier connection was lost unnoticed, its record is
-// overwritten.
+// noteConnected records that the given member has just connected or reconnected.
 func (nw *network) noteConnected(id uint64) {
 	nw.mu.Lock()
 	nw.connectedAt[id] = nw.cfg.Clock.Now()
@@ -67,7 +66,7 @@ func (nw *network) noteConnected(id uint64) {
 	nw.leaving.Delete(id)
 }
 
-// noteLost records that the connection to member id has ended.
+// noteLost records that the connection to the given member has ended.
 func (nw *network) noteLost(id uint64) {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()

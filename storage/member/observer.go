@@ -84,8 +84,10 @@ func (o observer) Changed() { o.m.seq.changed.notify() }
 // Configured implements group.Observer.
 func (o observer) Configured() { o.m.membership.changed.notify() }
 
-// loadMembers reloads the member list after a raft configuration change. Call it before waking the reads that wait for
-// the change. A restarted member becomes ready after such a read, and must have the current list by then.
+// loadMembers reloads the member list after a raft configuration change.
+//
+// Call it before waking any reads. A restarted member declares itself ready after a linearizable read, and its member
+// list must be current by then.
 func (o observer) loadMembers() {
 	if o.isCore() || !o.m.membership.refusesAll() {
 		if err := o.m.membership.load(); err != nil {

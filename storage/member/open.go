@@ -43,8 +43,8 @@ func (m *Member) open(ctx context.Context) error {
 	if m.backend.routes, err = route.Decode(m.id.Routes); err != nil {
 		return err
 	}
-	// Free space before opening the databases, in case the disk is full. Partial snapshots can go: the leader resends
-	// them.
+	// The disk may be full, so delete leftover files before opening the databases. Deleting a partial snapshot is safe,
+	// because the leader resends it.
 	if err := mvcc.RemoveIngests(m.cfg.FS, m.backend.dir.StateDir()); err != nil {
 		return err
 	}
@@ -126,7 +126,7 @@ func (m *Member) openReplicas(ctx context.Context) error {
 		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
 	}
 	m.backend.core = m.backend.replicas[0]
-	// Record that core has data, so that its loss can be detected. A joining member does this in [observer.Restored].
+	// Create a marker file once core has data. The marker lets a later start tell a wiped database from a new member.
 	if m.backend.core.store.Applied().Index > 0 {
 		if err := m.backend.dir.markStarted(); err != nil {
 			return err

@@ -64,7 +64,7 @@ func (o origin) admit(encoded string) error {
 		"same --bump-revision", other, o)
 }
 
-// writeOrigin writes ORIGIN durably.
+// writeOrigin durably writes o to the ORIGIN file.
 func (d *DataDir) writeOrigin(o origin) error {
 	if err := d.replaceFile(originName, o.encode()); err != nil {
 		return fmt.Errorf("member: cannot write %s: %w", d.path(originName), err)
@@ -95,8 +95,8 @@ func (be *backend) loadOrigin(core *replica) (err error) {
 	if be.origin, found, err = be.dir.readOrigin(); found || core.log.Bootstrapped() || be.id.Joined {
 		return err
 	}
-	// The ORIGIN file is missing, because an older release restored this member. The member has not run since the
-	// restore, so the origin can be taken from core's current state.
+	// An older release restored this member without writing the ORIGIN file, which identifies the restored data. The
+	// member has not run since, so derive the file from core's state.
 	be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.DecidedCompaction()}
 	return be.dir.writeOrigin(be.origin)
 }

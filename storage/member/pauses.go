@@ -13,8 +13,8 @@ type pauses struct {
 
 	// lastTick is the time of the last call of pauses.tick, as a duration since env.began.
 	lastTick atomic.Int64
-	// doubtUntil is the time until which this member suspects that it missed an election while its process was
-	// suspended. Like lastTick, it is a duration since env.began.
+	// After a suspension, this member may have missed an election. So it distrusts its own leadership until doubtUntil,
+	// a duration since env.began.
 	doubtUntil atomic.Int64
 }
 

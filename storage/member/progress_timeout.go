@@ -10,12 +10,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// progressTimeoutKey marks the context of a request that may delete many keys. Such a request times out only if
-// progress stops. A fixed timeout could report a failure for a delete that later succeeds.
+// progressTimeoutKey marks the context of a request that may delete many keys. Such a request times out only if the
+// sequencer stops making progress. A fixed timeout could report a failure for a delete that later succeeds.
 
 type progressTimeoutKey struct{}
 
-// hasProgressTimeout reports whether ctx is marked with [progressTimeoutKey].
+// hasProgressTimeout reports whether the request's timeout is extended while the sequencer makes progress.
 func hasProgressTimeout(ctx context.Context) bool { return ctx.Value(progressTimeoutKey{}) != nil }
 
 // withProgressTimeout runs fn with the request timeout, which it extends while the sequencer makes progress.
@@ -85,7 +85,7 @@ func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
 	return int64(binary.BigEndian.Uint64(reply)), nil
 }
 
-// serveWorkCounter encodes this member's work counter as the reply to another member's RPC.
+// serveWorkCounter tells a peer how much work this member has done, so that the peer can detect a stall.
 func (be *backend) serveWorkCounter() []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(be.workCounter()))
 }

@@ -58,7 +58,8 @@ func (ps *promises) isBehind() bool {
 	return ps.backend.isRestoring()
 }
 
-// lagsIn reports whether the i-th replica is more than group.MaxLeadLag entries behind the newest promise.
+// lagsIn reports whether the i-th replica is more than group.MaxLeadLag entries behind the index last announced by the
+// sequencer.
 func (ps *promises) lagsIn(i int) bool {
 	p := ps.newest.Load()
 	return p != nil && ps.backend.replicas[i].AppliedIndex()+group.MaxLeadLag < p.Indexes[i]

@@ -39,13 +39,13 @@ const (
 	// methodFormats asks any member for the newest format level that it can read. If the request carries a level, the
 	// member also raises its data directory to that level.
 	methodFormats
-	// methodTime asks a member for that member's current time. Any member serves this method.
+	// methodTime asks any member for the time on its clock.
 	methodTime
 	// methodAppliedIndexes asks a member for the applied index of each of its groups. It may be called on any member.
 	methodAppliedIndexes
 	// methodTokenKeys asks a member for the keys with which it signs auth tokens. It may be called on any member.
 	methodTokenKeys
-	// methodWorkCounter fetches the sequencer's work counter, to check that a large request is making progress.
+	// methodWorkCounter asks the sequencer how much work it has done, to tell a slow request from a stalled one.
 	methodWorkCounter
 	// methodLeaving tells a member that the caller is stopping. It may be called on any member.
 	methodLeaving
@@ -55,8 +55,8 @@ const (
 	methodAudit
 )
 
-// isForSequencer reports whether the given peer RPC must be sent to the sequencer. The list of RPCs must match
-// serveAsSequencer.
+// isForSequencer reports whether the given peer RPC must be sent to the sequencer. Keep the cases in sync with those in
+// [Member.serveAsSequencer].
 func isForSequencer(method byte) bool {
 	switch method {
 	case methodDo, methodDoChecked, methodWorkCounter, methodPoint, methodRenew, methodTimeToLive,
@@ -106,7 +106,7 @@ func fromRemote(err error) error {
 		}
 		return errors.New(remote.Message)
 	case errors.Is(err, peer.ErrNotSent), errors.Is(err, peer.ErrBusy):
-		return group.ErrNotSequencer // The call had no effect, and may be repeated.
+		return group.ErrNotSequencer // The call had no effect, so return the error that triggers a retry.
 	case errors.Is(err, peer.ErrUnknown):
 		return group.ErrLeaderChanged
 	}

@@ -53,7 +53,8 @@ func (rp *readPath) point(ctx context.Context, groups mvcc.GroupSet) (revline.Po
 	}
 }
 
-// askPoints asks the sequencer for one [revline.Point] per batch of waiting reads, until no read is waiting.
+// askPoints asks the sequencer which revision the waiting reads must use. It sends one request per batch of reads,
+// until no read is waiting.
 func (rp *readPath) askPoints() {
 	p := &rp.points
 	for {
@@ -86,7 +87,7 @@ func (rp *readPath) askPoints() {
 //	reply:    Revision Compacted Indexes... [MinCoreIndex]
 const askMinCoreIndex = 1
 
-// remotePoint fetches a [revline.Point] from the sequencer on another member.
+// remotePoint asks a remote sequencer for the revision and log indexes that a linearizable read must wait for.
 func (rp *readPath) remotePoint(groups mvcc.GroupSet) (revline.Point, error) {
 	request := append(binary.AppendUvarint(nil, uint64(groups>>mvcc.CoreGroup)), askMinCoreIndex)
 	reply, err := rp.seq.callRemote(rp.stopCtx, methodPoint, request)
@@ -110,7 +111,7 @@ func decodePoint(data []byte, groups int) (revline.Point, error) {
 		data = data[n:]
 		p.Indexes[i], n = binary.Uvarint(data)
 	}
-	p.MinCoreIndex = p.Indexes[0] // Older releases omit this field. Core's index is a safe default.
+	p.MinCoreIndex = p.Indexes[0] // This default is for older releases, which omit the field.
 	if n > 0 && len(data) > n {
 		data = data[n:]
 		p.MinCoreIndex, n = binary.Uvarint(data)
@@ -137,8 +138,8 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 		reply = binary.AppendUvarint(reply, index)
 	}
 	if len(payload) > n && payload[n] == askMinCoreIndex {
-		// Make the read wait for the latest records, or a lagging member would check permissions against outdated
-		// users.
+		// Make the read wait for the latest change to users and roles, so that it is checked against current
+		// permissions.
 		reply = binary.AppendUvarint(reply, sl.recordsIndex.Load())
 	}
 	return reply, nil

@@ -27,24 +27,23 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// If this member was the sequencer earlier, its responses may have reported revisions that are not closed yet.
-	// Clients should not see the revision decrease, so read at the highest such revision if possible.
+	// Clients should not see the revision decrease, so try to read at the highest revision that they may have seen. On
+	// a former sequencer, that revision can be above the closed revision.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
 	}
 	rev, err := rp.closedRevision(ctx)
 	if err == nil && rev < shown {
-		// This member did not catch up in time. Read at the newest revision that the requested groups have fully
-		// applied. The client may see a lower revision number than before. But a read of a single group gets that
-		// group's latest local data, so no key reverts to an older value.
+		// This member did not catch up in time. Fall back to the newest revision that the requested groups have fully
+		// applied, although clients may have seen a higher one.
 		rev = rp.backend.line.CompleteRevision(groups)
 	}
 	return rev, err
 }
 
-// closedRevision returns this member's closed revision. Clients may already have seen a higher revision, so it first
-// gives the member up to one election timeout to catch up.
+// closedRevision returns this member's closed revision. If clients may have seen a higher revision, closedRevision
+// first waits up to one election timeout for the member to catch up.
 func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
@@ -85,8 +84,8 @@ func (rp *readPath) isStuck() bool {
 	if still == 0 {
 		return false
 	}
-	// A member other than the sequencer gives up after one election timeout without progress. Any member gives up if it
-	// cannot reach a quorum.
+	// Stop waiting after one election timeout without progress, unless we are the sequencer. Also stop if no quorum is
+	// reachable.
 	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true
 	}

@@ -20,7 +20,7 @@ type readiness struct {
 	firstPromise atomic.Int64
 	// wasSequencer is set once this member has been the sequencer.
 	wasSequencer atomic.Bool
-	// published is set once Member.publish has succeeded.
+	// published is set once the cluster has recorded this member's name and client URLs.
 	published  atomic.Bool
 	ready      chan struct{}
 	closeReady sync.Once
@@ -90,8 +90,8 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Wait without a timeout. A timeout would restart the wait at a later index, which a lagging member might never
-	// reach.
+	// Wait without a timeout. After each timeout the caller would retry with a later index, so a lagging member might
+	// never finish.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }
 

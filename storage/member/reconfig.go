@@ -36,7 +36,7 @@ var (
 	ErrUnhealthy = errors.New("member: unhealthy cluster")
 )
 
-// reconfig changes the cluster's members (docs/protocol.md, 8).
+// reconfig changes the cluster's members (see section 8 of docs/protocol.md).
 type reconfig struct {
 	*env
 	backend    *backend
@@ -237,8 +237,8 @@ func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
 	return err
 }
 
-// isApplied reports whether core has already added or removed the member as requested. For other changes, such as new
-// URLs, it returns false, because repeating them is harmless.
+// isApplied reports whether core has already added or removed the member as requested. For other kinds of change, such
+// as new URLs, it always returns false. Those are safe to apply twice.
 func (rc *reconfig) isApplied(change memberChange) bool {
 	r, id := rc.backend.core.Replicas(), change.Info.ID
 	switch change.Kind {
@@ -267,7 +267,7 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 			return group.ErrNotSequencer // The caller retries at the new leader.
 		}
 		if len(rc.handover.candidates(ctx)) > 0 {
-			return ErrUnhealthy // The other voters lag too far behind to take over.
+			return ErrUnhealthy // Other voters are reachable, but none is ready to take over.
 		}
 	}
 	// Confirm that there is a quorum. Otherwise the change could stay in the log, and take effect long after the caller
@@ -279,7 +279,8 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas()); err != nil {
 		return err
 	}
-	// A member joins core first and leaves it last, so that core has every replica's address (docs/protocol.md, 8).
+	// Remove the member from all other groups before core, because core stores the member's address (see section 8 of
+	// docs/protocol.md).
 	if change.Kind == group.RemoveReplica {
 		if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas().Without(change.Info.ID)); err != nil {
 			return err

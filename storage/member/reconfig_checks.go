@@ -67,8 +67,8 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 			return ErrNotEnoughStarted
 		}
 	}
-	// As in etcd, require enough healthy voters for a quorum in a cluster with one more voter. This rule also applies
-	// to adding a learner. Skip it for a single voter, which could never satisfy it.
+	// As in etcd, the healthy voters must form a quorum of the enlarged cluster. For this check, a new learner counts
+	// as a voter. A one-voter cluster is exempt, because it could otherwise never grow.
 	if len(v) > 1 && rc.network.countHealthy(v, healthInterval) < (len(v)+1)/2+1 {
 		return ErrUnhealthy
 	}

@@ -10,7 +10,7 @@ import (
 
 // A learner can be promoted if it satisfies at least one of these two thresholds.
 const (
-	// minCaughtUpPercent is the share of the log that the learner must have received, as in etcd.
+	// minCaughtUpPercent is how much of the log a learner must have received, as in etcd.
 	minCaughtUpPercent = 90
 	// maxInflightEntries is how many entries the learner may lack, since they might be on their way.
 	maxInflightEntries = 16
@@ -101,7 +101,7 @@ func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpRequest) error {
 		return err
 	}
 	if len(all) == 0 {
-		return group.ErrNoLeader // Another member leads by now.
+		return group.ErrNoLeader // We are no longer the leader. This error makes the caller retry.
 	}
 	pr, ok := all[q.Learner]
 	// NB: use isUnreachable, not the Active flag of raft's progress. Raft clears that flag once per election timeout.

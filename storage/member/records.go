@@ -59,7 +59,7 @@ func (rs *records) invalidate(tables []string) []string {
 	return tables
 }
 
-// recordsChanged is called with the tables that have changed, or with nil if any may have.
+// recordsChanged is called after the given tables have changed. A nil slice stands for all tables.
 func (m *Member) recordsChanged(tables []string) {
 	tables = m.records.invalidate(tables)
 	if slices.Contains(tables, MirrorTable) {
@@ -121,7 +121,7 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 }
 
 func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// A concurrent change cannot leave stale rows in the cache, because its invalidation waits for rs.mu.
+	// The cached rows cannot stay stale: a concurrent writer waits for rs.mu, and then invalidates the cache.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err

@@ -30,11 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	hasNewRefusal := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Flush the state to disk before blocking a removed member, because that member shuts down when it is blocked.
-	// Without the flush, a crash could make us forget the removal, and wait for a vote from a member that is gone.
+	// Flush the removal to disk before blocking a member, because a blocked member shuts down. Otherwise we could
+	// forget the removal in a crash, and wait forever for that member's vote.
 	//
-	// Do not flush while some group still includes the member. The flush erases the member's address from disk, and
-	// that group may need the address after a restart.
+	// NB: flush no earlier than this. A removal also deletes the member's address, which a restart needs until every
+	// group has removed the member.
 	if hasNewRefusal {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -76,8 +76,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// If we are not a voter, always let the removed member connect. Blocking it makes it shut down, which is
-			// safe only after a voter has saved the removal to disk.
+			// A removed member shuts down when it is blocked, but the voters may need its vote until they have saved
+			// the removal. So if we are not a voter, leave the blocking to them.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}

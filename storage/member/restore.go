@@ -31,7 +31,7 @@ type RestoreConfig struct {
 	PeerURLs       []string
 	InitialCluster string
 	ClusterToken   string
-	// Routes assigns keys to groups. A restore from a repository (Files) must use the same routes as the backup.
+	// Routes assigns keys to groups. A restore from a repository must use the same routes as the backup.
 	Routes *route.Table
 	// BumpRevision is added to the backup's revision, and the store is compacted at the resulting revision. The
 	// compaction makes clients discard their caches, which may be newer than the backup.
@@ -46,7 +46,7 @@ type Restored struct {
 	ClusterID, MemberID uint64
 	// Revision and Compacted are the member's initial revision and compacted revision.
 	Revision, Compacted int64
-	// Versions and Leases count the key versions and the leases that were restored from File.
+	// Versions and Leases count the versions and leases that were restored from an etcd snapshot file.
 	Versions, Leases int64
 
 	// source names the backup or the snapshot. It is recorded in the member's ORIGIN file (origin.go).
@@ -100,7 +100,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if err != nil {
 		_, stateErr := cfg.FS.Stat(cfg.FS.PathJoin(cfg.Dir, stateName))
 		if !errors.Is(stateErr, fs.ErrNotExist) || errors.Is(err, ErrLocked) {
-			return Restored{}, err // Do not clean up: another process may have locked or filled the directory.
+			return Restored{}, err // Do not clean up, because the directory may belong to another process.
 		}
 		return Restored{}, errors.Join(err, remove())
 	}
@@ -125,7 +125,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if err := dir.writeOrigin(origin{Revision: res.Revision, Compacted: res.Compacted, Source: res.source}); err != nil {
 		return Restored{}, err
 	}
-	// Create the VERSION file last, as for a new member. The raft logs are not created until the member first starts.
+	// Create the VERSION file last, because it marks the data directory as complete.
 	if _, _, err := dir.Bind(id, cfg.Version); err != nil {
 		return Restored{}, fmt.Errorf("member: %w", err)
 	}
@@ -155,7 +155,8 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 			return errors.Join(errs...)
 		}, nil
 	}
-	// Remove new parent directories only if they are empty. Another process may have put files there.
+	// List the parent directories that the restore will create. The cleanup removes them only if they are empty,
+	// because another process may have put files there.
 	var made []string
 	top := dir
 	for parent := fsys.PathDir(dir); parent != fsys.PathDir(parent); parent = fsys.PathDir(parent) {

@@ -10,13 +10,14 @@ import (
 // cachedScanKeys is how many keys a Scan reads before it stops filling the block cache.
 const cachedScanKeys = 1000
 
-// Scan calls fn for each key of a range, in order, and returns the revision of the read. fn must not move the cursor.
+// Scan calls fn for each key of a range, in order, and returns the revision of the read. fn receives a cursor at the
+// key, and must not move the cursor.
 //
-// Scan bypasses the watch cache. Even a long scan evicts little from the block cache.
+// Scan reads directly from Pebble, and limits its use of Pebble's block cache.
 func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (int64, error) {
 	res, err := m.reads.atHead(ctx, m.backend.groups, serializable, func(head int64) (evaluate.Result, error) {
 		res := evaluate.Result{Revision: head}
-		// A retry by atHead cannot deliver a key twice, because ErrCompacted occurs only before the first key.
+		// atHead retries on ErrCompacted. That error occurs only before the first key, so fn never sees a key twice.
 		cursor, err := heldReader{m.backend.space, m.env}.Scan(ctx, mvcc.SpanOf(key, end), head)
 		if err != nil {
 			return res, err

@@ -97,7 +97,7 @@ func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// scrubTo deletes the versions that compactions up to rev have freed.
+// scrubTo deletes compacted versions, up to revision rev.
 func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 	began, worked := s.cfg.Clock.Now(), false
 	s.cfg.Logger.Debug("deleting compacted versions", "up_to_revision", rev)

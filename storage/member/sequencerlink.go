@@ -19,9 +19,9 @@ type sequencerLink struct {
 
 	// local does the sequencer's work while this member has that role.
 	local *sequencer.Sequencer
-	// isLocal is set while this member is the sequencer, from the beginning of its epoch.
+	// isLocal is set while this member is the sequencer.
 	isLocal atomic.Bool
-	// recordsIndex is an index in core's log, at or after the latest change to the records.
+	// recordsIndex is the index in core's log that a member must reach to have the latest records, such as users.
 	recordsIndex atomic.Uint64
 	// changed is notified when the sequencer, or a group's leader, may have changed.
 	changed notifier
@@ -110,8 +110,8 @@ func asRetryable(err error) error {
 // remote returns the sequencer's ID, or 0 if the sequencer is unknown, silent, or this member.
 func (sl *sequencerLink) remote() uint64 {
 	leader := sl.backend.core.Status().Leader
-	// Treat a silent leader as unknown, so that writes wait for a working leader. A write that is sent to a dead leader
-	// must fail, because its outcome is unknown.
+	// Treat a silent leader as unknown, so that writes wait for a working leader. Waiting is better than sending,
+	// because a write that gets no answer cannot safely be retried.
 	if leader == sl.id.MemberID || sl.network.silentTicks(leader) > sl.cfg.ElectionTicks/2 {
 		return 0
 	}

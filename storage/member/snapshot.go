@@ -20,7 +20,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// Snapshot writes the store in etcd's snapshot format. It calls begin with the snapshot's size to obtain the writer.
+// Snapshot writes the store in etcd's snapshot format. The callback receives the snapshot's size, and returns the
+// writer to use.
 //
 // The snapshot holds all groups at one revision. It may lack acknowledged writes if no quorum is reachable.
 func (m *Member) Snapshot(ctx context.Context, begin func(size int64) io.Writer) error {

@@ -14,9 +14,9 @@ import (
 // file.
 const startedName = "STARTED"
 
-// markStarted creates the file STARTED, unless it exists.
+// markStarted creates the file STARTED, unless it exists. The file tells later starts to expect core's state on disk.
 //
-// REQUIRES: the core group's state is durable.
+// REQUIRES: core's state is durable.
 func (d *DataDir) markStarted() error {
 	_, err := d.readFile(startedName)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -30,8 +30,8 @@ func (d *DataDir) markStarted() error {
 	return nil
 }
 
-// CheckNotLost returns an error if the directory has lost the data of an earlier run or of a restore. The caller passes
-// core's applied position, and whether core has a raft log.
+// CheckNotLost returns an error if the directory once held data that is now missing. The caller passes core's applied
+// position, and whether core has a raft log.
 func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
 	if err := d.checkNotEmptied(applied, hasLog); err != nil {
 		return err

@@ -41,7 +41,7 @@ func (m *Member) Leader() uint64 { return m.backend.core.Status().Leader }
 
 // IsCutOff reports whether the member has no contact with core's leader. Its state may then be stale.
 func (m *Member) IsCutOff() bool {
-	// A learner never starts an election, so it may remember a leader that is gone.
+	// Also check that the leader is reachable, because raft on a learner keeps reporting a dead leader.
 	leader := m.Leader()
 	return leader == 0 || m.network.isUnreachable(leader)
 }
@@ -64,7 +64,7 @@ type GroupStatus struct {
 	group.Replicas
 	Applied    uint64
 	LogEntries uint64
-	// Bytes is the uncompressed size of the group's key versions, excluding those freed by compactions.
+	// Bytes is the uncompressed size of all versions in the group, excluding compacted ones.
 	Bytes int64
 }
 

@@ -25,7 +25,6 @@ func startTask(fn func() error) *task {
 	return t
 }
 
-// finished reports whether the call has ended.
 func (t *task) finished() bool {
 	select {
 	case <-t.done:

@@ -24,7 +24,8 @@ type tokenKeys struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// own holds this member's keys, the newest first.
 	own []tokenKey
-	// others holds the token keys last received from each peer, by member ID. A peer's signing key comes first.
+	// others holds the token keys last received from each peer, by member ID. Each list starts with the key that signs
+	// new tokens.
 	others map[uint64][][]byte
 }
 

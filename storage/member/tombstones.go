@@ -78,7 +78,7 @@ func (be *backend) finishDeletes(ctx context.Context, rev int64) error {
 	return nil
 }
 
-// wake signals tombstoneWriter.loop to write any tombstones that bulk deletes have deferred.
+// wake tells the background goroutine that there may be tombstones to write.
 func (tw *tombstoneWriter) wake() {
 	select {
 	case tw.due <- struct{}{}:

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// truncator drops the log entries that neither the state nor another replica needs.
+// truncator drops raft log entries that are no longer needed for crash recovery or by other replicas.
 type truncator struct {
 	*env
 	backend *backend
@@ -88,8 +88,8 @@ func (tr *truncator) truncate() error {
 	return nil
 }
 
-// maxCatchUpBytes limits the disk space of the raft log that is kept for lagging replicas to catch up. Limiting the
-// number of entries is not enough: all groups share the log files, so keeping one old entry also keeps all newer files.
+// maxCatchUpBytes limits the disk space spent on keeping log entries for lagging replicas. Limiting the number of
+// entries is not enough: all groups share the log files, so keeping one old entry also keeps all newer files.
 const maxCatchUpBytes = 256 << 20
 
 // truncatableUpTo returns the index up to which rep's log may be truncated. The result is at most maxIndex.

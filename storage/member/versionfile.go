@@ -11,10 +11,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// The file VERSION records the newest format level that a data directory may contain, so that an older binary can
-// refuse it. Each member raises this level before the cluster switches (see formats.go).
+// The file VERSION records the format level of a data directory, so that an older binary can refuse to open the
+// directory. Each member updates the file before the cluster starts writing a newer format (see formats.go).
 
-// maxVersionBytes bounds the size of VERSION. The file is about 1,000 bytes long, or longer with many routes.
+// maxVersionBytes limits the size of the VERSION file, which is typically about 1,000 bytes.
 const maxVersionBytes = 1 << 16
 
 // versionFile is the content of VERSION.
@@ -37,7 +37,7 @@ type versionJSON struct {
 	Joined bool   `json:"joined"`
 	// Voters lists the cluster's initial members. It is empty if this member joined an existing cluster.
 	Voters []voterJSON `json:"voters"`
-	// CRC32C is the hexadecimal checksum of the object, encoded with this field empty.
+	// CRC32C is the checksum of this JSON object, in hexadecimal. It is computed with this field set to "".
 	CRC32C string `json:"crc32c"`
 }
 

@@ -125,11 +125,11 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 	return res, err
 }
 
-// unsettledPause is the delay before the keys of a large delete are counted again after [mvcc.ErrUnsettled].
+// unsettledPause is the delay before counting keys again, after a large write or a compaction prevented the count.
 const unsettledPause = 10 * time.Millisecond
 
-// count counts the keys that a large delete would remove. u is the error with which the delete asked for this count.
-// The caller then retries the delete with the result.
+// count counts the keys of a large delete that has failed with an UncountedError. The caller then retries the delete
+// with the result.
 func (wp *writePath) count(ctx context.Context, u *evaluate.UncountedError) (evaluate.Counts, error) {
 	if !wp.hold() {
 		return nil, group.ErrStopped

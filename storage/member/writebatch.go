@@ -10,7 +10,7 @@ import (
 )
 
 // A WriteBatch collects writes, to submit them in one step. Each outcome arrives through the write's group.Proposal. No
-// method blocks. A WriteBatch is not safe for concurrent use. The zero value accepts no write.
+// method blocks. A WriteBatch is not safe for concurrent use. On the zero value, Add always returns false.
 type WriteBatch struct {
 	writes *writePath
 	// local holds the proposals for each group, in the order of backend.replicas.
@@ -24,8 +24,8 @@ func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
 func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
 // Add tries to add a request to the batch. It returns false if the request may block, as a range delete does. The
-// caller must then use [Member.Do] instead. The checked argument is the version of the auth data with which the caller
-// checked permissions.
+// caller must then use [Member.Do] instead. The second argument is the version of the auth data that authorized the
+// request.
 //
 // If Add returns true, the caller must check the outcome with [MustRetry], and call either [Member.ObserveWrite] or
 // [Member.ObserveAbandonedWrite].

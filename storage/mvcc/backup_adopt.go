@@ -17,20 +17,21 @@ type Adoption struct {
 	// Revision and Compacted are the restored cluster's initial and compacted revisions.
 	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep reports whether to restore a record, such as a user or an alarm. It is also called with row == "" for each
-	// table's version number. If Keep is nil, all records are dropped.
+	// Keep reports whether to restore a record, such as a user or an alarm. Keep(table, "") reports whether to restore
+	// the table's version number. If Keep is nil, all records are dropped.
 	Keep func(table, row string) bool
 }
 
 // Adopted is the result of Adopt.
 type Adopted struct {
-	// Dropped counts the versions that were newer than the backup.
+	// Dropped counts the versions that were discarded because they were written while the backup was being taken.
 	Dropped int64
-	// Revoked counts the leases that were revoked after the backup's revision.
+	// Revoked counts the leases that were revoked while the backup was being taken.
 	Revoked int64
 }
 
-// revokedTTL is the TTL, in seconds, of a revoked lease that Adopt recreates. The real TTL is unknown.
+// revokedTTL is the TTL, in seconds, of a replacement lease. If a lease was revoked during the backup, its restored
+// keys need a replacement in order to expire.
 const revokedTTL = 1
 
 // adopter holds the state of one call of Adopt. It writes in batches of limited size.
@@ -148,8 +149,8 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// The byte count includes all tombstones of this bulk delete, written or not. The delete is being undone, so
-		// subtract the unwritten tombstones.
+		// applied.Written has counted all of d's tombstones in advance. The written ones were subtracted above, so
+		// subtract the rest.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
 	}
@@ -166,8 +167,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach cleans up the lease index when d, a bulk delete of a lease's keys, is undone. It removes the lease's index
-// rows for all keys that did not have this lease at the backup's revision.
+// detach removes the stale rows that the unfinished bulk delete d has left in the lease index. A row is stale if its
+// key was not attached to d.Lease at the backup's revision.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -238,7 +239,8 @@ func (ad *adopter) adoptCore() error {
 	})
 }
 
-// repairLeases recreates the missing leases of g's keys, like noteLease in storage/snapshot.
+// repairLeases ensures that core has every lease used by g's keys. A lease is missing if it was revoked during the
+// backup.
 func (ad *adopter) repairLeases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
 	return s.AttachedLeases(func(id int64) error {
@@ -261,8 +263,8 @@ func (ad *adopter) repairLeases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Record in core that group g has keys with this lease. Do so for every lease, because the row is lost if a
-		// lease was revoked and granted again during the backup.
+		// Record in core that group g has keys with this lease. Core lacks this information if the lease was revoked
+		// during the backup, even if it was then granted again.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

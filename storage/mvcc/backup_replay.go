@@ -11,8 +11,8 @@ import (
 
 // Replay applies the changes from incremental backups on top of a full backup. It is not safe for concurrent use.
 //
-// Call [Adopt] before the replay, to drop the writes that arrived while the full backup was being taken. Call Adopt
-// again after [Replay.Finish], to prepare the result for a new cluster.
+// The caller must run [Adopt] both before the replay and after [Replay.Finish]. Adopt resets the database to a clean
+// state at a given revision.
 type Replay struct {
 	// rows writes the replayed versions in batches. It also counts their bytes, to keep each group's size up to date.
 	rows      *Restore
@@ -20,7 +20,7 @@ type Replay struct {
 	compacted int64
 }
 
-// NewReplay begins a replay on groups that are at the given revision.
+// NewReplay prepares to apply incremental backups to db. The groups in db must be at the given revision.
 func NewReplay(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupID, revision int64) *Replay {
 	r := &Replay{rows: NewRestore(db, groups, groupOf), revision: revision}
 	r.rows.last = Revision{Main: revision, Sub: maxSub}

@@ -20,7 +20,7 @@ type Batch struct {
 	// separate only for a log entry that is too large for one batch (see long_entry.go).
 	rows *engine.Batch
 	long bool
-	// written counts the bytes of a long entry that are already committed.
+	// written is how many bytes of an oversized log entry are already in Pebble.
 	written int
 	out     Outcome
 	next    Applied
@@ -353,7 +353,7 @@ func (b *Batch) EpochPosition() (epoch, number, completed uint64) {
 // [Applied.Epoch].
 func (b *Batch) SetEpochPosition(epoch, number uint64) { b.next.Epoch, b.next.Number = epoch, number }
 
-// SetCompleted records that the group has completed the multi-group decision with the given id.
+// SetCompleted records that the group has applied its part of the multi-group change with the given ID.
 func (b *Batch) SetCompleted(id uint64) { b.next.Completed = id }
 
 // SetDecision records the latest decision's ID, and its encoded effects on the groups other than core.
@@ -364,7 +364,7 @@ func (b *Batch) SetDecision(id uint64, others []byte) error {
 
 // SetClosed records rev as the closed revision.
 //
-// REQUIRES: every group has already committed its changes up to rev.
+// REQUIRES: every group has already written its changes up to rev to Pebble.
 func (b *Batch) SetClosed(rev int64) error {
 	return b.setMetaRevision(metaClosed, rev)
 }
@@ -441,8 +441,7 @@ func (b *Batch) Commit() (Outcome, error) {
 	return b.out, nil
 }
 
-// commitBulk commits a batch that involves bulk deletes. The batch either adds a BulkDelete, or removes lease index
-// rows that an unfinished BulkDelete may need.
+// commitBulk commits a batch that adds a bulk delete, or that may conflict with an unfinished one.
 func (b *Batch) commitBulk() error {
 	s := b.store
 	s.commitMu.Lock()
@@ -451,7 +450,7 @@ func (b *Batch) commitBulk() error {
 	for row := range b.detached {
 		lease, key := splitAttachKey([]byte(row))
 		if b.bulk.needs(lease, key) || s.pending().needs(lease, key) {
-			continue // A bulk delete still needs this lease attachment. WriteTombstones deletes it later.
+			continue // A bulk delete needs this row to find the key, and will remove the row afterwards.
 		}
 		if err := b.pb.Delete([]byte(row), nil); err != nil {
 			return err

@@ -36,7 +36,7 @@ type BulkDelete struct {
 	First, Last    []byte
 }
 
-// Span returns the span that contains all keys that d deletes.
+// Span returns the key range from d.First to d.Last, inclusive.
 func (d *BulkDelete) Span() Span { return Span{d.First, append(bytes.Clone(d.Last), 0)} }
 
 func (d *BulkDelete) spans(key []byte) bool {
@@ -53,7 +53,7 @@ func (d *BulkDelete) Touches(span Span) bool {
 	return bytes.Compare(span.Key, d.Last) <= 0 && (span.End == nil || bytes.Compare(d.First, span.End) < 0)
 }
 
-// versionBytes returns the total size of the delete's tombstones and of their rows in the revision index.
+// versionBytes returns the total size of d's tombstones, including their rows in the revision index.
 func (d *BulkDelete) versionBytes() int64 { return d.Keys*versionBytes(nil, 0) + 2*d.KeyBytes }
 
 // check returns an error if d is invalid.
@@ -72,14 +72,14 @@ type bulkDelete struct {
 	// them, hold either lock.
 	written      int64  // number of tombstones written so far
 	writtenBytes int64  // total size of the keys whose tombstones are written
-	at           []byte // tombstones are written up to and including this key
+	at           []byte // the last key processed so far
 }
 
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
 type bulkDeletes []*bulkDelete
 
-// deletes reports whether a bulk delete at or before revision maxRev deletes a version of key. modRev is that version's
-// revision. getLease returns that version's lease, and is called only if needed.
+// deletes reports whether any bulk delete up to maxRev removes the version of key written at modRev. getLease returns
+// that version's lease, and is called only if needed.
 func (bd bulkDeletes) deletes(key []byte, modRev, maxRev int64, getLease func() (int64, error)) (bool, error) {
 	h := Head{Mod: modRev}
 	known := false
@@ -101,13 +101,13 @@ func (bd bulkDeletes) deletes(key []byte, modRev, maxRev int64, getLease func() 
 	return false, nil
 }
 
-// deletesHead reports whether a bulk delete at or before revision maxRev deletes the version of key that h describes.
+// deletesHead reports whether any bulk delete up to maxRev removes the given version of a key.
 func (bd bulkDeletes) deletesHead(key []byte, h Head, maxRev int64) bool {
 	return bd.next(key, h, maxRev) != 0
 }
 
-// next finds the first bulk delete that deletes the version of key that h describes. It returns the delete's revision,
-// or 0 if there is no such delete at or before maxRev.
+// next returns the revision at which a bulk delete removes the given version of a key. It returns 0 if that has not
+// happened by maxRev.
 func (bd bulkDeletes) next(key []byte, h Head, maxRev int64) int64 {
 	for _, d := range bd {
 		if d.Rev.Main > maxRev {
@@ -120,8 +120,8 @@ func (bd bulkDeletes) next(key []byte, h Head, maxRev int64) int64 {
 	return 0
 }
 
-// mayUseRow reports whether a bulk delete is revoking the lease and may include key. Such a delete finds its keys in
-// the lease index, so key must stay in the index until the delete has processed it.
+// mayUseRow reports whether a bulk delete may need the row (lease, key) of the lease index. A bulk delete that revokes
+// a lease finds its keys through these rows.
 func (bd bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
@@ -246,7 +246,7 @@ func (b *Batch) addBulk(r *effectReader) error {
 	return b.pb.Set(b.store.group.bulkKey(nil, d.Rev), d.encode(), nil)
 }
 
-// encode returns the value of d's 'b' row. The encoding is part of the file format, and should not be changed.
+// encode serializes d for storage in Pebble. The encoding is part of the file format, and should not be changed.
 func (d *bulkDelete) encode() []byte {
 	e := Effects{}
 	for _, v := range []int64{d.Keys, d.KeyBytes, d.Lease} {

@@ -23,11 +23,12 @@ func (s Selection) has(key []byte, h Head, live bool) bool {
 type Selected struct {
 	// At is the revision of the count. Keys is the number of selected keys, and KeyBytes is their total length.
 	At, Keys, KeyBytes int64
-	// First and Last are inclusive bounds of the selected keys.
+	// First and Last are inclusive bounds of the selected keys. The bounds may be wider than necessary.
 	First, Last []byte
 }
 
-// Change updates sel after key has changed from prev to cur. prevLive and curLive report whether these versions exist.
+// Change adjusts the counts and bounds after a key has changed from prev to cur. prevLive and curLive report whether
+// the key existed before and after.
 func (sel *Selected) Change(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
 	had, has := s.has(key, prev, prevLive), s.has(key, cur, curLive)
 	switch {
@@ -85,15 +86,16 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 // head returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
 func (s *Store) head() int64 {
-	// All groups share one compacted revision, so it can be higher than an idle group's own revision. It counts as
-	// fully applied, because a compaction waits until all earlier changes are applied.
+	// In an idle group, the compacted revision can be the higher of the two. Returning it is safe, because a compaction
+	// waits until all earlier changes are applied.
 	return max(s.Revision(), s.Compacted())
 }
 
-// selectAttached counts a lease's keys at the newest applied revision. The lease index has no older versions.
+// selectAttached counts a lease's keys. It always counts at the newest applied revision, because the lease index is not
+// versioned.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
-	// The keys may be counted at the compacted revision. Load that revision before opening the iterator, so that the
-	// iterator sees all changes up to it.
+	// The result is labeled with the applied or the compacted revision, whichever is higher. Load the compacted
+	// revision first, so that the iterator sees all changes up to that revision.
 	compacted := s.Compacted()
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -121,7 +123,7 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	if err != nil {
 		return n, err
 	}
-	// Find the keys that a revocation at the next revision would delete.
+	// To list the lease's keys, pretend that a bulk delete revokes the lease at the next revision.
 	all := &bulkDelete{BulkDelete: BulkDelete{Rev: Revision{Main: n.At + 1}, Lease: sel.Lease, First: sel.Span.Key}}
 	keys, err := s.bulkKeysIn(ctx, view, all, sel.Span, pending)
 	if err != nil {
@@ -190,7 +192,7 @@ func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Se
 	// Choose the new revision before listing the changes, so that the list is complete up to that revision.
 	n.At = s.head()
 	keys := map[string]struct{}{}
-	// Limit the changes to about 1/16 of the number of keys. Beyond that, counting from scratch is faster.
+	// Give up if there is more than about one change per 16 keys, because counting from scratch is then faster.
 	ok, err = s.ChangedSince(ctx, sel.Span, old.At, int(old.Keys/16)+stepsPerCheck, keys)
 	for key := range keys {
 		if !ok || err != nil {

@@ -22,13 +22,13 @@ type bulkKeys struct {
 	attached *engine.Iterator
 	// data looks up the versions of the attached keys.
 	data *engine.Iterator
-	// earlier holds the pending bulk deletes whose revisions are lower than that of bulkKeys.d.
+	// earlier holds the unfinished bulk deletes that precede this one.
 	earlier bulkDeletes
 	begun   bool
-	// visitSpared makes the iterator return all keys that the lease index lists, including outdated entries.
+	// visitSpared makes the iterator also return the keys that the bulk delete spares (see the next field).
 	visitSpared bool
-	// spared is set if the bulk delete must skip the current key, because the key's entry in the lease index is
-	// outdated. The key no longer had the lease when the lease was revoked.
+	// spared is set if the current key must not be deleted. This happens if a revocation finds the key through a stale
+	// row of the lease index.
 	spared bool
 
 	key  []byte
@@ -36,10 +36,10 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys for which d has yet to write tombstones. It reads the same snapshot of the
-// database as the given iterator.
+// bulkKeys returns an iterator over the keys of the bulk delete d that lack tombstones. The new iterator shares the
+// read view of the given iterator.
 //
-// REQUIRES: unfinishedDeletes includes all bulk deletes that precede d and are unfinished in that snapshot.
+// REQUIRES: unfinishedDeletes includes all bulk deletes that precede d and are unfinished in that read view.
 func (s *Store) bulkKeys(
 	ctx context.Context, it *engine.Iterator, d *bulkDelete, unfinishedDeletes bulkDeletes,
 ) (*bulkKeys, error) {
@@ -55,7 +55,8 @@ func (d *bulkDelete) rest() Span {
 	return span
 }
 
-// bulkKeysIn is like [Store.bulkKeys], but iterates over the keys that d deletes within the given span.
+// bulkKeysIn returns an iterator over the keys of the bulk delete d within span. It has the same requirements as
+// [Store.bulkKeys].
 func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDelete, span Span, pending bulkDeletes) (*bulkKeys, error) {
 	k := &bulkKeys{store: s, d: d, earlier: pending.before(d.Rev.Main)}
 	lower, upper := s.group.dataBounds(span)
@@ -189,9 +190,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: for a lease, hold s.commitMu from this scan until d's progress is recorded. Batch.Commit relies on the
-		// scan to clean up the lease index beyond the recorded progress. Without the lock, Commit could leave a stale
-		// row that the scan has already passed, and nothing would ever delete that row.
+		// NB: hold s.commitMu from this scan until d.at is updated. Batch.Commit assumes that the scan has yet to visit
+		// the keys after d.at, and will remove them from the lease index. If d.at lagged behind the scan, a key could
+		// stay in the index forever.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -283,8 +284,8 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	return nil
 }
 
-// detachDeleted removes the given keys, which d has deleted, from the lease index. It skips a key that has since been
-// recreated with its old lease. It also skips a key that a later bulk delete must find in the index.
+// detachDeleted removes the keys that d has deleted from the lease index. A key may have been recreated with the same
+// lease since. So a key stays in the index if it has that lease now, or if a later bulk delete is revoking that lease.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
@@ -292,8 +293,7 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	if len(keys) == 0 {
 		return nil
 	}
-	// NB: read the applied revision from its row. Store.Revision may lag, because Batch.Commit raises it
-	// after unlocking s.commitMu.
+	// NB: read the applied revision from Pebble. The copy in memory may lag, because it is updated outside s.commitMu.
 	row, err := s.readMeta(metaApplied)
 	if err != nil {
 		return err
@@ -328,9 +328,9 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether a key that was deleted at revision minRev has been recreated with the given lease.
 // seekKey is the Pebble key at which to find the key's newest version.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
-	// Check the newest applied version, and all newer versions. Newer versions exist while a very large log entry is
-	// being written in several batches. The rest of that entry may revoke the lease of any of these versions, so the
-	// key must stay in the lease index for each of them (TestTombstonesAmidLongEntry).
+	// Usually only the key's newest version matters. But a very large log entry may be half written, and its second
+	// half may need the lease of an older version. So check all versions back to the last fully applied one (see
+	// TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {
@@ -356,7 +356,7 @@ func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied
 // goroutine for a few milliseconds.
 const TombstonesAtOnce = 256
 
-// FinishDeletes writes all missing tombstones up to revision rev.
+// FinishDeletes writes the remaining tombstones of all bulk deletes up to revision rev.
 func (s *Store) FinishDeletes(ctx context.Context, rev int64) error {
 	for {
 		if l := s.pending(); len(l) == 0 || l[0].Rev.Main > rev {
@@ -365,6 +365,6 @@ func (s *Store) FinishDeletes(ctx context.Context, rev int64) error {
 		if _, err := s.WriteTombstones(ctx, TombstonesAtOnce); err != nil {
 			return err
 		}
-		runtime.Gosched() // Yield, in case WriteTombstones has blocked the applying goroutine.
+		runtime.Gosched() // Give the applier a chance to take s.commitMu.
 	}
 }

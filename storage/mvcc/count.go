@@ -2,8 +2,8 @@ package mvcc
 
 import "sync"
 
-// Each page of a list reports how many keys remain. Counting them every time would take quadratic time, so each page
-// caches the count for the next.
+// Each page of a list reports how many keys remain. Counting them for every page would take quadratic time, so the
+// count is cached between pages.
 
 const (
 	// countsSize is the maximum number of cached counts. Eviction is harmless: the keys are just counted again.

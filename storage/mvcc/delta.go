@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Delta is a read view of the versions in a range of revisions, for an incremental backup. Unlike a [View], it does
-// not wait for Pebble to flush its memtables. It must be closed, and is not safe for concurrent use.
+// Delta is a read view of the versions in a range of revisions, for an incremental backup. It must be closed, and is
+// not safe for concurrent use.
 type Delta struct{ w *walk }
 
 // OpenDelta opens a consistent view of the versions whose main revision is in [from, to]. ok is false if a bulk delete
@@ -44,5 +44,5 @@ func (d *Delta) Read(v *Version) error {
 // Err returns the error that made Next return false, if any.
 func (d *Delta) Err() error { return d.w.err }
 
-// Close releases the view.
+// Close releases d's Pebble iterators.
 func (d *Delta) Close() { d.w.close() }

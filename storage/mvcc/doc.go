@@ -32,10 +32,10 @@
 // engine's version suffix is shown here as @main.sub (storage/engine/key.go).
 //
 //	table     key                         value
-//	'k' data  user key @main.sub          create, version, lease, value; empty for a tombstone
+//	'k' data  user key @main.sub          create revision, version, lease ID, value; empty for a tombstone
 //	'r' revs  main (8 bytes), sub (4)     user key
 //	'l' lease lease id (8)                granted TTL, remaining TTL
-//	'j' join  lease id (8), group (2)     empty; the group may attach keys to the lease
+//	'j' join  lease id (8), group (2)     empty; the group is allowed to attach keys to the lease
 //	'a' attach lease id (8), user key     empty; the key is attached to the lease
 //	'c' member member id (8)              see storage/member; empty if it was removed
 //	'm' meta  name                        see meta.go
@@ -52,7 +52,7 @@
 //  1. A Pebble batch holds whole raft entries together with the applied index, so a crash leaves the state
 //     at some applied index. The exception is a very large entry, which takes several batches, and is applied again
 //     after a crash (long_entry.go). The store's revision advances only with the last batch, so a read at a revision
-//     never sees part of an entry. Reads that take no revision, such as LeaseKeys, can.
+//     never sees part of an entry. LeaseKeys and other reads without a revision may see a partial entry.
 //  2. An 'r' row and its 'k' row are written and deleted together. The rows for a bulk delete are
 //     written later; until then readers derive them from the 'b' row (bulk.go).
 //  3. Among a key's versions with main <= Compacted, only the newest can be read. The store starts to

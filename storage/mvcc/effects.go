@@ -61,13 +61,14 @@ func (e *Effects) bytes(b []byte) {
 	e.buf = append(e.buf, b...)
 }
 
-// Revision sets the main revision of the following puts and deletes.
+// Revision sets the main revision for subsequent calls to Put and Delete.
 func (e *Effects) Revision(main int64) {
 	e.kind(effectRevision)
 	e.num(main)
 }
 
-// Put writes key. leaseBefore is the lease of the key's previous version, or 0 if there is none.
+// Put adds an effect that writes a key. leaseBefore is the key's previous lease, or 0 if the key is new or had no
+// lease.
 func (e *Effects) Put(sub int64, key []byte, h Head, leaseBefore int64, value []byte) {
 	e.kind(effectPut)
 	e.num(sub)
@@ -144,7 +145,7 @@ func (e *Effects) LeaseLeave(id int64, g GroupID) {
 }
 
 // effectFields describes how each kind of effect is encoded, with one letter per field: n is a number, and b is a byte
-// string. For effectRecords it describes only the header, which a variable number of rows follows.
+// string. In effectRecords, these fields are followed by a variable number of rows.
 var effectFields = [...]string{
 	effectRevision: "n", effectPut: "nbnnnnb", effectDelete: "nbn", effectGrant: "nn", effectRevoke: "n", effectCheckpoint: "nn",
 	effectCompact: "n", effectJoin: "nn", effectLeave: "nn", effectRecords: "bnn", effectBulk: "nnnnbb", effectTime: "n",
@@ -180,7 +181,7 @@ func RevisionsOf(effects []byte) (revisions []int64, _ error) {
 
 var errShortEffect = errors.New("mvcc: an encoded change is truncated")
 
-// effectReader decodes effects. Byte strings alias the input.
+// effectReader decodes effects. The byte slices that it returns point into buf.
 type effectReader struct {
 	buf []byte
 	err error

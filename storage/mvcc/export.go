@@ -48,8 +48,8 @@ func (c *chunkSums) next(chunk []byte) uint32 {
 	return c.sum
 }
 
-// Export reads all rows of a group from one view. It holds one chunk in memory, and pins the view's
-// files until it is closed. It is not safe for concurrent use.
+// Export reads all rows of a group as of one instant, a chunk at a time. An open Export keeps Pebble from deleting old
+// files, so it must be closed. It is not safe for concurrent use.
 type Export struct {
 	it       *engine.Iterator
 	maxBytes int
@@ -106,7 +106,7 @@ func (e *Export) get(key []byte) ([]byte, error) {
 // Applied returns the applied log position of the exported state.
 func (e *Export) Applied() Applied { return e.applied }
 
-// ConfState returns raft's configuration in the view, nil if there is none.
+// ConfState returns the raft configuration of the exported state, or nil if there is none.
 func (e *Export) ConfState() []byte { return e.conf }
 
 // Next returns the next chunk of rows, which is valid until the next call. After the last chunk it returns io.EOF.
@@ -150,7 +150,7 @@ func (e *Export) Next() ([]byte, error) {
 	return e.buf, nil
 }
 
-// Close releases the view.
+// Close releases the export's Pebble iterator.
 func (e *Export) Close() error {
 	if err := e.it.Close(); err != nil {
 		return fmt.Errorf("mvcc: cannot close the iterator of an export: %w", err)

@@ -23,8 +23,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV is like Store.HashKV, but computes one checksum over several stores. It uses one compacted revision for all of
-// them, and returns it as maxCompacted. This is the maximum of minCompacted and the stores' compacted revisions.
+// HashKV computes etcd's HashKV checksum over several stores. It also returns the compacted revision that it used: the
+// highest among the stores, but at least minCompacted.
 //
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
@@ -40,8 +40,8 @@ func HashKV(
 	if maxCompacted = compactedIn(stores, minCompacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// Choose the same versions as etcd. A version written at or before the last compaction is hashed only if a read at
-	// liveRev would return it. Normally liveRev is rev. But if no key exists at rev, etcd uses the compacted revision.
+	// As in etcd, a version from before the compaction is hashed only if it is current at rev. If no key exists at rev,
+	// etcd tests against the compacted revision instead.
 	liveRev := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err
@@ -61,7 +61,7 @@ func compactedIn(stores []*Store, compacted int64) int64 {
 	return compacted
 }
 
-// anyLive reports whether any key exists at rev. The order of the stores does not matter.
+// anyLive reports whether any key exists at rev.
 func anyLive(ctx context.Context, stores []*Store, rev int64) (bool, error) {
 	segments := make([]Segment, len(stores))
 	for i, s := range stores {
@@ -92,8 +92,8 @@ type hasher struct {
 // way.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll adds the changes from w to the hash. Changes after the compacted revision are always included. An older change
-// is included only if it wrote the value that its key has at revision liveRev.
+// addAll hashes the versions in w. Up to the compacted revision, it includes only the versions that are current at
+// liveRev. After the compacted revision, it includes all versions.
 func (h *hasher) addAll(w *walk, compacted, liveRev int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

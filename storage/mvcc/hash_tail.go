@@ -4,9 +4,8 @@ import "context"
 
 // HashTail is a saved checksum of the changes between the last two compactions.
 //
-// As in etcd, a client may ask for HashKV at the compacted revision. The answer covers these changes, but [Store.Scrub]
-// deletes many of them. So their checksum is computed before the scrub, and later combined with the checksum of the
-// older versions.
+// A client may ask for HashKV at the compacted revision. As in etcd, the answer must be the same as just before that
+// compaction. So the changes are hashed in advance, before [Store.Scrub] deletes them.
 type HashTail struct {
 	// From is the revision of the previous compaction. The checksum covers the changes after it.
 	From int64
@@ -16,13 +15,13 @@ type HashTail struct {
 	sum uint32
 	// size is the number of bytes that went into the checksum.
 	size int64
-	// isFullHash is set if sum also covers the versions up to revision From, and so is the complete result of HashKV.
+	// isFullHash marks a special case: the checksum starts at revision 0, and so is the complete result of HashKV.
 	isFullHash bool
 }
 
 // NewHashTail hashes the changes between the previous compaction and a new compaction at the given revision. Call it
-// before [Store.Scrub] deletes any of these changes. It returns nil if they are already deleted, or if the scrub has
-// got further in some stores than in others.
+// before [Store.Scrub] deletes these changes. It returns nil if they are already deleted, or if the stores disagree on
+// the previous compaction.
 //
 // REQUIRES: all changes up to the given revision are applied, and Scrub is not running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
@@ -36,8 +35,8 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	}
 	var h hasher
 	first := t.From + 1
-	// etcd has a special case if all keys are deleted: its hash then includes the versions that were current at the
-	// previous compaction. The scrub is about to delete these versions, so compute the whole hash now.
+	// If all keys are deleted, etcd's hash includes the versions that were current at the previous compaction. The
+	// scrub is about to delete these versions, so start hashing at revision 0 to include them.
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}
@@ -55,7 +54,7 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	return t, err
 }
 
-// areScrubbed reports whether [Store.Scrubbed] is exactly rev for every store.
+// areScrubbed reports whether the scrub has reached exactly revision rev in every store.
 func areScrubbed(stores []*Store, rev int64) bool {
 	for _, s := range stores {
 		s.scrubMu.Lock()
@@ -68,8 +67,8 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the result that [HashKV] had for revision t.To just before that revision was compacted. The
-// compactedRev callback must return the current compacted revision.
+// HashKV returns the checksum of the stores at revision t.To, as it was just before that revision was compacted. The
+// callback must return the current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {
 	if t.isFullHash {
 		return t.sum, nil

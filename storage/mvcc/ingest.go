@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// ingestPrefix is the name prefix of the temporary directory of an Ingest.
+// ingestPrefix begins the name of each temporary directory that holds an incoming raft snapshot.
 const ingestPrefix = "ingest-"
 
 // maxTableBytes is the approximate maximum size of a table that an Ingest writes.
@@ -47,7 +47,7 @@ type Ingest struct {
 	// bulk holds the pending bulk deletes in the received snapshot.
 	bulk bulkDeletes
 
-	wroteRestored bool // the row with the snapshot's index and term is written
+	wroteRestored bool // writeRestored has saved the snapshot's index and term
 	complete      bool // the last chunk has arrived
 	finished      bool // the new sstables are durable
 
@@ -167,7 +167,7 @@ func (in *Ingest) addRow(key, value []byte) error {
 	return in.write(key, value)
 }
 
-// note saves the value of a row if the ingest needs it later.
+// note inspects a received row, and remembers metadata such as the applied index.
 func (in *Ingest) note(key, value []byte) (err error) {
 	switch {
 	case key[2] == tableBulk:
@@ -197,7 +197,7 @@ func (in *Ingest) note(key, value []byte) (err error) {
 	return nil
 }
 
-// writeRestored writes the metaRestored row. Call it before writing any row that sorts later.
+// writeRestored writes a row with the snapshot's index and term. Call it before writing any row that sorts later.
 func (in *Ingest) writeRestored() error {
 	if in.applied.Index == 0 {
 		return errors.New("the snapshot has no applied index")
@@ -308,8 +308,8 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	// Write back the closed revision, which Replace has erased. It remains valid, because the snapshot contains all
 	// changes of the old state.
 	//
-	// After a crash, the stored closed revision must not be ahead of the stored data. That holds without a sync: the
-	// snapshot is already durable, and Pebble flushes all other writes in order.
+	// The closed revision must not reach the disk before the changes that it covers. Those changes were written
+	// earlier, and Pebble persists writes in order, so no sync is needed.
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
 			return fmt.Errorf("mvcc: cannot save the closed revision after applying the snapshot: %w", err)

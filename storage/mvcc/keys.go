@@ -96,7 +96,7 @@ func (g GroupID) dataSeek(dst, key []byte, main int64) []byte {
 	return g.dataKey(dst, key, Revision{main, maxSub + 1})
 }
 
-// dataBounds returns the engine's bounds for the versions of a span's keys.
+// dataBounds returns the range of Pebble keys that holds all versions in s.
 func (g GroupID) dataBounds(s Span) (lower, upper []byte) {
 	lower = g.dataPrefix(nil, s.Key)
 	if s.End == nil {

@@ -80,7 +80,7 @@ func (s *Store) AllLeases() (all []Lease, err error) {
 	return all, err
 }
 
-// Joins calls fn for each lease and group that [Effects.LeaseJoin] has recorded.
+// Joins calls fn(id, g) for each lease and each group that is allowed to attach keys to that lease.
 func (s *Store) Joins(fn func(id int64, g GroupID)) error {
 	lower, upper := s.group.bounds(tableJoin)
 	return s.each(lower, upper, func(key, _ []byte) error {

@@ -9,18 +9,19 @@ import "errors"
 //  1. Reads at a revision do not see the new rows, because the store's revision has not advanced yet. LeaseKeys and
 //     the evaluation of writes do see them. That is correct for evaluation, which must see all earlier writes.
 //  2. A crash is harmless, because the entry is applied again and writes the same rows.
-//  3. A marker row, metaUnfinished, tells [Store.Verify] that the new rows are not damage.
-//  4. The rest of the entry may revoke a lease, and must then find the lease's keys in the lease index. So the
-//     background cleanup of that index must keep these keys (see attachedAgain).
+//  3. A marker row, metaUnfinished, tells [Store.Verify] not to report the new rows as corruption.
+//  4. The rest of the entry may revoke a lease, and must then find the lease's keys in the lease index. The new rows
+//     can make these index rows look stale, but [Store.WriteTombstones] must keep them (see attachedAgain).
 
 // defaultLongBytes is the default for SetLongBytes. If an entry's effects are larger, they are written in batches
 // of about this size.
 const defaultLongBytes = 16 << 20
 
-// SetLongBytes sets the size above which an entry is written in several batches. Call it before the store is used.
+// SetLongBytes sets the size above which a log entry is applied in several Pebble batches. Call it before the store is
+// used.
 func (s *Store) SetLongBytes(n int) { s.longBytes = n }
 
-// IsLong reports whether an entry with effects of this size needs its own [Batch].
+// IsLong reports whether a log entry of this size is too large to be applied together with other entries.
 func (s *Store) IsLong(bytes int) bool { return bytes > s.longBytes }
 
 // IsPartlyApplied reports whether an entry that takes several batches (see [Store.IsLong]) has been written only in

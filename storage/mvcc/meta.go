@@ -52,8 +52,7 @@ func (g GroupID) appendMetaKey(dst []byte, name string) []byte {
 	return engine.AppendPrefix(append(g.table(dst, tableMeta), name...))
 }
 
-// appliedLen is the length of a metaApplied row: the fields of Applied in their
-// order, 8 bytes each.
+// appliedLen is the length of an encoded [Applied]: seven fields of 8 bytes each.
 const appliedLen = 7 * 8
 
 func (a Applied) encode() []byte { return a.append(make([]byte, 0, appliedLen)) }
@@ -76,7 +75,7 @@ func decodeApplied(b []byte) (Applied, error) {
 	}, nil
 }
 
-// readMeta returns a copy of a row of the 'm' table, or nil if the row does not exist.
+// readMeta returns a copy of the named metadata row, or nil if the row does not exist.
 func (s *Store) readMeta(name string) ([]byte, error) {
 	v, closer, err := s.db.Get(s.group.metaKey(name))
 	if errors.Is(err, engine.ErrNotFound) {

@@ -63,8 +63,8 @@ func (s *Store) Records(table string) (version int64, rows map[string][]byte, er
 	return version, rows, err
 }
 
-// Records appends a change to a table of records. The change consists of the given writes, in order, and the table's
-// new version number.
+// Records adds an effect that changes a table of records. The effect applies the writes in order, and sets the table's
+// version number.
 func (e *Effects) Records(table string, version int64, writes []RecordWrite) {
 	e.kind(effectRecords)
 	e.bytes([]byte(table))

@@ -8,7 +8,7 @@ import (
 // Revision identifies a change. Main counts transactions, and Sub counts the changes within a transaction.
 type Revision struct{ Main, Sub int64 }
 
-// Compare returns -1, 0 or +1 as r is before, equal to or after other.
+// Compare returns -1 if r < other, 0 if r == other, and +1 if r > other.
 func (r Revision) Compare(other Revision) int {
 	return cmp.Or(cmp.Compare(r.Main, other.Main), cmp.Compare(r.Sub, other.Sub))
 }

@@ -50,7 +50,7 @@ func WithoutValue(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 // Scanner is a Cursor over stored rows. Later writes and scrubs do not affect it.
 type Scanner struct {
 	openSegment
-	// rest is the list of [Segment] values that remain to be scanned after the current one.
+	// rest holds the key ranges to scan after the current one.
 	rest []openSegment
 	ctx  context.Context
 	main int64
@@ -97,8 +97,9 @@ func (s *Store) scan(ctx context.Context, span Span, rev int64) (*Scanner, error
 	return &Scanner{openSegment: open, ctx: ctx, main: rev}, nil
 }
 
-// ScanSegments opens a Scanner over several segments.
-// REQUIRES: the segments are disjoint and in key order.
+// ScanSegments opens one Scanner over several key ranges, which may be in different stores.
+//
+// REQUIRES: the ranges are disjoint and sorted.
 func ScanSegments(ctx context.Context, segments []Segment, rev int64) (*Scanner, error) {
 	sc := &Scanner{ctx: ctx, main: rev, rest: make([]openSegment, 0, len(segments))}
 	for _, seg := range segments {
@@ -172,7 +173,7 @@ func (sc *Scanner) nextInSegment() bool {
 	return false
 }
 
-// nextSegment moves to the next segment, or ends the scan if none is left.
+// nextSegment moves to the next key range, or ends the scan if none is left.
 func (sc *Scanner) nextSegment() {
 	if len(sc.rest) == 0 {
 		sc.done = true
@@ -185,8 +186,8 @@ func (sc *Scanner) nextSegment() {
 	sc.started = false
 }
 
-// settle advances the iterator to a version at or below the scan's revision. live reports whether that version's key
-// exists at the scan's revision. ok is false if the iterator fails or is exhausted.
+// settle advances the iterator to a version at or below the scan's revision, and reports whether the key exists at that
+// revision. ok is false if the iterator fails or is exhausted.
 func (sc *Scanner) settle() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())
@@ -220,7 +221,7 @@ func (sc *Scanner) lease() (int64, error) {
 	return h.Lease, err
 }
 
-// Head returns the current version without its value.
+// Head returns the metadata of the version at the scanner's position.
 func (sc *Scanner) Head() (Head, error) {
 	h, _, err := sc.record()
 	return h, err

@@ -29,9 +29,8 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // could miss versions.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom returns the lowest revision that can be read without missing versions that [Store.Scrub] has deleted.
-// Scrub raises this value before it deletes anything. So call CompleteFrom after a read: the read was complete if its
-// revision is at least the result.
+// CompleteFrom returns the oldest revision whose data [Store.Scrub] has left intact. Scrub raises this value before it
+// deletes anything. So call CompleteFrom after a read: the read was complete if its revision is at least the result.
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
 // Scrub deletes the versions that compactions have freed. It works through the changes in revision order, and does not
@@ -67,7 +66,7 @@ func (s *Store) scrubLimit(to int64) int64 {
 // because the lookups of neighbouring keys share Pebble blocks.
 const roundSteps = 32
 
-// scrubSome runs one round of Scrub.
+// scrubSome deletes the compacted versions in the next range of revisions.
 func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool, err error) {
 	s.scrubMu.Lock()
 	locked := true
@@ -110,27 +109,26 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 
 // scrubRound deletes the compacted versions in one range of revisions, in several steps.
 //
-// Each step records the revision that it has reached. After a restart, the store accepts reads and watches at that
-// revision. So the step must keep everything that they need, including that revision's tombstones (doc.go, invariant
-// 4).
+// Each step saves the revision that it has reached. A restarted store initially uses that revision as its compacted
+// revision, so a watch may start there. The step must therefore keep that revision's tombstones (doc.go, invariant 4).
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
 	keeper Keeper
-	// The round scrubs the revisions in (from, to]. It starts where the previous round or compaction ended.
+	// The round scrubs the revisions in (from, to].
 	from, to int64
 	// keptUpTo is the revision to report to the keeper at the end of the round. By then the keeper has received all
 	// compacted versions up to this revision.
 	keptUpTo int64
 	// changes holds the puts and deletes that remain to be processed, in revision order.
 	changes []scrubChange
-	// tooLong is set if a single revision has too many changes for one scrubRound. scrubLong handles that revision.
+	// tooLong is set if a single revision has too many changes to scrub at once.
 	tooLong bool
 	// last is the revision up to which all compacted versions are deleted.
 	last int64
-	// looked counts the examined changes.
+	// looked is the number of changes examined so far.
 	looked int
-	// keptBytes is the total size of the versions passed to keeper. maxBytes is its limit.
+	// keptBytes is the total size of the versions copied to the history. It is limited to maxBytes.
 	keptBytes, maxBytes int64
 	// tombstones holds the tombstones of the most recently scrubbed revision. A watch that starts at that revision
 	// needs them, so they are deleted only when the scrub moves on.
@@ -155,7 +153,7 @@ type scrubChange struct {
 func (r *scrubRound) prepare(limit int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
-		// Include r.from, the previous round's last revision. Its tombstones have not been deleted yet.
+		// Include revision r.from, because the previous round left that revision's tombstones in place.
 		LowerBound: s.group.revsKey(nil, Revision{Main: r.from}),
 		UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1}),
 	})
@@ -176,7 +174,8 @@ func (r *scrubRound) prepare(limit int) (err error) {
 // errTooMuch means that one round of [Store.Scrub] would copy more than [Keeper.MaxRoundBytes] to the history.
 var errTooMuch = errors.New("mvcc: the batch of compacted versions is too large to copy to the history")
 
-// withinKeeperLimit calls fn with a limit on the number of changes, and retries with a lower limit on errTooMuch.
+// withinKeeperLimit calls fn with the maximum number of changes to process. If fn returns errTooMuch, it is called
+// again with a lower number.
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)
@@ -230,8 +229,8 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list reads whole revisions from the revision index into r.changes. It stops before a revision that is too large for a
-// round.
+// list fills r.changes from the revision index. It never splits a revision, so it stops early if the next revision has
+// too many changes.
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -261,7 +260,7 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 // looksPerYield is the number of lookups after which findReplaced lets other goroutines run.
 const looksPerYield = 16
 
-// findReplaced looks up the version that each change replaced, and offers it to the [Keeper].
+// findReplaced looks up the version that each change replaced, and passes that version to the history.
 func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) error {
 	byKey := make([]*scrubChange, len(changes))
 	for i := range changes {
@@ -289,7 +288,7 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				if err := data.Error(); err != nil {
 					return fmt.Errorf("mvcc: cannot look up the compacted versions to remove: %w", err)
 				}
-				// The row is missing. Skip the change: a read of its revision will report the damage.
+				// The revision index lists a version that does not exist. Skip it, and let reads report the corruption.
 				continue
 			}
 		}
@@ -344,7 +343,7 @@ func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freed
 	return nil
 }
 
-// scrubStep is one write batch in which [Store.Scrub] deletes compacted versions.
+// scrubStep holds one batch of deletions for [Store.Scrub], with its counters.
 type scrubStep struct {
 	batch *engine.Batch
 	// rows counts the rows that were examined or deleted.
@@ -362,8 +361,8 @@ func (r *scrubRound) step(stepRows int) error {
 	to, at := r.to, int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
-		// End the batch when it is full. Progress is saved as a revision number, so end it only between two revisions,
-		// and only after it has completed at least one new revision.
+		// End the batch when it is full. Progress is saved as a revision number, so a batch must end between two
+		// revisions, and must complete at least one new revision.
 		if step.rows >= stepRows && c.rev.Main != at && c.rev.Main-1 > r.last {
 			to = c.rev.Main - 1
 			break
