@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
 
-// conn is an accepted connection. gRPC keeps using it after the handshake.
+// conn is an accepted client connection.
 type conn struct {
 	// Wrapper holds the raw connection, or a TLS connection on top of it.
 	//

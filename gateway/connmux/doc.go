@@ -7,9 +7,9 @@
 // (credentials.TransportCredentials). It does the TLS handshake, if any, and looks at the first bytes. As a rule, it
 // returns HTTP/2 connections to the gRPC server, and passes all others to the HTTP server.
 //
-// There is one exception, for clients such as curl and proxies that offer both HTTP/2 and HTTP/1.1. They get HTTP/2,
-// and may send both gRPC calls and plain HTTP requests over it. gateway/transport serves both kinds, but grpc-go
-// cannot. So with grpc-go, these connections go to the HTTP server, which forwards the gRPC calls, as in etcd.
+// Some clients, such as proxies, offer both HTTP/2 and HTTP/1.1 in the TLS handshake (ALPN). They get HTTP/2, and may
+// mix gRPC calls with plain HTTP requests. Our own transport serves both kinds, but grpc-go cannot. So with grpc-go,
+// these connections go to the HTTP server, which forwards the gRPC calls, as in etcd.
 //
 // # Invariants
 //

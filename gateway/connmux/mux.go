@@ -43,8 +43,8 @@ type Config struct {
 	Clock  clock.Clock
 }
 
-// A Mux passes each connection to the gRPC server or to the HTTP server. It implements gRPC's
-// TransportCredentials.
+// A Mux passes each connection to the gRPC server or to the HTTP server. To intercept new connections, it acts as the
+// gRPC server's TransportCredentials.
 type Mux struct {
 	tls      *tls.Config
 	http     chan net.Conn
@@ -159,7 +159,8 @@ func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	}
 }
 
-// ConnState releases the slots of closed HTTP/2 connections. It must be the HTTP server's ConnState hook.
+// ConnState stops counting an HTTP/2 connection toward the connection limit once it closes. Install this method as the
+// HTTP server's ConnState hook.
 func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	if state != http.StateClosed {
 		return
@@ -172,7 +173,7 @@ func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 // handshakeFailed logs the cause of a failed TLS handshake, because the client is told little about the cause.
 func (m *Mux) handshakeFailed(c net.Conn, err error) {
 	if errors.Is(err, io.EOF) {
-		return // The client has disconnected, as port probes do.
+		return // The client hung up. It was probably only probing the port.
 	}
 	if skipped, ok := m.failed.Allow(m.clock.Now()); ok {
 		m.log.Warn("a client's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),

@@ -20,8 +20,8 @@ func ServerTLS(base *tls.Config) *tls.Config {
 	http1, http2 := with(base, "http/1.1"), with(base, "h2")
 	outer := base.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		// Prefer HTTP/1.1 by default, but prefer HTTP/2 on connections that a Mux has accepted. Those connections have
-		// a *conn in their context.
+		// If the client offers both protocols, choose HTTP/2 on a Mux's connections, because they may carry gRPC.
+		// Choose HTTP/1.1 on other connections.
 		wantsHTTP1 := slices.Contains(hello.SupportedProtos, "http/1.1")
 		if c, ok := hello.Context().Value(connKey{}).(*conn); ok && slices.Contains(hello.SupportedProtos, "h2") {
 			c.offersBoth, wantsHTTP1 = wantsHTTP1, false

@@ -22,16 +22,16 @@ import (
 )
 
 const (
-	// maxRows limits the number of changes on a page. maxDescribeTime limits the time spent describing them.
+	// maxRows limits the rows on a page. maxDescribeTime limits the time spent building the rows.
 	maxRows         = 500
 	maxDescribeTime = 150 * time.Millisecond
-	// maxPairs and maxPairBytes limit the number and total size of the changes collected for one page.
+	// maxPairs and maxPairBytes limit the memory for building a page. A pair is the old and new version of a key.
 	maxPairs     = 2000
 	maxPairBytes = 4 << 20
 	// maxChangesRead and maxVersionsRead limit how much is read for one page.
 	maxChangesRead  = 10_000
 	maxVersionsRead = 10_000
-	// firstRevisions is the number of revisions in the first batch of readByRevision.
+	// readByRevision reads in batches of growing size. firstRevisions is the initial size, in revisions.
 	firstRevisions = 64
 )
 
@@ -159,11 +159,11 @@ type pair struct{ before, after *historypb.Version }
 
 func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value) }
 
-// pairs collects the newest changes. It can grow to twice maxPairs or maxPairBytes before it is trimmed.
+// pairs collects changes. When it grows too large, it discards the oldest.
 type pairs struct {
 	all   []pair
 	bytes int
-	// dropped is the revision of the newest change that sortAndTrim has dropped, or 0 if it has dropped none.
+	// dropped is the revision of the newest discarded change, or 0 if there is none.
 	dropped int64
 }
 
@@ -174,7 +174,7 @@ func (p *pairs) add(one pair) {
 	}
 }
 
-// sortAndTrim sorts the pairs, newest first, and drops those that exceed the limits.
+// sortAndTrim sorts the changes, newest first. It discards the oldest to stay within maxPairs and maxPairBytes.
 func (p *pairs) sortAndTrim() {
 	slices.SortStableFunc(p.all, func(a, b pair) int { return cmp.Compare(b.after.Revision, a.after.Revision) })
 	p.bytes = 0

@@ -144,7 +144,7 @@ var routes = []routeSpec{
 	{path: "icon.svg"},
 }
 
-// Routes returns all paths below Path. Tests use it to check the permissions of every route.
+// Routes returns the console's relative URL paths. Tests use it to check the permissions of every route.
 func Routes() (all []string) {
 	for _, r := range routes {
 		all = append(all, r.path)
@@ -207,8 +207,8 @@ func isForeign(r *http.Request) bool {
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
 		return true
 	}
-	// Also check the Origin header. An old browser may send neither header, and its request is then allowed. This is
-	// safe, because the browser's same-origin policy keeps other sites from reading the response.
+	// An old browser may send neither Sec-Fetch-Site nor Origin. Allowing such a request is safe, because the
+	// same-origin policy keeps other sites from reading the response.
 	return httpaccess.HasForeignOrigin(r)
 }
 
@@ -311,7 +311,7 @@ func (p *problem) capture(err error) error {
 
 func (p *problem) status() int { return cmp.Or(p.code, http.StatusOK) }
 
-// age formats the time that has passed since ms, in the style of kubectl. ms is a Unix time in milliseconds.
+// age formats a Unix time in milliseconds as an age, such as "5m", like kubectl.
 func (c *console) age(ms int64) string {
 	return duration.HumanDuration(max(0, c.Clock.Now().Sub(time.UnixMilli(ms))))
 }

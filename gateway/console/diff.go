@@ -148,7 +148,7 @@ func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructure
 	return nil, text, isSecret
 }
 
-// compare fills p.Lines with the lines that differ between a and b, and with their context.
+// compare fills p.Lines with a diff of a and b, including context lines.
 func (p *diffPage) compare(a, b []string) {
 	first := 0
 	for first < min(len(a), len(b)) && a[first] == b[first] {

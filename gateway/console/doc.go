@@ -29,11 +29,11 @@
 //  2. If the store has no users and requires no certificates, only local requests are served. Their Host
 //     header must be an IP address or localhost, because any other name may be a DNS rebinding attack.
 //  3. Pages change nothing. Other sites can neither read them nor show them in a frame.
-//  4. Values of Secrets are hidden until the user asks for them.
+//  4. Values of Secrets are hidden until explicitly requested.
 //  5. Keys and values are always escaped, so a browser never interprets them as HTML.
 //
 // # Large stores
 //
 // A page limits its reads by key count or by time, and shows a note if it stops early. The only exception is
-// counting the stored resources, which has no limit and runs in the background.
+// counting the objects of each resource, which has no limit and runs in the background.
 package console

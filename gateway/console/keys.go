@@ -42,8 +42,7 @@ type keysPage struct {
 	More    string // the name of the last entry if another page follows, or else empty
 	After   string
 	Then    pageMoment
-	// Filters holds the initial values of the page's search form: the resource kind and the namespace that
-	// appear in Prefix.
+	// Filters prefills the search form with the resource and namespace being browsed.
 	Filters search.Query
 	// Total holds the sums over all entries.
 	Total entry
@@ -152,11 +151,11 @@ type lister struct {
 	// end is the range end, as in a Range request.
 	end []byte
 	all []entry
-	// more is empty on the last page. On any other page, it holds the name of the page's last entry.
+	// more is the name of this page's last entry. It is set only if another page follows.
 	more string
 }
 
-// add adds the entry for the next key. It returns false if the page is full.
+// add appends the given key, or the subfolder that contains it, to the page. It returns false if the page is full.
 func (l *lister) add(key []byte) bool {
 	if len(l.all) == pageLength {
 		l.more, l.nextKey = l.all[pageLength-1].Name, nil
@@ -180,11 +179,11 @@ func (l *lister) add(key []byte) bool {
 const (
 	// countTime limits the time that a page spends counting the keys in its folders.
 	countTime = 500 * time.Millisecond
-	// fewKeys is how often the time limit is checked while counting: once per this many keys.
+	// fewKeys is the number of keys counted between two checks of the time limit.
 	fewKeys = 250
 )
 
-// listCurrent lists the current keys and folders. It does not read the values inside folders.
+// listCurrent lists the current keys under l.prefix, like a directory. Keys in subfolders are only counted.
 func (c *console) listCurrent(ctx context.Context, l *lister) error {
 	began := c.Clock.Now()
 	var kv mvccpb.KeyValue
@@ -222,8 +221,8 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// maxSkipped limits the keys that a listing reads and discards inside a subfolder, of which it needs only the name.
-// After this many keys, the listing jumps past the subfolder with a new read.
+// A listing shows a subfolder's name but skips the keys inside. maxSkipped is how many keys are skipped one by one
+// before the listing seeks to the end of the subfolder.
 const maxSkipped = 20
 
 // listAt lists the keys that existed at the past time or revision t.

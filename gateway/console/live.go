@@ -65,7 +65,7 @@ type change struct {
 	Kind     string `json:"kind"`
 	Key      string `json:"key"`
 	Bytes    int64  `json:"bytes"`
-	// Millis is the approximate time of the change, or 0 if it is unknown.
+	// Millis is the approximate time of the change in Unix milliseconds, or 0 if unknown.
 	Millis int64 `json:"millis"`
 }
 
@@ -75,7 +75,7 @@ type changes struct {
 	Next int64 `json:"next"`
 	// Missed is set if the requested revisions are compacted.
 	Missed bool `json:"missed,omitempty"`
-	// Cut is set if the response is full and holds only some of its last revision's changes.
+	// Cut is set if the response reached its size limit in the middle of a revision.
 	Cut bool `json:"cut,omitempty"`
 	// OlderFrom and OlderTo give a range of older revisions whose changes did not fit on the page when it was first
 	// loaded. They are 0 if there is no such range.

@@ -44,8 +44,9 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 	})
 }
 
-// momentOf parses a time or a revision. It returns the zero Moment for "now". NB: for the start of a period, use
-// parseStart.
+// momentOf parses a time or a revision. It returns the zero Moment for "now".
+//
+// NB: do not use it for the start of a period, where the zero Moment means the beginning of the history.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -66,8 +67,7 @@ func (c *console) parseStart(text string) (member.Moment, error) {
 type pageMoment struct {
 	// At is the moment as it appears in links. It is empty if the page shows the present.
 	At string
-	// Revision is the revision that the page shows. Millis is the time that the user entered, if any, in Unix
-	// milliseconds.
+	// Revision is the revision that the page shows. Millis is the requested time, if any, in Unix milliseconds.
 	Revision, Millis int64
 	// Lacks is set if the moment is older than the history. The Since field tells where the history begins.
 	Lacks bool
@@ -99,8 +99,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // pin sets t to the revision h.From, so that the page's later reads use that revision too.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// t.Lacks means that the requested time is before the start of the history. Once set, it must stay set. The page's
-	// later reads ask for the pinned revision instead of the time, so they cannot detect the problem.
+	// Note whether the requested moment is older than the history. A page can call pin several times, and later calls
+	// must not erase this warning.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}

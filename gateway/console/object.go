@@ -28,10 +28,10 @@ type objectPage struct {
 	Kind, Text, ManagedFields string
 	// Note explains why the value is unreadable or only partly readable.
 	Note string
-	// IsSecret is set if the value is a secret. Covered is set if, in addition, the page hides the value.
+	// Covered is set if the page hides the value. IsSecret is set if the value is a secret.
 	Covered, IsSecret bool
 	Cut               bool
-	// Millis and Born are when the key was last written and created, in Unix milliseconds, or 0 if unknown.
+	// Millis is the time of the last write. Born is the creation time. Both are Unix milliseconds, or 0 if unknown.
 	Millis, Born int64
 	// BringBack is the command that restores this version.
 	BringBack string

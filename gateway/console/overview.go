@@ -26,7 +26,7 @@ func (c *console) jsonHandler(getData func(*console, *http.Request) (any, error)
 		w.Header().Set("Content-Type", "application/json")
 		// The browser script uses this header to show or hide the warning that the page's data may be stale.
 		w.Header().Set("Pebbledash-Stale", strconv.FormatBool(c.Source.IsCutOff()))
-		_ = json.NewEncoder(w).Encode(data) // The client may have disconnected.
+		_ = json.NewEncoder(w).Encode(data) // Ignore the error: the client may have disconnected.
 	})
 }
 
@@ -168,7 +168,7 @@ func (c *console) loadOverview(r *http.Request, o *overview) error {
 	return c.measure(&o.Now)
 }
 
-// state is the data that the overview's script polls.
+// state holds the live data of the overview page. The browser fetches it periodically.
 type state struct {
 	Health   []finding             `json:"health"`
 	Revision int64                 `json:"revision"`
@@ -179,7 +179,7 @@ type state struct {
 	SyncSeconds float64 `json:"syncSeconds"`
 	Waiting     float64 `json:"waiting"` // number of waiting requests
 	Watches     float64 `json:"watches"`
-	// Members holds the cells of the members table, indexed by member ID and then by column.
+	// Members holds the cells of the HTML table of members, indexed by member ID and then by column.
 	Members map[string]map[string]cell `json:"members"`
 	Backup  string                     `json:"backup"`
 	// Levels holds the priority levels of requests, indexed by name.

@@ -12,11 +12,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Every read of keys must check the caller's permissions. So pages must read through the functions in this file,
-// Config.History or Config.Find. The one exception is loadPrevious, which reads an older version of a key that was
-// already checked.
+// Every read of keys must check the caller's permissions. So pages must use Config.History, Config.Find, or the
+// functions in this file. The exception is loadPrevious, because its key has already passed the check.
 
-// checkRange returns errForbidden unless the request's caller may read the keys from key to end.
+// checkRange returns errForbidden if the user lacks permission to read the given key range.
 func checkRange(ctx context.Context, key, end []byte) error {
 	if by, ok := ctx.Value(callerKey{}).(gateway.Caller); !ok || !by.MayRead(key, end) || by.RecheckRange(key, end) != nil {
 		return errForbidden

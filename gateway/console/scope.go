@@ -77,8 +77,8 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 		return scope{Prefix: of}, nil
 	}
 	resource, rest, hasSlash := strings.Cut(of, "/")
-	// First guess that the input is a namespace, such as "default". If it has a slash, guess that it is a key without
-	// the leading /registry/, because the History page displays keys that way.
+	// The input is ambiguous. Try it as a namespace ("default") or, if it has a slash, as a key relative to /registry/.
+	// If nothing matches, fall back to looking up a resource name.
 	guess, at := scope{Prefix: c.root(), Namespace: of}, search.ObjectRefOf(c.Prefix, []byte(c.root()+of))
 	if hasSlash {
 		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}
@@ -131,7 +131,7 @@ func (c *console) resourcePath(r *http.Request, name string) (string, error) {
 	return "", err
 }
 
-// scopeIn returns a scope within the resource at path. rest is "", "name", "namespace/" or "namespace/name".
+// scopeIn selects objects of one resource. The last argument has the form "", "name", "namespace/" or "namespace/name".
 func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 	s := scope{Prefix: c.root() + path + "/", Name: rest}
 	namespace, name, ok := strings.Cut(rest, "/")

@@ -16,17 +16,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// replacedSpan is the period that each resource's plot covers. The plot shows how many bytes were replaced or deleted.
+// replacedSpan is the period covered by the charts of overwritten and deleted data.
 const replacedSpan = 24 * time.Hour
 
 // resourceRow is the table row for one stored resource.
 type resourceRow struct {
 	v1alpha1.StoredResource
-	// Percent is this resource's share of the total of all resources. It refers to the table's sort column, such as the
-	// size.
+	// Percent is this row's share of a column's total. The column is the one by which the table is sorted.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
-	// Plot is an SVG path of the bytes replaced or deleted over time, or "" if there is no data.
+	// Plot is a line chart, as an SVG path. It shows how much data was overwritten or deleted. It may be empty.
 	Plot string
 	// Most is the largest value in the plot.
 	Most int64
@@ -190,7 +189,7 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	if p.Of != "" && len(p.Rows) == 0 {
 		return "", nil, errNoResource
 	}
-	// c.Shares checks no permissions, but p.Rows holds only resources that the caller may read.
+	// Ask only about the resources in p.Rows, which the user may read. c.Shares does not check permissions itself.
 	var names []string
 	for i := range p.Rows {
 		names = append(names, p.Rows[i].Name)

@@ -178,8 +178,8 @@ func octal(s string) string {
 	return string(format)
 }
 
-// commandFor returns a command line that runs the named subcommand on one key. It returns "" if the key lacks a leading
-// slash or ends with a slash, because the subcommand could misread such a key as a flag or a prefix.
+// commandFor returns a command line that runs the named subcommand on one key. It returns "" if the subcommand could
+// misread the key, for example "-a" as a flag, or "/a/" as a prefix.
 func (c *console) commandFor(key, name string, args ...string) string {
 	if !strings.HasPrefix(key, "/") || strings.HasSuffix(key, "/") {
 		return ""

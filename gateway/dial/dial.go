@@ -114,7 +114,7 @@ func first(
 		}
 		_ = conn.Close()
 		err = fmt.Errorf("%s: %w", endpoint, err)
-		// Some errors, such as a bad password, would recur at the next endpoint.
+		// Give up if the other endpoints would fail in the same way, for example on a bad password.
 		if !cannotServe(err) || ctx.Err() != nil {
 			return nil, learners, err
 		}

@@ -142,8 +142,8 @@ func (c *Checker) whyUnhealthy(r *http.Request) string {
 	return ""
 }
 
-// install registers /<kind>, which runs all checks except those named in ?exclude=. It also registers /<kind>/<name>
-// for each single check.
+// install registers an endpoint such as /readyz, which runs all the checks. Each check also gets its own endpoint, such
+// as /readyz/<name>.
 func (c *Checker) install(mux *pages.Mux, kind string, checks ...Check) {
 	serve := func(checks []Check) http.Handler {
 		return pages.GetOnly(func(w http.ResponseWriter, r *http.Request) { c.serveChecks(w, r, kind, checks) })

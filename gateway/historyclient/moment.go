@@ -89,7 +89,7 @@ func parseAgo(text string, now time.Time) (time.Time, bool) {
 	}
 }
 
-// zone matches a time zone after a time of day.
+// zone matches a trailing time zone, as in "14:30 UTC" or "14:30+02:00".
 var zone = regexp.MustCompile(`(:[0-9.]+) ?(Z|UTC|GMT|[+-][0-9]{2}:?[0-9]{2})$`)
 
 // parseClockTime parses a date or a time of day. If the text has no time zone, it uses now.Location().

@@ -131,7 +131,7 @@ func (p *Policy) refuseOrigin(w http.ResponseWriter, origin string) {
 	http.Error(w, "pebbledash: requests from this origin are not allowed; to allow them, add the origin to --cors", http.StatusForbidden)
 }
 
-// hostname returns the host of a request, without the port or the brackets of an IPv6 address.
+// hostname returns a request's bare host. For example, "[::1]:2379" becomes "::1".
 func hostname(r *http.Request) string {
 	host, _, err := net.SplitHostPort(r.Host)
 	if err != nil {

@@ -31,7 +31,7 @@ const (
 // jsonGrowth is the assumed maximum ratio of JSON size to protobuf size. Base64 needs 4/3, and the rest is a margin.
 const jsonGrowth = 2
 
-// errTooLargeJSON aborts a read when the message exceeds the server's size limit.
+// errTooLargeJSON means that a JSON request exceeds the server's size limit.
 var errTooLargeJSON = bodyError(status.Convert(rpctypes.ErrGRPCRequestTooLarge).Message())
 
 type bodyError string
@@ -51,12 +51,12 @@ type Config struct {
 	Logger       *slog.Logger
 }
 
-// A Handler serves the requests below Path.
+// A Handler serves the etcd API as JSON under /v3/.
 type Handler struct {
 	cfg      Config
 	lifetime context.Context //nolint:containedctx // It is the server's.
 
-	// The sync.Once guards the lazy initialization, which sets one of the next two fields.
+	// These fields are initialized on the first request.
 	once    sync.Once
 	handler http.Handler
 	err     error
@@ -68,7 +68,7 @@ func New(lifetime context.Context, cfg Config) *Handler {
 	return &Handler{cfg: cfg, lifetime: lifetime}
 }
 
-// ResolveAlias rewrites a request for /v3beta/ to use Path.
+// ResolveAlias rewrites the URL prefix /v3beta/ to /v3/.
 func ResolveAlias(r *http.Request) {
 	if rest, ok := strings.CutPrefix(r.URL.Path, alias); ok {
 		r.URL.Path = Path + rest

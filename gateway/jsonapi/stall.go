@@ -9,8 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// A long JSON response is written in pieces, each with a deadline. Otherwise a stalled client could keep it in memory,
-// outside the gRPC server's limits.
+// A long JSON response is written in chunks, each with a deadline, so that a stalled client cannot tie up memory.
 const (
 	pieceBytes          = 1 << 20
 	defaultStallTimeout = time.Minute

@@ -29,7 +29,8 @@ const (
 	webSocketGrace = time.Second
 )
 
-// webSockets wraps a handler so that it also serves WebSockets. A message must not be longer than maxBytes.
+// webSockets wraps a handler so that it also serves WebSockets. An incoming message larger than maxBytes closes the
+// connection.
 func (h *Handler) webSockets(maxBytes int64, next http.Handler) http.Handler {
 	upgrader := websocket.Upgrader{
 		ReadBufferSize:  webSocketBuffer,
@@ -75,7 +76,7 @@ func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next htt
 	go func() {
 		defer in.Close()
 		defer cancel()
-		// Read until the connection ends, even once the body is closed, in order to notice when the client leaves.
+		// Keep reading after the last request, to notice when the client disconnects.
 		for {
 			_, message, err := conn.ReadMessage()
 			if err != nil {
@@ -115,7 +116,7 @@ func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next htt
 type webSocketWriter struct {
 	conn   *websocket.Conn
 	header http.Header
-	// timeout is how long the client may take to read one MiB of a long message (Config.StallTimeout).
+	// timeout is how long the client may take to read each MiB of a message.
 	timeout time.Duration
 	// line buffers an incomplete line.
 	line []byte

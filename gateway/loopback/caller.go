@@ -22,16 +22,16 @@ const (
 	forwardedFor = "x-forwarded-for"
 )
 
-// forwardedKeys lists the gRPC metadata that OnBehalfOf copies from a client's call to the server's call to itself. It
-// must include every key that affects authentication, so that both calls run as the same user. users.JSONHeader is such
-// a key, because it turns off authentication by certificate.
+// forwardedKeys lists the gRPC metadata keys that [Loopback.OnBehalfOf] copies from the client's request. The list must
+// include every key that affects authentication, so that the loopback call runs as the same user. For example,
+// JSONHeader turns off authentication by certificate.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }
 
-// OnBehalfOf returns a context with which the server can call itself as the client of ctx. Such calls have that
-// client's token, certificate and address. Make the calls on the [Loopback.Trusted] connection, and call release
-// afterwards.
+// OnBehalfOf lets the server impersonate a client when calling its own API. Pass the context of the client's request.
+// The returned context carries the client's token, certificate and address. Use it on the [Loopback.Trusted]
+// connection, and call release afterwards.
 func (l *Loopback) OnBehalfOf(ctx context.Context) (outgoing context.Context, release func()) {
 	md := metadata.MD{}
 	for _, key := range forwardedKeys {

@@ -37,7 +37,7 @@ type Loopback struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// conns[true] is the trusted connection, and conns[false] is the untrusted one.
+	// conns caches the results of [Loopback.Trusted] (key true) and [Loopback.Untrusted] (key false).
 	conns  map[bool]*grpc.ClientConn
 	closed bool
 }
@@ -80,7 +80,7 @@ func (l *Loopback) dial(trusted bool) (*grpc.ClientConn, error) {
 	return cc, nil
 }
 
-// Shutdown makes later calls of Trusted and Untrusted fail. RPCs on existing connections continue.
+// Shutdown stops handing out connections. RPCs on existing connections continue.
 func (l *Loopback) Shutdown() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -116,7 +116,7 @@ type serverConn struct {
 	trusted bool
 }
 
-// authInfo identifies the peer of a call that arrived over a Loopback.
+// authInfo marks a gRPC call as having arrived over a Loopback.
 type authInfo struct {
 	credentials.CommonAuthInfo
 	trusted bool

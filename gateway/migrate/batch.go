@@ -24,18 +24,18 @@ const (
 	changeBytes = 64
 	// maxUnacked limits the number of batches that were sent but not yet acknowledged.
 	maxUnacked = 2
-	// lostTTL is the TTL, in seconds, for a lease that is gone from the source but appears in an old version of a key.
+	// lostTTL is the TTL, in seconds, for recreating a lease that has already ended at the source. Old versions of keys
+	// may refer to such a lease.
 	lostTTL = 3600
-	// spreadRevisions is used in an error message. If revision N deletes too many keys for one batch, the message tells
-	// the user to compact the source at N+spreadRevisions. The compacted revisions need not be copied exactly, so the
-	// next run can divide the deletions among them.
+	// spreadRevisions is the suggested number of revisions over which to spread a deletion that is too large for one
+	// batch. See [gap] for how deletions are spread.
 	spreadRevisions = 100
 )
 
 // errTooLarge means that a revision does not fit into one batch. A revision is atomic, so it cannot be split.
 var errTooLarge = errors.New("the revision is too large to migrate")
 
-// sentBatch describes a batch in flight.
+// sentBatch describes a batch that was sent but is not yet acknowledged.
 type sentBatch struct {
 	firstArrival time.Time
 	lastRevision int64
@@ -53,9 +53,9 @@ type batch struct {
 	// lastAcked is the last revision that the destination has acknowledged.
 	lastAcked int64
 	unacked   int
-	// subs is the next unused sub-revision within revision lastAdded.
+	// subs is the sub-revision for the next change in the batch's last revision.
 	subs int64
-	// gapEnd is the last revision of the [gap] being filled, if any.
+	// gapEnd is the last revision that the source compacted before it could be copied, if any. See [gap].
 	gapEnd int64
 	// firstArrival is when the batch's first change arrived from the source.
 	firstArrival time.Time
@@ -81,7 +81,7 @@ func (b *batch) begin() {
 	b.next, b.size, b.firstArrival = &migrationpb.MirrorRequest{ClusterId: b.m.source.ClusterId, After: b.lastAdded}, 0, time.Time{}
 }
 
-// add adds a change at a revision and sub-revision. It may flush earlier revisions.
+// add appends a change to the batch. It may first send earlier revisions to the destination.
 func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValue, deleted bool, came time.Time) error {
 	if revision <= b.lastAcked {
 		return nil // The destination already has this revision.
@@ -214,16 +214,15 @@ func (b *batch) drain(ctx context.Context) error {
 	return nil
 }
 
-// receive reads one response from the destination. After a failed Send, pass the error as sendErr. The function then
-// keeps reading until Recv fails, because gRPC reports the real cause through Recv.
+// receive reads one acknowledgment from the destination. If sendErr is not nil, it reads to the end of the stream
+// instead, because gRPC reports the cause of a failed Send there.
 func (b *batch) receive(sendErr error) error {
 	for {
 		r, err := b.stream.Recv()
-		// The destination has refused a batch as too large. The wording of this error differs between releases, but
-		// always contains "batch".
+		// Check whether the destination refused a batch as too large. Match only the word "batch", because the rest of
+		// the message differs between releases.
 		if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "batch") {
-			// The oversized revision must be the last one in the refused batch, because a batch is sent as soon as a
-			// revision fills it.
+			// Blame the batch's last revision, because an oversized revision always ends its batch.
 			revision := b.sent[0].lastRevision
 			return fmt.Errorf("source revision %d: %w; if that revision deletes many keys, compact the source at "+
 				"revision %d or later (etcdctl compact --physical), then run this command again; "+

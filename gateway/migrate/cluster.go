@@ -106,7 +106,7 @@ const (
 	connectLimit = 5 * time.Second
 	// maxTimeouts is how many times a call may time out before the migration attempt fails.
 	maxTimeouts = 6
-	// answerLimit is how long a member may take to answer. Keepalives do not detect a member whose disk hangs.
+	// answerLimit is how long a member may take to answer. It catches hung disks, which keepalives miss.
 	answerLimit = 2 * time.Minute
 	// scanLimit replaces answerLimit for hashes and snapshots, for which a member first reads its whole store.
 	scanLimit = 30 * time.Minute
@@ -216,7 +216,7 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 	return w, watchEnded(created)
 }
 
-// compacted returns the cluster's compacted revision if that is greater than the given revision, and 0 otherwise.
+// compacted returns 0 if the given revision is readable. Otherwise it returns the cluster's compacted revision.
 func (c *cluster) compacted(ctx context.Context, revision int64) (int64, error) {
 	// Only a watch reports the compacted revision. Try a cheap read first, to see whether a watch is needed.
 	revision = max(revision, 1)

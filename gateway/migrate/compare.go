@@ -60,7 +60,7 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 // sameCompaction reports whether two compacted revisions are equal. All values up to 1 mean that nothing is compacted.
 func sameCompaction(a, b int64) bool { return max(a, 1) == max(b, 1) }
 
-// hashSnapshot computes HashKV at the given revision from a new snapshot of the source.
+// hashSnapshot downloads a snapshot of the source cluster, and computes HashKV from that file.
 func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (uint32, error) {
 	return readSnapshot(ctx, m, func(file *snapshot.File) (uint32, error) {
 		now, _, err := file.Compacted()
@@ -80,9 +80,9 @@ func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (u
 
 // hash returns the hash of the cluster's stored versions up to the given revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
-	// NB: if the cluster is compacted at this very revision, ask for the hash of its current data instead. HashKV for
-	// that revision would include versions that the compaction removed, and the destination may never have received
-	// those.
+	// NB: at exactly the compacted revision, HashKV returns a hash from before the compaction, which can differ between
+	// the clusters. In that case, hash the latest revision instead, and check below that it equals the requested
+	// revision.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
@@ -108,8 +108,8 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for id := range ids {
-		// Read the destination before the source, because the lease may end between the two reads. In this order, such
-		// a lease is missing at the source, which the check below ignores.
+		// Read the destination first. Otherwise a lease that expires between the two reads would look as if it had
+		// never been copied.
 		has, err := m.dst.ttl(ctx, id)
 		if err != nil {
 			return 0, fmt.Errorf("destination: %w", err)

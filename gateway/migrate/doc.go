@@ -7,13 +7,13 @@
 //     source may compact them before they are needed.
 //  2. It takes a snapshot of the source. The destination replays the snapshot, and stores each version of a
 //     key at its original revision.
-//  3. It continues with the events of the spool. Leases and compactions have no events, so it polls the
-//     source for them. It also fetches a lease when a key first refers to that lease.
+//  3. It sends the spooled events to the destination. It also polls the source for leases and compactions, which
+//     produce no events.
 //  4. At the end it compares the hashes of both clusters ([Finish]).
 //
-// A migration can be restarted. It reuses a downloaded snapshot that it has not replayed yet, but starts with an empty
-// spool. It asks the destination for its revision, and watches the source from there. If the source has already
-// compacted that revision, the migration catches up from a new snapshot (gap.go).
+// After a restart, a migration resumes at the destination's revision, with an empty spool. An unused snapshot from the
+// previous run is kept. If the source has already compacted the needed revisions, the migration catches up from a new
+// snapshot (gap.go).
 //
 // The destination skips changes that it already has. So two processes can safely work on the same migration. For
 // example, one can call [Finish] while the other is in [Run].
@@ -29,7 +29,7 @@
 //	snapshot.go     download and replay of the source's snapshot
 //	batch.go        batches of revisions and leases for the destination
 //	gap.go          reconstruction of deletions lost to the source's compaction
-//	finish.go       Finish, Status, Abort, and the copy of users
+//	finish.go       Finish, Status, Abort, and copying users and roles
 //	compare.go      comparison of both clusters' hashes and leases
 //	write_guard.go  detection of late client writes at the source
 //	space.go        the check for free space at the destination

@@ -15,15 +15,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// ErrSourceWritten means that a client has, or may have, written to the source while the clusters were being compared.
+// ErrSourceWritten means that a client may have written to the source while the clusters were being compared.
 var ErrSourceWritten = errors.New("clients may still be writing to the source: stop them, and run \"pebbledash migrate finish\" again")
 
 // FinishResult describes a migration that Finish has completed.
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash on which both clusters agreed. Compared is the revision at which they were hashed. It is below
-	// the final revision if leases expired after the comparison.
+	// Hash is the hash on which both clusters agreed. Compared is the revision at which they were hashed. Expiring
+	// leases may have added revisions afterwards.
 	Hash     uint32
 	Compared int64
 	Leases   int
@@ -89,7 +89,7 @@ func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResp
 	return cmp.Or(err, reason)
 }
 
-// checkSource calls check with each member of the source until one call succeeds. It tries each member only once,
+// checkSource runs the callback against the source's members in turn, until it succeeds. Each member gets only one try,
 // because the source may have been shut down for good.
 func checkSource(ctx context.Context, cfg Config, revision int64, check func(context.Context, *mirror) error) (failed error) {
 	for n := range cfg.From.URLs {
@@ -110,8 +110,7 @@ func checkSource(ctx context.Context, cfg Config, revision int64, check func(con
 func (m *mirror) countLost(ctx context.Context, revision int64) (int64, error) {
 	w, err := m.writesAfter(ctx, revision)
 	if errors.Is(err, errLeftBehind) {
-		// The source has compacted the changes, so they cannot be examined. Count every newer revision as a client
-		// write.
+		// The revisions to examine have been compacted. Assume that all of them were client writes.
 		return w.head - revision, nil
 	}
 	return w.count, err
@@ -121,8 +120,7 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err := noSpaceError(m.noRoom); err != nil {
 		return done, err
 	}
-	// Fetch the users first, because this can be slow: it may download a snapshot. The steps from the catch-up to the
-	// end should be quick, so that clients can switch to the destination promptly.
+	// Fetching the users can be slow, so get it done before the time-critical steps below.
 	users, err := m.users(ctx)
 	if err != nil {
 		return done, err
@@ -176,8 +174,8 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) 
 
 // end finishes the migration at the destination's current revision, and returns that revision.
 func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationpb.Row) (int64, error) {
-	// The destination accepts the Finish request only if it names the destination's current revision. Another migration
-	// process may advance that revision at any time, so retry with the new value.
+	// The Finish request must carry the destination's current revision. A concurrent [Run] can advance that revision,
+	// so retry on a mismatch.
 	for revision := m.batch.lastAcked; ; {
 		if err := guard.check(ctx, m); err != nil {
 			return revision, err

@@ -16,7 +16,7 @@ import (
 const (
 	// keysPerPage is how many keys of the destination are listed at once.
 	keysPerPage = 1000
-	// minDeletions is the minimum chunk size when the deletion of many keys is divided among several revisions.
+	// The deletions that fill a [gap] are sent in chunks, one per revision. minDeletions is the minimum chunk size.
 	minDeletions = 1000
 )
 
@@ -26,12 +26,12 @@ const (
 // gap. So the migration looks for keys that the destination has and the snapshot lacks, and deletes them at revisions
 // inside the gap. The exact revisions do not matter, because the destination is then compacted at the end of the gap.
 //
-// Invariant: all these deletions are sent before any revision after the gap. Once the destination is past the gap, a
-// restarted migration would not look for missing deletions.
+// Invariant: all these deletions are sent before any revision after the gap. A restarted migration relies on this,
+// because it never looks back for missing deletions.
 type gap struct {
 	batch *batch
-	// snapshotKeys maps each key in the source's snapshot to its mod revision, as of the end of the gap. It is set to
-	// nil once the list of keys to delete is final.
+	// snapshotKeys holds the keys that the source had at its compacted revision, with their mod revisions. It becomes
+	// nil once toDelete is final.
 	snapshotKeys map[string]int64
 	// toDelete lists the keys that remain to be deleted at the destination. They are deleted in chunks of perRevision
 	// keys, one chunk per revision.
@@ -95,9 +95,8 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.toDelete)
-	// Delete enough keys per revision to finish before revision g.end, where the destination will be compacted. That
-	// compaction removes the tombstones. They must go because the source has already compacted its own, and both
-	// clusters must end up with the same hash.
+	// Fit all deletions in before g.end, the source's compacted revision. The destination will repeat that compaction
+	// and so drop the tombstones. A leftover tombstone would make the clusters' hashes differ.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
@@ -112,10 +111,10 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 	return g.deleteBefore(ctx, revision)
 }
 
-// replan lists the destination's keys again, and schedules any missed deletions, starting at the given revision.
+// replan checks which keys remain to be deleted at the destination. It schedules their deletion for the given revision.
 //
-// Deletions can be missed if another run of the migration writes the same revision first. The destination accepts each
-// revision only once, so it ignores our copy and the deletions in it.
+// This check is needed because two migration processes can run at once. If both send revision N, the destination keeps
+// only the first copy, so our deletions may be lost.
 func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {
@@ -137,8 +136,7 @@ func (g *gap) replan(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// deleteBefore moves keys from g.toDelete into the batch, as deletions. It adds one chunk of keys at each revision from
-// g.nextRev to revision-1, until no keys are left.
+// deleteBefore adds pending deletions to the batch. It takes only those that are due before the given revision.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	for ; len(g.toDelete) > 0 && g.nextRev < revision; g.nextRev++ {
 		n := min(g.perRevision, len(g.toDelete))

@@ -36,7 +36,7 @@ type Config struct {
 	// WorkDir is the directory for the source's snapshot, and for the file that queues the watched changes.
 	WorkDir string
 	Clock   clock.Clock
-	// Report is a callback that frequently receives the progress.
+	// Report is called often with the migration's progress.
 	Report func(Progress)
 	// Retrying is a callback that receives each error that causes a retry.
 	Retrying func(error)
@@ -62,7 +62,7 @@ type Progress struct {
 	Bytes int64
 	// Of is the snapshot's total size in bytes.
 	Of int64
-	// Lag is how long the first change of the latest batch waited to be acknowledged.
+	// Lag is the latest measured delay from receiving a change to getting the destination's acknowledgment.
 	Lag time.Duration
 	// NoRoom holds a warning if the destination is low on space, and is "" otherwise. [Finish] fails while there is
 	// such a warning.
@@ -105,7 +105,8 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 	var err error
 	for n := 0; ; n++ {
 		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
-		// Finishing a migration can turn authentication on. Retry in that case too, so that the next attempt logs in.
+		// Finish copies the source's auth settings, so the destination may suddenly require a login. If so, retry,
+		// because a new attempt logs in.
 		needsLogin := cfg.To.User != "" && err != nil &&
 			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
 		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
@@ -139,16 +140,15 @@ func isTransient(err error) bool {
 	switch s.Code() {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Aborted, codes.Unauthenticated,
 		codes.NotFound, codes.Internal:
-		// NotFound is worth a retry. It means that a key needs a lease that another migration process has revoked at
-		// the destination, and the next attempt grants that lease again.
+		// NotFound means that a lease is missing at the destination. A retry grants the lease again.
 		return true
 	default:
 		return false
 	}
 }
 
-// destinationOf chooses the destination URL for attempt n, given the number of source URLs. Successive attempts try
-// every pair of source and destination URL. Use the result as an index, modulo the number of destination URLs.
+// destinationOf returns the index of the destination URL for attempt n. The index must be taken modulo the number of
+// destination URLs. The formula ensures that retries cover every combination of source and destination.
 func destinationOf(n, sources int) int { return n%sources + n/sources }
 
 func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
@@ -201,7 +201,7 @@ func (m *mirror) prepare(ctx context.Context) error {
 	return m.follow(ctx, m.head)
 }
 
-// openSource returns a mirror that is connected only to the source.
+// openSource connects to the source cluster. The result has no connection to the destination yet.
 func openSource(ctx context.Context, cfg Config, n int) (*mirror, context.Context, error) {
 	m := &mirror{cfg: cfg}
 	ctx, m.cancel = context.WithCancel(ctx)
@@ -334,8 +334,8 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	return fmt.Errorf("%w (final revision: %d); there is nothing left to mirror", ErrFinished, st.FinishedRevision)
 }
 
-// forwardCompaction makes the destination repeat the source's latest compaction, by adding it to the batch. It does
-// nothing until all changes up to the compacted revision have been added.
+// forwardCompaction queues the source's latest compaction for the destination. All changes up to the compacted revision
+// must be queued first, so until then the call does nothing.
 func (m *mirror) forwardCompaction() {
 	if m.compacted > m.sentCompacted && m.compacted <= m.batch.lastAdded {
 		m.batch.next.CompactRevision, m.sentCompacted = m.compacted, m.compacted
@@ -418,9 +418,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 				return err
 			}
 		}
-		// A response without events is a progress notification. Use it to advance the revision, but only if the source
-		// is Pebbledash. etcd may send a notification ahead of its events (etcd issue 15220). With etcd the events are
-		// enough, because every revision has one.
+		// A response without events is a progress notification. Use it to advance the revision if the source is
+		// Pebbledash. Ignore etcd's notifications, because they can overtake events (etcd issue 15220).
 		if at := r.Header.GetRevision(); m.src.runsPebbledash && len(r.Events) == 0 &&
 			at > max(m.batch.lastAdded, m.batch.lastAcked) {
 			if err := m.batch.startRevision(ctx, at); err != nil {
@@ -432,9 +431,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld updates m.head, the source's last known revision, if the current change has been queued for a long
-// time. Polling normally updates m.head, but pauses while the migration works through a backlog. The progress reports
-// would then understate the lag.
+// refreshHeadIfOld keeps progress reports accurate during a backlog. The source is not polled during a backlog, so this
+// function takes the source's revision from the newest queued watch response.
 func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
 	if m.cfg.Clock.Since(queuedAt) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())
@@ -480,8 +478,8 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 		return fmt.Errorf("source: %w", err)
 	}
 	for id := range want {
-		// Skip leases that the destination already has, unless the caller wants their TTLs copied again. A TTL can be
-		// outdated if the source has reused the lease's ID.
+		// Normally, skip leases that the destination already has. With refreshTTLs, copy them anyway, in case a lease
+		// was revoked and then granted again with a different TTL.
 		if there[id] && !refreshTTLs {
 			continue
 		}

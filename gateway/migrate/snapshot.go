@@ -139,8 +139,8 @@ func (m *mirror) lockWorkDir() (unlock func(), err error) {
 		return nil, err
 	}
 	unlock = func() { _ = dir.Close() }
-	// Ignore errors other than EWOULDBLOCK, because some network file systems cannot lock a directory. snapshot.Open
-	// detects a file that two processes have garbled.
+	// On errors other than EWOULDBLOCK, continue without the lock, because some network file systems cannot lock a
+	// directory. If two processes then garble the snapshot, snapshot.Open detects the damage.
 	if err := syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); errors.Is(err, syscall.EWOULDBLOCK) {
 		unlock()
 		return nil, transientError("another migration is using the same work directory and is still copying data")

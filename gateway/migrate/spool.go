@@ -88,7 +88,7 @@ func (s *spool) newestRevision() int64 {
 	return s.newest
 }
 
-// end records that the watch has ended.
+// end saves the error that ended the watch, and wakes the spool's reader.
 func (s *spool) end(err error) {
 	s.mu.Lock()
 	s.err = err

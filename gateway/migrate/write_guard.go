@@ -14,8 +14,8 @@ import (
 // A writeGuard checks that clients have stopped writing to the source while [Finish] runs. Finish keeps the same guard
 // when it retries.
 //
-// Deletions caused by expiring leases do not count as writes, because leases keep expiring for an hour after
-// kube-apiserver has stopped. Ignoring them is safe, because the same leases expire at the destination.
+// The guard ignores deletions caused by expiring leases, which continue long after the clients have stopped. This is
+// safe, because the same leases expire at the destination.
 type writeGuard struct {
 	// force makes the guard ignore clients' writes instead of returning an error.
 	force bool
@@ -54,7 +54,7 @@ type writes struct {
 	head int64
 	// count is the number of revisions that clients have written. Lease expiries do not count.
 	count int64
-	// key is a key from the most recent client write that was found.
+	// key is one of the keys written in the last counted revision.
 	key []byte
 }
 
@@ -97,8 +97,8 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 	return found, nil
 }
 
-// askProgress periodically requests progress notifications on w until ctx ends. The notifications reveal revisions in
-// which no key has changed.
+// askProgress periodically requests progress notifications on w until ctx ends. They are needed because Pebbledash,
+// unlike etcd, can have revisions without events.
 func (m *mirror) askProgress(ctx context.Context, w pb.Watch_WatchClient) {
 	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()

@@ -78,8 +78,8 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 	return obj, err
 }
 
-// providerOf returns the provider, version and key name of an encrypted value. payload is the part after the encryption
-// prefix.
+// providerOf returns the "provider:version:keyname" part of an encrypted value. The caller must strip the encryption
+// prefix first.
 func providerOf(payload []byte) string {
 	fields := bytes.SplitN(payload[:min(len(payload), 512)], []byte(":"), 4)
 	if len(fields) < 4 {
@@ -121,7 +121,7 @@ func unframe(value []byte) ([]byte, error) {
 	return rest, err
 }
 
-// inflate decompresses rest, which holds the decompressed length as a uvarint, followed by a DEFLATE stream.
+// inflate decompresses a value. The input is the original length as a uvarint, followed by a DEFLATE stream.
 func inflate(rest []byte) ([]byte, error) {
 	length, n := binary.Uvarint(rest)
 	if n <= 0 || length > maxInflated {

@@ -11,7 +11,7 @@ import (
 
 // These limits bound the time and memory for decoding a malicious value. Real objects stay far below them.
 const (
-	// maxInflated limits the size of a value after decompression. etcd's default limit of a value is 1.5 MiB.
+	// maxInflated limits the size of a value after decompression.
 	maxInflated = 16 << 20
 	// maxDepth limits the nesting of an object.
 	maxDepth = 200
@@ -86,8 +86,8 @@ func (b *protobufBudget) check(typ reflect.Type, content []byte, depth int) erro
 	return nil
 }
 
-// pathBytes adds up the lengths of the field paths, such as "spec.replicas", of v and all values nested in it. pathLen
-// is the length of v's own path. If the nesting is too deep, it returns more than maxPathBytes, so that the caller
+// pathBytes returns the total length of all field paths in v. An example of a path is "spec.replicas". The length of
+// v's own path is passed as pathLen. If v is nested too deeply, the result exceeds maxPathBytes, so that the caller
 // rejects the object.
 func pathBytes(v any, pathLen, depth int64) int64 {
 	if depth > maxDepth {

@@ -24,8 +24,8 @@ type Loss struct {
 	content string
 }
 
-// metaClusterName is the field number of ObjectMeta.clusterName. Kubernetes wrote it until 1.24, always empty, so
-// dropping it is not a Loss.
+// metaClusterName is the field number of the obsolete ObjectMeta.clusterName. The field was always empty, so dropping
+// it loses no data.
 const metaClusterName = 15
 
 // Losses returns the parts of value that Decode drops, such as fields of a newer Kubernetes. Writing the decoded
@@ -48,8 +48,7 @@ func Losses(value []byte) []Loss {
 
 type losses []Loss
 
-// message finds the fields of an encoded protobuf message that the Go struct typ does not have. Decoding drops such
-// fields, so each is recorded as a Loss.
+// message records a Loss for each protobuf field that is unknown to the given Go struct type.
 func (l *losses) message(path string, typ reflect.Type, message []byte) {
 	fields := protobufFields(typ)
 	if len(fields) == 0 {
@@ -101,8 +100,7 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 // fieldsByType caches the results of protobufFields.
 var fieldsByType sync.Map
 
-// protobufFields returns the fields of a struct, indexed by the field numbers in their protobuf tags, such as
-// "bytes,2,opt".
+// protobufFields returns the fields of a struct, indexed by protobuf field number.
 func protobufFields(typ reflect.Type) map[protowire.Number]reflect.StructField {
 	if cached, ok := fieldsByType.Load(typ); ok {
 		return cached.(map[protowire.Number]reflect.StructField)

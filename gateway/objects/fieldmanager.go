@@ -33,7 +33,7 @@ func managerOf(e metav1.ManagedFieldsEntry) Manager {
 }
 
 const (
-	// placeholderManager is not a real writer. Kubernetes assigns it the existing fields on an object's first apply.
+	// placeholderManager is a dummy field manager. Kubernetes uses it for fields that predate an object's first apply.
 	placeholderManager = "before-first-apply"
 	// maxCreateDelay is the longest time that a create request is assumed to take. If a managedFields entry predates
 	// its object by more than this, the entry was probably copied from a manifest, and is ignored.

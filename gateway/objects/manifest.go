@@ -10,7 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 )
 
-// kube-apiserver and the controllers write these fields. A manifest leaves them out.
+// [Manifest] removes these fields, because kube-apiserver and the controllers write them.
 var (
 	serverMade = [][]string{
 		{"status"},
@@ -95,7 +95,7 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 		finalizers = nil
 	}
 	obj.SetFinalizers(finalizers)
-	// Drop the owner references: a recreated owner has another UID.
+	// Drop the owner references, because their UIDs may be stale by the time the manifest is applied.
 	obj.SetOwnerReferences(nil)
 	dropNulls(obj)
 	return obj
@@ -161,7 +161,7 @@ func dropToken(in map[string]any, list string) {
 	}
 }
 
-// IsAutoCreated reports whether the object's owner or the control plane would recreate the object by itself.
+// IsAutoCreated reports whether Kubernetes recreates the object automatically after a deletion.
 func IsAutoCreated(obj *unstructured.Unstructured) bool {
 	// An object with a controlling owner is recreated by that owner. An object without a name is internal to
 	// kube-apiserver.
@@ -191,7 +191,7 @@ func IsAutoCreated(obj *unstructured.Unstructured) bool {
 	return false
 }
 
-// HasCompleted reports whether a Pod or Job has run to completion. If it were recreated, it would run again.
+// HasCompleted reports whether a Pod or Job has finished running, successfully or not.
 func HasCompleted(obj *unstructured.Unstructured) bool {
 	switch kindOf(obj) {
 	case "Pod/":

@@ -68,7 +68,7 @@ func metadataOfProtobuf(unknown []byte) (Metadata, bool) {
 	return m, metadata != nil
 }
 
-// metadataOfJSON reads only as far as the kind and the metadata, which kube-apiserver writes before the spec.
+// metadataOfJSON extracts the kind and the metadata from a JSON object. It stops parsing as soon as it has both.
 func metadataOfJSON(text []byte) (m Metadata, ok bool) {
 	d := json.NewDecoder(bytes.NewReader(text))
 	if first, err := d.Token(); err != nil || first != json.Delim('{') {

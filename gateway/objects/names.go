@@ -80,7 +80,7 @@ func Resources() map[string]schema.GroupResource {
 	return all
 }
 
-// IsBuiltin reports whether the resource at a path below --etcd-prefix is built into Kubernetes.
+// IsBuiltin reports whether a resource is built into Kubernetes. The path is relative to --etcd-prefix, as in "pods".
 func IsBuiltin(path string) bool {
 	_, ok := Resources()[path]
 	return ok || slices.Contains(clusterWide, path) || slices.Contains(route.EphemeralResources(), path)

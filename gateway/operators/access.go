@@ -20,7 +20,7 @@ import (
 type caller struct {
 	user.DefaultInfo
 	gateway.Caller
-	// seesValues holds the result of Caller.MaySeeValues for the request.
+	// seesValues is set if the user is allowed to see stored values.
 	seesValues bool
 }
 
@@ -35,7 +35,7 @@ const proxiedUser = "X-Remote-User"
 var errAnonymous = errors.New("credentials are required because --operators-kubeconfig is set: connect through " +
 	"kube-apiserver, present a client certificate, or log in as a Pebbledash user")
 
-// identify authenticates a direct request to the API or the console.
+// identify authenticates a request that did not come through kube-apiserver.
 func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 	if err := d.Verify(r); err != nil {
 		return gateway.Caller{}, err
@@ -65,8 +65,8 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 // AuthenticateRequest implements authenticator.Request.
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
-		// The request was proxied by a kube-apiserver that this member does not trust. Leave it unauthenticated, so
-		// that a Kubernetes user is never mistaken for a Pebbledash user.
+		// Proxied requests are the job of another authenticator. Decline them here, so that a Kubernetes user is never
+		// mistaken for a Pebbledash user.
 		return nil, false, nil
 	}
 	who, err := d.identify(r)
@@ -84,8 +84,8 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes and lets the store's users read. It leaves other reads to
-// fallback, or denies them if fallback is nil.
+// readOnly returns an authorizer that denies all writes. Pebbledash users may always read. Kubernetes users may read
+// only if a fallback authorizer is given and allows it.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {
@@ -101,8 +101,8 @@ func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	})
 }
 
-// mayRead reports whether the caller may see the resource that o describes. A Kubernetes user always passes, because
-// kube-apiserver has already authorized the request.
+// mayRead reports whether the caller may see the resource that o describes. It checks only Pebbledash users, because
+// kube-apiserver has already authorized Kubernetes users.
 func (c *counter) mayRead(ctx context.Context, o object) bool {
 	who, _ := request.UserFrom(ctx)
 	by, ok := who.(*caller)

@@ -20,7 +20,7 @@ type object interface {
 	metav1.Object
 }
 
-// maxGone limits how many deleted objects a [collection] keeps in order to report their deletion to watches.
+// maxGone limits how many deletions a [collection] remembers for watches.
 const maxGone = 64
 
 // collection holds the objects of one kind. Each request rereads them, and gives the changed ones a new resource

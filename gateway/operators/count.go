@@ -92,7 +92,7 @@ func (c *counter) load(context.Context) ([]object, error) {
 	return copies(c.last), nil
 }
 
-// copies returns deep copies, on which the caller may set resource versions.
+// copies returns deep copies of the given objects.
 func copies(all []object) []object {
 	out := make([]object, 0, len(all))
 	for _, o := range all {
@@ -207,7 +207,7 @@ func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 	return s
 }
 
-// largest returns the top maxShares shares by metric, in descending order.
+// largest returns the entries with the highest metric, in descending order. It returns at most maxShares entries.
 func largest(shares map[string]*v1alpha1.Share, metric func(*v1alpha1.Share) int64) []v1alpha1.Share {
 	all := flatten(shares)
 	slices.SortFunc(all, func(a, b v1alpha1.Share) int {

@@ -54,7 +54,7 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	headers := headerrequest.NewRequestHeaderAuthRequestController(authenticationConfigMap, authenticationNamespace, client,
 		"requestheader-username-headers", "requestheader-uid-headers", "requestheader-group-headers",
 		"requestheader-extra-headers-prefix", "requestheader-allowed-names")
-	// Do not wait for the settings, because kube-apiserver may itself be waiting for this member.
+	// Load the ConfigMap in the background, because kube-apiserver may be waiting for this member to start.
 	go authorities.Run(ctx, 1)
 	go headers.Run(ctx, 1)
 	may, err := authorizerfactory.DelegatingAuthorizerConfig{

@@ -57,7 +57,7 @@ func clusterMembers() kind {
 	}
 }
 
-// memberLoader returns a function that lists the members that source currently knows.
+// memberLoader returns a function that lists the cluster's current members.
 func memberLoader(source Source) func(context.Context) ([]object, error) {
 	return func(context.Context) ([]object, error) {
 		status := source.Status()

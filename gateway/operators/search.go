@@ -50,8 +50,8 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 	}
 	r := &searchpb.FindRequest{Query: scope.String() + " " + text, After: after, Limit: min(options.Limit, search.MaxLimit)}
 	found, err := s.search(ctx, r, func(key []byte) (bool, error) {
-		// Hide objects outside the requested namespace. Let cluster-scoped objects through, because the search needs to
-		// read the CustomResourceDefinitions.
+		// Hide the objects of other namespaces. Leave cluster-scoped objects readable, because the search looks up
+		// resource names in the CustomResourceDefinitions.
 		if at := objectRefOf(s.prefix, key); at == nil || scope.Namespace != "" && at.namespace != "" && at.namespace != scope.Namespace {
 			return false, nil
 		}

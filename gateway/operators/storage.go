@@ -114,8 +114,7 @@ func (s *storage) isVisible(ctx context.Context, o object) bool {
 	return s.visible == nil || s.visible(ctx, o)
 }
 
-// selects reports whether an object matches the request's selectors. The objects that [storage] serves never have
-// labels.
+// selects reports whether an object matches the request's label and field selectors.
 func selects(options *internalversion.ListOptions, o object) bool {
 	if options == nil {
 		return true
@@ -135,9 +134,8 @@ func (s *storage) Watch(ctx context.Context, options *internalversion.ListOption
 	var err error
 	initial := options != nil && options.SendInitialEvents != nil && *options.SendInitialEvents
 	if options == nil || options.ResourceVersion == "" || options.ResourceVersion == "0" || initial {
-		// SendInitialEvents asks for the current objects, followed by a bookmark. Send that bookmark only if the client
-		// allows bookmarks, because k8s.io/apiserver panics otherwise. The check is needed because that library can
-		// turn on SendInitialEvents by itself.
+		// Send the current objects first. NB: k8s.io/apiserver panics if we send a bookmark to a client that does not
+		// allow bookmarks.
 		first, err = w.begin(ctx, initial && options.AllowWatchBookmarks)
 	} else {
 		version, bad := strconv.ParseUint(options.ResourceVersion, 10, 64)

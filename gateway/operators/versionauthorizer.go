@@ -19,10 +19,10 @@ import (
 // namespacesPath is the storage path of Namespace objects, below --etcd-prefix.
 const namespacesPath = "namespaces"
 
-// allResources is the wildcard resource "*". Reading it requires permission to read every resource.
+// allResources is the RBAC wildcard that stands for every resource.
 var allResources = schema.GroupResource{Group: "*", Resource: "*"}
 
-// versionAuthorizer lets a user read the versions of an object only if they may read the object itself.
+// versionAuthorizer controls access to an object's versions. The user needs permission to read the object itself.
 type versionAuthorizer struct {
 	prefix route.Prefix
 	// kube authorizes the users of kube-apiserver. It is nil without a kubeconfig.
@@ -80,7 +80,7 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 			allowed, err = by.mayReadAny(ctx, named)
 		}
 	}
-	// Fail, because merely hiding the keys would produce a misleading empty list.
+	// If the user lacks permission, return an error rather than a misleading empty list.
 	if err == nil && !allowed {
 		err = apierrors.NewForbidden(a.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
 	}

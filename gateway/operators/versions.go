@@ -280,7 +280,7 @@ func moment(text string, now time.Time) (m member.Moment, err error) {
 	return historyclient.MomentOf(text, now)
 }
 
-// objectRef identifies an object by the resource, namespace and name in its key.
+// objectRef is the parsed key of a Kubernetes object.
 type objectRef struct {
 	path            string // the resource's path below the prefix
 	namespace, name string
@@ -299,7 +299,7 @@ func objectRefOf(prefix route.Prefix, key []byte) *objectRef {
 	return r
 }
 
-// keys returns the key or prefix that r selects, as etcd's key and range_end.
+// keys returns the key range that r selects, in the form of an etcd Range request.
 func (r objectRef) keys(prefix route.Prefix) (key, end []byte) {
 	folder := strings.TrimSuffix(string(prefix), "/")
 	for _, part := range []string{r.path, r.namespace} {
@@ -351,8 +351,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// First finish the key at which the previous page stopped.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// h.Since tells the client how far back the history goes. If history is turned off for this key (h.Partly),
-			// the value holds for this key alone. So clear it if the query covers all resources.
+			// h.Since says how far back this key's versions go. If the key is excluded from the history, other keys go
+			// back further. So do not report this limit for a query over all resources.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
@@ -380,7 +380,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	return &p.list, nil
 }
 
-// span returns a VersionsRequest that covers the keys that the query selects.
+// span builds the VersionsRequest for the query's key range.
 func (p *page) span() member.VersionsRequest {
 	r := member.VersionsRequest{From: p.from, To: p.to, Changed: p.changed, Few: p.limit <= fewVersions, Visible: p.visible}
 	at := objectRef{path: p.path, namespace: p.namespace, name: p.name}
@@ -435,7 +435,7 @@ func (q *query) wants(at *objectRef) bool {
 	return at.path == namespacesPath && at.name == q.namespace
 }
 
-// add adds v to the page. If alreadyListed is set, v serves only as the base of the next version's diff.
+// add appends v to the page, unless alreadyListed is set. Either way, v becomes the base for the next version's diff.
 func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
 	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.prefix, v.Key))

@@ -25,7 +25,7 @@ type Etcd struct {
 	Profiling bool
 }
 
-// mutexProfileFraction makes the mutex profile sample one in five contentions, as etcd's does.
+// mutexProfileFraction is the sampling rate of the mutex profile: one in five, as in etcd.
 const mutexProfileFraction = 5
 
 func (e Etcd) install(m *Mux) {

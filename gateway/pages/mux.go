@@ -20,14 +20,15 @@ type Mux struct {
 	paths []string
 }
 
-// NewMux returns a Mux with etcd's pages.
+// NewMux returns a Mux that serves etcd's HTTP endpoints, such as /version and /metrics.
 func NewMux(etcd Etcd) *Mux {
 	m := &Mux{mux: http.NewServeMux()}
 	etcd.install(m)
 	return m
 }
 
-// Handle adds a page, or all pages below a path that ends with a slash.
+// Handle registers a handler for a path, like [http.ServeMux.Handle].
+//
 // REQUIRES: the Mux serves no requests yet.
 func (m *Mux) Handle(path string, handler http.Handler) {
 	m.mux.Handle(path, handler)

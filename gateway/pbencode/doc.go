@@ -1,3 +1,3 @@
-// Package pbencode encodes the most frequent parts of etcd's responses, without reflection and mostly into
-// the caller's buffer. gateway and gateway/watchcache assemble the messages.
+// Package pbencode has fast, hand-written protobuf encoders for the most frequent parts of etcd's responses. Callers
+// assemble these parts into messages.
 package pbencode

@@ -30,7 +30,7 @@ func SizeNum(v uint64) int {
 	return 1 + protowire.SizeVarint(v)
 }
 
-// SizeBytes returns the encoded size of a field of n bytes, which is omitted if n is 0.
+// SizeBytes returns the encoded size of a field of n bytes. An empty field takes no space.
 func SizeBytes(n int) int {
 	if n == 0 {
 		return 0
@@ -60,8 +60,8 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the size from which [Event] stops preallocating room for a value, and lets append grow the buffer. This
-// is faster for large values, because make zeroes the memory first and append does not.
+// For values of at least largeValue bytes, [Event] grows its buffer with append instead of preallocating. This is
+// faster, because append avoids zeroing the memory first.
 const largeValue = 16 << 10
 
 // Event encodes the fields of ev, except PrevKv. It also returns a copy of ev.Kv that shares no memory with ev.

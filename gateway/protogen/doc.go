@@ -9,6 +9,6 @@
 // protogen is a separate module, so that the product does not depend on protoc's plugins. Its go.mod pins their
 // versions.
 //
-// protogen needs neither protoc nor copies of third-party .proto files. It resolves imports of such files from the
-// descriptors that their Go packages register.
+// protogen needs neither protoc nor copies of third-party .proto files. It takes the imported definitions from their
+// compiled Go packages.
 package main

@@ -24,7 +24,7 @@ type word struct {
 
 // matcher tests keys and values against a query. It is not safe for concurrent use.
 type matcher struct {
-	// paths are the storage paths of the query's resources, or nil for all resources.
+	// paths lists the resources to search, as they appear in keys, such as "pods". Nil means all resources.
 	paths     []string
 	namespace string
 	name      []byte
@@ -147,7 +147,8 @@ func lowerASCII(buf, text []byte) []byte {
 	return buf
 }
 
-// explain returns the path and an excerpt of a field that contains word, or "" if there is none.
+// explain finds a field that contains the search word. It returns the field's path with an excerpt, or "" if no field
+// matches.
 func explain(plain, word []byte) string {
 	obj, err := objects.Decode(plain)
 	if err != nil {

@@ -22,7 +22,7 @@ const definitionsPath = "apiextensions.k8s.io/customresourcedefinitions"
 // errStop ends a scan early.
 var errStop = errors.New("search: stop")
 
-// Visible reports whether the caller may read a key. It must not keep the key.
+// Visible reports whether the user may read a key. Implementations must not retain the slice.
 type Visible = func(key []byte) (bool, error)
 
 // ObjectRef is the identity of an object, as parsed from its key.
@@ -62,12 +62,12 @@ func ResourceName(prefix route.Prefix, path string) string {
 
 func (s *Searcher) nameOf(path string) string { return ResourceName(s.prefix, path) }
 
-// folder returns the key prefix of the objects below a path, or of all objects if path is empty.
+// folder turns a path such as "pods" into a key prefix such as "/registry/pods/". An empty path gives "/registry/".
 func (s *Searcher) folder(path string) string {
 	return strings.TrimSuffix(strings.TrimSuffix(string(s.prefix), "/")+"/"+path, "/") + "/"
 }
 
-// endOf returns the first key after all keys in a folder. folder must end with a slash.
+// endOf returns the range end for a key prefix. The prefix must end with a slash.
 func endOf(folder string) []byte { return append([]byte(folder[:len(folder)-1]), '/'+1) }
 
 // Resources resolves a kubectl resource name to storage paths, one for each API group with such a resource. It
@@ -103,8 +103,8 @@ func (s *Searcher) resources(ctx context.Context, name string, visible Visible) 
 	return paths, err
 }
 
-// storedPaths returns the paths of the stored resources with the given name, which may include the API group. It reads
-// one key of each resource.
+// storedPaths finds the storage paths for a resource name, such as "widgets" or "widgets.example.com". To do so, it
+// reads one key of each stored resource.
 func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible) (paths []string, err error) {
 	from, end := []byte(s.folder("")), endOf(s.folder(""))
 	for err = errStop; errors.Is(err, errStop); {
@@ -170,7 +170,7 @@ func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visi
 	return status.Errorf(codes.NotFound, "no such namespace, or you have no permission to read its objects: %q", name)
 }
 
-// scan calls fn for each visible key of a range in this member's local state.
+// scan calls fn for each key in a range, skipping keys that the user cannot read. It uses this member's local state.
 func (s *Searcher) scan(ctx context.Context, key, end []byte, visible Visible, fn func(mvcc.Cursor) error) error {
 	_, err := s.source.Scan(ctx, key, end, true, filterVisible(ctx, visible, fn))
 	return err

@@ -160,7 +160,7 @@ func (f *finder) run(ctx context.Context, q Query, visible Visible) (err error) 
 	return err
 }
 
-// span returns one key range that covers all paths, so that they are read at the same revision.
+// span returns one key range that covers all the given resources, so that they are read at the same revision.
 func (f *finder) span(paths []string, namespace string) (key, end []byte) {
 	if len(paths) == 0 {
 		return []byte{0}, []byte{0}
@@ -177,7 +177,8 @@ func (f *finder) consider(c mvcc.Cursor) error {
 	key := c.Key()
 	below := key
 	if f.ref.Path != nil {
-		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:] // Skip the prefix: a word found there would match every key.
+		// Strip --etcd-prefix, or a search for "registry" would match every key.
+		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:]
 	}
 	decides := f.matcher.needsValue(below)
 	if len(f.matcher.missingWords) > 0 && isSecretKey(key, f.ref) {
@@ -213,7 +214,7 @@ func (f *finder) consider(c mvcc.Cursor) error {
 	return nil
 }
 
-// ValueSize returns the size of the cursor's value, or a few bytes more, without reading it.
+// ValueSize estimates the size of the cursor's value without reading it. The result may be a few bytes too high.
 func ValueSize(c mvcc.Cursor) int64 {
 	const leastOverhead = 12 // the smallest size of a KeyValue's tags, lengths and revisions
 	return int64(max(0, c.MaxSize()-len(c.Key())-leastOverhead))

@@ -11,7 +11,7 @@ import (
 	"k8s.io/component-base/compatibility"
 )
 
-// component is the program's name on the pages.
+// component is the program name shown on /flagz and /statusz.
 const component = "pebbledash"
 
 // Mux is the router on which pages are installed.

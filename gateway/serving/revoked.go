@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// crlFile holds the content of a file of certificate revocation lists.
+// crlFile caches the certificate revocation lists from one file.
 type crlFile struct {
 	file string
 	// onChange is called when the content changes.

@@ -21,7 +21,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// checkInterval is how often Run polls the TLS files. Some file systems send no change notifications.
+// checkInterval is how often Run polls the TLS files, in case the file system sends no change notifications.
 const checkInterval = 2 * time.Second
 
 // TLSConfig configures TLS between a member and its clients or its peers.
@@ -45,7 +45,8 @@ type TLSConfig struct {
 	AllowedHosts []string
 	// DialHost is the name that a server's certificate must have. It defaults to the dialed host.
 	DialHost string
-	// CheckAddress requires a client to connect from a host that its certificate names, if it names any.
+	// CheckAddress requires a client's address to match a host in its certificate. Certificates without hosts are
+	// exempt.
 	CheckAddress bool
 	// SelfSigned is set if both ends of a connection use self-signed certificates, which cannot be verified.
 	SelfSigned bool
@@ -86,7 +87,7 @@ type source struct {
 	// loggedNotAfter is the expiry time of the last certificate that was logged as expired. It prevents repeated
 	// warnings.
 	loggedNotAfter time.Time
-	// loggedNotBefore identifies the last chain that was logged as not yet valid.
+	// loggedNotBefore is the NotBefore time of the last certificate that was logged as not yet valid.
 	loggedNotBefore time.Time
 	// lastError is the error message from the last check of the file. Only Run's goroutine accesses it.
 	lastError string
@@ -241,8 +242,8 @@ func (t *TLS) check(ctx context.Context) {
 	t.logExpired()
 }
 
-// Server returns the configuration for listeners, or nil if there is no certificate. It always uses
-// the newest files.
+// Server returns the TLS configuration for listeners, or nil if there is no certificate. The configuration picks up
+// reloaded certificates automatically.
 func (t *TLS) Server() *tls.Config {
 	if t.controller == nil {
 		return nil

@@ -20,9 +20,8 @@ func (s *Server) HandleBatch(handler func(calls []*Call), methods ...string) {
 	}
 }
 
-// Message returns the encoded request. The bytes stay valid indefinitely.
-//
-// REQUIRES: Message is called before the batch handler returns.
+// Message returns the encoded request. It must be called before the batch handler returns, but the caller may keep the
+// result for longer.
 func (s *Call) Message() []byte {
 	s.copyBody()
 	return s.body[messagePrefix:]
@@ -31,7 +30,7 @@ func (s *Call) Message() []byte {
 // Len returns the size of the encoded request.
 func (s *Call) Len() int { return len(s.body) - messagePrefix }
 
-// Serve passes a call from a batch handler to the registered service.
+// Serve hands the call to the regular gRPC service. A batch handler uses it for calls that it does not answer itself.
 //
 // REQUIRES: the call is unanswered, and the batch handler has not returned.
 func (s *Call) Serve() { s.conn.server.assign(s) }
@@ -60,7 +59,7 @@ func (s *Call) notifyEnded(err error) {
 	s.conn.mu.Lock()
 	if err == ErrTimeLimit && !s.timeLimit.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
 		s.conn.mu.Unlock()
-		return // s.timeLimit is cleared when it expires. So a new limit has been set since, and this expiry is stale.
+		return // The old limit expired, but OnEnd has already set a new limit.
 	}
 	onEnd := s.onEnd
 	s.onEnd = nil
@@ -70,14 +69,13 @@ func (s *Call) notifyEnded(err error) {
 	}
 }
 
-// Flush sends all answers that are pending on the call's connection, without waiting for [Answers.Send]. It does not
-// block.
+// Flush starts sending all answers that are queued on the call's connection. It does not block.
 func (s *Call) Flush() { s.conn.flushAsync() }
 
 // Answers collects a batch handler's answers into one write per connection. It is not safe for concurrent use.
 type Answers struct{ conns []*conn }
 
-// Add answers a call. It sends nothing if the call has ended.
+// Add queues the answer to a call. The answer is discarded if the call has ended.
 func (a *Answers) Add(s *Call, answer any, err error) {
 	c := s.conn
 	s.answer(answer, err)

@@ -2,7 +2,7 @@ package transport
 
 import "time"
 
-// MaxShort is the maximum size of an answer that Config.Short encodes.
+// MaxShort is the size limit for answers that use the fast encoder, [Config.Short].
 const MaxShort = 4 << 10
 
 // These limits apply to each connection. doc.go describes what happens when a limit is reached.
@@ -15,32 +15,32 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total size of the uploads that are received at once. It leaves a quarter of the memory
-	// for the uploads that have to wait, because their first bytes have already arrived.
+	// maxUploadBytes limits the total size of the active uploads. Further uploads must wait. The remaining quarter of
+	// the memory buffers the first bytes of the waiting uploads.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// uploadStallTicks is how many clock ticks an upload may take to deliver its next 16 KiB. A slower upload must give
-	// way to a waiting one. Counting two ticks ensures that at least one full tick interval has passed.
+	// uploadStallTicks is how many clock ticks an upload may take to deliver its next 16 KiB. After that, the upload
+	// counts as stalled, and another upload may start in its place. Two ticks span at least one full tick interval.
 	uploadStallTicks = 2
-	// callBytes is the approximate memory of a call without its message.
+	// callBytes estimates how much memory a call uses, excluding its message.
 	callBytes = 1 << 10
 	// maxHTTPRequests limits the concurrent plain HTTP requests, each of which may buffer a body. net/http has the same
 	// limit.
 	maxHTTPRequests = 250
 	// maxOrphans limits the calls that are still running although their client has canceled them.
 	maxOrphans = 1000
-	// maxUnsent is the size of the unwritten output above which the server stops reading from the connection.
+	// maxUnsent limits the buffered output. Above this limit, the server stops reading from the connection.
 	maxUnsent = 1 << 20
 	// maxUnreadBytes limits the memory of the answers that the client has not read yet. It applies separately to each
 	// kind of answer (see budget.go).
 	maxUnreadBytes = 64 << 20
 	// maxCharge caps how much one answer counts toward maxUnreadBytes, so that one large list cannot delay other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit on the memory of unread answers. Beyond it, the client gets an error instead of a
-	// large answer. maxUnreadBytes is only a soft limit, which the answers to completed writes may exceed.
+	// maxOverdrawn is the hard limit on the memory used by unread answers. Beyond it, the client gets an error instead
+	// of a large answer.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

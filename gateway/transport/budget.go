@@ -26,13 +26,12 @@ func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 // These are the kinds of answers. Each kind has a separate memory [budget], so that large unread lists cannot block
 // writes and small reads. This matters when several clients share one connection through a proxy.
 const (
-	// keptAnswers is the kind for small answers and for answers to writes. When their budget is full, the server keeps
-	// these answers anyway, and delays new calls instead.
+	// keptAnswers covers small answers and answers to writes. When their budget is full, new calls must wait.
 	keptAnswers = iota
-	// fittingReads is the kind for large answers to reads that fit into the stream's flow-control window.
+	// fittingReads covers large read results that fit into the stream's flow-control window.
 	fittingReads
-	// wideReads is the kind for large answers to reads that exceed the stream's flow-control window. These answers stay
-	// in memory until the client reads from the stream.
+	// wideReads covers large read results that exceed the stream's flow-control window. They stay in memory until the
+	// client consumes them.
 	wideReads
 	answerKinds
 )
@@ -59,8 +58,7 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	return b, b.full()
 }
 
-// chargeOf returns how many bytes an answer counts against its budget. A partly sent answer counts in full, because it
-// may still pin its whole buffer.
+// chargeOf returns how much of the memory budget an answer of the given size takes up.
 func chargeOf(size int) int32 { return int32(min(size+callBytes, maxCharge)) }
 
 // chargeLocked sets the number of bytes that the call's answer takes up in budget b.

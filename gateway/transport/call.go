@@ -35,7 +35,7 @@ type Call struct {
 	ownsBody bool
 	// body is the part of a unary request received so far.
 	body []byte
-	// receivedBytes counts the payload of DATA frames, without padding.
+	// receivedBytes is the number of bytes received in DATA frames, without padding.
 	receivedBytes int
 	// recvWindow is the stream's remaining receive window.
 	recvWindow int
@@ -46,8 +46,8 @@ type Call struct {
 	// compressor compresses answers. It is nil if they are sent uncompressed.
 	compressor encoding.Compressor
 
-	// conn.mu guards the fields below. Until the call is added to conn.calls, only the connection's reader goroutine
-	// uses them.
+	// conn.mu guards the fields below once the call is in conn.calls. Before that, the connection's reader goroutine
+	// owns them.
 
 	complete bool // the client has sent the whole request
 	over     bool // the server will send nothing more
@@ -84,7 +84,7 @@ type Call struct {
 	sendWindow int64
 	// lastDataEnd is the offset in the connection's output at which the call's last DATA frame ends.
 	lastDataEnd int64
-	// movedAt is the time, in Server.ticks, at which the call last made progress in receiving or sending.
+	// movedAt is when the call last received or sent data, on the server's coarse clock (Server.ticks).
 	movedAt uint32
 	// heldBytes is the memory that buffers the request while it is arriving, or while the call waits to run.
 	heldBytes int32
@@ -95,7 +95,7 @@ type Call struct {
 	// drained wakes blocked senders when the send queue shrinks or the call ends. It is nil for a unary call, unless
 	// the answer is sent in parts ([SendLong]).
 	drained *sync.Cond
-	// corked is set between [Corker.Cork] and [Corker.Uncork]. It may be read without the lock.
+	// corked is set while the stream delays socket writes to combine them (see [Corker]). Reading it needs no lock.
 	corked atomic.Bool
 	// longMessage is the message that SendLong began most recently.
 	longMessage *LongMessage
@@ -158,7 +158,9 @@ func (s *Call) run() {
 	s.conn.flushSoon()
 }
 
-// decode decodes the request. REQUIRES: copyBody was called.
+// decode unmarshals the request into v.
+//
+// REQUIRES: copyBody has been called, because v may keep pointers into s.body.
 func (s *Call) decode(v any) error {
 	srv := s.conn.server
 	if srv.cfg.Sharing != nil && s.body[0] == 0 && srv.cfg.Sharing(s.body[messagePrefix:], v) {
@@ -167,10 +169,10 @@ func (s *Call) decode(v any) error {
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
 }
 
-// answer ends a unary call with a message or an error.
+// answer replies to a unary call with a message or an error.
 //
-// There is one exception, to save memory. If the client has too many unread answers, a large answer to a read-only call
-// is discarded. The call then stays open, and its handler runs again later.
+// If the client has too many unread answers, a large read result is discarded to save memory. The call then stays open,
+// and its handler runs again later.
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {
 		s.end(context.Canceled)
@@ -181,7 +183,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	var data mem.BufferSlice
 	var prefix [messagePrefix]byte
 	c := s.conn
-	if s.longMessage != nil { // Reading s.longMessage needs no lock, because only the handler sets it.
+	if s.longMessage != nil { // No lock is needed: only the handler sets this field, and it has finished.
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.handlerReturnedLocked(s)
@@ -316,7 +318,7 @@ func (s *Call) endLocked(st *status.Status) {
 	}
 }
 
-// finishLocked sends the last frame of a call and removes the call.
+// finishLocked sends a call's last frame, and removes the call from the connection.
 func (s *Call) finishLocked() {
 	c := s.conn
 	if len(s.header) > 0 {

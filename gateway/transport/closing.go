@@ -10,7 +10,7 @@ import (
 //  1. The server sends GOAWAY and a ping. GOAWAY tells the client to open no more streams.
 //  2. When the ping is answered, a second GOAWAY names the last stream that will be served.
 //  3. When all calls are answered, the server shuts down its sending side and waits for the client to close.
-//     Closing the socket with unread input could discard the last answers.
+//     The server waits because closing the socket first could discard the last answers.
 
 // closingPing is the payload of the ping that follows the first GOAWAY.
 const closingPing = "draining"
@@ -84,7 +84,7 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 	}
 }
 
-// emptyLocked is called when the connection has no calls left.
+// emptyLocked continues a graceful close, if one is under way, after the connection's last call has ended.
 func (cl *closing) emptyLocked(c *conn) {
 	if cl.step != stepRefusing {
 		return

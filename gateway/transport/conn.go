@@ -61,15 +61,16 @@ type conn struct {
 	newCalls []*Call
 	// ready holds the calls that have received enough to start.
 	ready []*Call
-	// heardClosing is set when the client has acknowledged closingPing.
+	// heardClosing is set once the client has acknowledged the ping that starts a graceful close.
 	heardClosing bool
 
-	// mu guards the fields below and some fields of Call. No other lock is taken while it is held.
+	// mu guards the fields below. It also guards the fields of [Call] that say so. No other lock is taken while it is
+	// held.
 	mu    sync.Mutex
 	calls map[uint32]*Call
 	// err is the reason why the connection ended, or nil while it is open.
 	err error
-	// room wakes the reader from waitForRoom.
+	// room wakes the reader goroutine, which pauses while too much output or too many canceled calls are pending.
 	room sync.Cond
 	// orphans counts the canceled calls that are still running.
 	orphans int
@@ -83,10 +84,9 @@ type conn struct {
 	forgotten  recentStreams
 	deadlines  deadlines
 	closing    closing
-	// pingedAt is the tick at which the unanswered keepalive ping was sent, or 0 if there is none.
+	// pingedAt is when the unanswered keepalive ping was sent, on the server's coarse clock. It is 0 if there is none.
 	pingedAt uint32
-	// lastAnswers is the latest batch of answers to put this connection on its list of connections to flush. The batch
-	// checks this field to avoid adding the connection twice.
+	// lastAnswers lets [Answers.Add] detect that it has already scheduled this connection for a flush.
 	lastAnswers *Answers
 
 	sender
@@ -107,7 +107,7 @@ func (s *Server) newConn(nc net.Conn, info credentials.AuthInfo) *conn {
 	return c
 }
 
-// sendPreface sends the server's SETTINGS and opens the connection's window.
+// sendPreface sends the server's SETTINGS and enlarges the connection's flow-control window.
 func (c *conn) sendPreface() {
 	c.mu.Lock()
 	out := c.outLocked()

@@ -1,6 +1,6 @@
-// Package manifests checks the files in manifests/ with the parsers of the programs that read them:
-// Kubernetes, cert-manager, Prometheus, kube-apiserver, BuildKit, systemd and Pebbledash. It has only
-// tests, and is a separate module, so that nothing else depends on those parsers.
+// Package manifests checks the files in manifests/ with the parsers of the programs that read them: Kubernetes,
+// cert-manager, Prometheus, kube-apiserver, BuildKit, systemd and Pebbledash. It has only tests, and is a separate
+// module, so that nothing else depends on those parsers.
 //
-// Each check is a function of a file's content. TestMutations verifies that the checks detect misspelt names.
+// TestMutations puts typos into the files to verify that the checks catch them.
 package manifests

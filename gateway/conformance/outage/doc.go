@@ -25,8 +25,8 @@
 //
 // The files are:
 //
-//	main_test.go     flags, rounds and the table
+//	main_test.go     flags, the main loop, and the summary of results
 //	round_test.go    the events of a round
-//	cluster_test.go  the members, their processes and their votes
+//	cluster_test.go  the members' processes, and which members form a majority
 //	writer_test.go   clients, and their acknowledged writes
 package outage

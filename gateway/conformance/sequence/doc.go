@@ -39,9 +39,10 @@
 //     and orders the ties by key before comparing.
 //  5. RangeStream with a sort target and no order is not sent, because etcd sorts each chunk separately.
 //  6. If HashKV asks for exactly the compacted revision, etcd returns the hash from before the compaction.
+//     The test skips such requests.
 //  7. The seconds that a lease has left may differ, and so may the order of leases and of a lease's keys.
 //     No lease expires during the test.
-//  8. Pebbledash refuses a transaction if one nested transaction puts a key and a later one deletes the key.
+//  8. Pebbledash refuses a transaction if it puts and then deletes a key in two separate nested transactions.
 //     etcd refuses it only if the delete comes first. The test does not send such transactions.
 //  9. If a compaction cancels a watch, the header of that response may differ. etcd's header is empty.
 //  10. A member may lag when it answers from its own state (serializable reads, leases, hashes, the start

@@ -13,9 +13,9 @@ import (
 
 // The environment variables that select the program under test.
 const (
-	// BinaryVariable holds the path of a pebbledash program.
+	// BinaryVariable names the variable that gives the path of the pebbledash executable.
 	BinaryVariable = "PEBBLEDASH_BINARY"
-	// TargetVariable holds the name of the program to test: "pebbledash" (the default) or "etcd".
+	// TargetVariable names the variable that selects "pebbledash" (the default) or "etcd".
 	TargetVariable = "PEBBLEDASH_CONFORMANCE_TARGET"
 	// TransportVariable sets the members' --grpc-transport. etcd ignores it.
 	TransportVariable = "PEBBLEDASH_GRPC_TRANSPORT"
@@ -37,7 +37,7 @@ type Binary struct {
 	Path   string
 	Target Target
 
-	built string // a temporary directory with the program, or ""
+	built string // temporary build directory; empty for a prebuilt program
 }
 
 // Close deletes the executable if it is a temporary build that was made for this Binary.
@@ -108,7 +108,7 @@ func build(ctx context.Context, root string) (*Binary, error) {
 	return &Binary{Path: path, Target: Pebbledash, built: dir}, nil
 }
 
-// output runs a command and returns its stdout; an error quotes its stderr.
+// output runs cmd and returns its stdout. On failure, the error includes the command's stderr.
 func output(cmd *exec.Cmd) ([]byte, error) {
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr

@@ -21,8 +21,8 @@
 //	program.go    child processes other than members
 //	process*.go   the child process, its signals and its exit
 //	logfile.go    the log file, and detection of the ready line
-//	logs.go       flags for short or long raft logs
-//	watchers.go   the wait for a given number of watches
+//	logs.go       flags that control how soon raft logs are truncated
+//	watchers.go   AwaitWatchers, which waits until a member has n watches
 //
 // # Invariants
 //

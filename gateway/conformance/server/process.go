@@ -39,7 +39,7 @@ func startProcess(path string, args, env []string, logPath string, line func([]b
 
 // run starts the process and waits for it to exit. It sends the result of the start to startErr.
 func (p *process) run(startErr chan<- error) {
-	runtime.LockOSThread() // dieWithParent requires a locked thread.
+	runtime.LockOSThread() // Keep this thread alive, because the child is set up to die with it (Pdeathsig).
 	defer runtime.UnlockOSThread()
 	if err := p.cmd.Start(); err != nil {
 		startErr <- err

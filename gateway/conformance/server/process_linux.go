@@ -2,8 +2,10 @@ package server
 
 import "syscall"
 
-// dieWithParent makes the kernel kill the process when the *thread* that started it exits. NB: the caller must
-// stay locked to that thread while the process runs.
+// dieWithParent returns attributes that make the kernel kill a child process when its parent exits.
+//
+// NB: the parent is the OS thread that started the child. The caller must stay locked to that thread while the child
+// runs.
 func dieWithParent() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 }

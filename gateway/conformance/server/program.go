@@ -20,9 +20,9 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// The kernel kills the child when the thread that started it ends, so hold this thread until the child exits.
-		// Unlock it afterwards, because Go destroys a thread that is left locked. That would kill other children
-		// started from the same thread.
+		// dieWithParent ties the child's life to the OS thread that starts it. Lock the thread to keep it alive.
+		//
+		// NB: always unlock the thread, or Go destroys it. Other children may be tied to the same thread.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

@@ -65,7 +65,7 @@ func place(tb testing.TB, cfg *Config) {
 	if cfg.LogPath != "" {
 		return
 	}
-	f, err := os.CreateTemp(tb.ArtifactDir(), "server-*.log") // A test may run several members.
+	f, err := os.CreateTemp(tb.ArtifactDir(), "server-*.log") // Give each member its own log file.
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -75,7 +75,6 @@ func place(tb testing.TB, cfg *Config) {
 	}
 }
 
-// killOnCleanup kills a member when the test ends.
 func killOnCleanup(tb testing.TB, s *Server) {
 	tb.Helper()
 	tb.Cleanup(func() { End(tb, s) })

@@ -14,8 +14,8 @@ import (
 
 // AwaitWatchers waits until the server at endpoint has exactly n watches.
 //
-// Call it before cancelling a blocked Lock or Campaign call. Such a call creates a key and then waits on a watch. If it
-// is cancelled before the watch starts, the key may be left behind.
+// Use it before cancelling a blocked Lock or Campaign request. These requests create a key and then start a watch.
+// Cancelling between the two steps can leave the key behind.
 func AwaitWatchers(tb testing.TB, endpoint string, n int) {
 	tb.Helper()
 	want := fmt.Appendf(nil, "\netcd_debugging_mvcc_watcher_total %d\n", n)

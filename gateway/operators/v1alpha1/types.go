@@ -11,7 +11,7 @@ type ClusterMember struct {
 	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// Status describes the member as the answering member sees it.
+	// Status describes this member, as seen by the server that answered the request.
 	Status ClusterMemberStatus `json:"status"`
 }
 
@@ -77,7 +77,8 @@ type RaftGroupStatus struct {
 	AppliedIndex int64 `json:"appliedIndex"`
 	// LogEntries is how many entries this member keeps in the log.
 	LogEntries int64 `json:"logEntries"`
-	// Bytes is the size of all keys, values and their history, before compression. This size counts against the quotas.
+	// Bytes is the uncompressed size of the group's keys and values, including old versions that are not yet compacted.
+	// This size counts against the quotas.
 	Bytes int64 `json:"bytes"`
 	// Voters are the ids of the members that vote in the group.
 	// +listType=atomic
@@ -125,7 +126,7 @@ type StoredResourceStatus struct {
 	HistoryBytes int64 `json:"historyBytes"`
 	// Writes is the number of changes since historySince.
 	Writes int64 `json:"writes"`
-	// NoOpWrites is the number of changes in Writes that left the value the same.
+	// NoOpWrites is the number of writes since historySince that left the value unchanged.
 	NoOpWrites int64 `json:"noOpWrites"`
 	// HistorySince is the first revision that Writes and NoOpWrites cover. It is the compacted revision plus one.
 	HistorySince int64 `json:"historySince"`

@@ -17,8 +17,8 @@ const (
 	// FieldChanged names a boolean field. If the selector sets it to true, the list leaves out the objects that have
 	// not changed between FieldFrom and FieldTo.
 	FieldChanged = "changed"
-	// FieldSearch holds a query, as for "pebbledash find". If it is set, the list contains the current versions
-	// that match the query. In each version, Object is omitted, and Change names the field that matched.
+	// FieldSearch holds a query, as for "pebbledash find". If it is set, the list contains the current versions that
+	// match the query. Each result omits ObjectVersion.Object, and shows the matching field in ObjectVersion.Change.
 	FieldSearch = "search"
 )
 
@@ -101,7 +101,7 @@ type ObjectVersionList struct {
 	// +optional
 	metav1.ListMeta `json:"metadata,omitempty"`
 
-	// History is the part of the history that the list covers.
+	// History describes the period that the list covers.
 	History HistoryRange `json:"history"`
 	// Items are the versions.
 	Items []ObjectVersion `json:"items"`
@@ -113,13 +113,13 @@ type HistoryRange struct {
 	// From and To are the start and the end of the requested period, as revisions.
 	From int64 `json:"from"`
 	To   int64 `json:"to"`
-	// Since is the revision at which the member's complete history begins, or 0 if nothing is missing. SinceTime is the
-	// time of that revision.
+	// Since is the revision from which the member has kept all versions. It is 0 if the member has every version ever
+	// written. SinceTime is the time of that revision.
 	Since int64 `json:"since"`
 	// +optional
 	SinceTime *metav1.MicroTime `json:"sinceTime,omitempty"`
 	// NotKept lists the resources for which the history is turned off, so their old versions may be missing. The entry
-	// "*" stands for all resources that have no history setting of their own. Events and leases are never listed.
+	// "*" stands for all resources that have no history setting of their own. This field omits events and leases.
 	// +optional
 	// +listType=set
 	NotKept []string `json:"notKept,omitempty"`
