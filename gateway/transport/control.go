@@ -124,8 +124,8 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 		return errFrameSize
 	}
 	if stream > c.lastID {
-		// The client is resetting a stream that it never opened. gRPC's C library does this when a call is canceled
-		// early, so ignore the reset. But if the stream IDs fail to increase, count the frame toward the flood limit.
+		// Tolerate the reset of a stream that was never opened, because gRPC's C library sends one if a call is
+		// canceled early. Each such reset must name a higher stream ID than the last, or it counts as flooding.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil

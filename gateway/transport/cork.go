@@ -14,7 +14,7 @@ type Corker interface {
 	//
 	// REQUIRES: the stream has sent nothing yet.
 	UseCorks()
-	// Cork announces that the stream is about to send. Any goroutine may call it, even after the stream has ended.
+	// Cork makes the connection hold back small messages until Uncork. Any goroutine may call Cork at any time.
 	Cork()
 	// Uncork undoes Cork. It does nothing if the stream is not corked.
 	Uncork()

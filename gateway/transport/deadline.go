@@ -47,7 +47,7 @@ func (d *deadlines) stopLocked() {
 	}
 }
 
-// expire handles the deadlines and [Call.OnEnd] time limits that have passed.
+// expire cancels the calls whose deadline has passed. It also runs the [Call.OnEnd] callbacks that are due.
 func (c *conn) expire() {
 	present := now()
 	var expired, late []*Call
@@ -92,7 +92,7 @@ func (c *conn) expire() {
 		s.cancelHandler(context.DeadlineExceeded)
 	}
 	for _, s := range late {
-		// Only run the callback that was registered with OnEnd. Answering the call remains the handler's job.
+		// The call stays open, and its handler must answer it.
 		s.notifyEnded(ErrTimeLimit)
 	}
 	c.flushAsync()

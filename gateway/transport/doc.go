@@ -69,9 +69,9 @@
 //  5. Unwritten output: 1 MiB. Above this limit, the server stops reading from the connection. If the client
 //     reads nothing for Config.WriteTimeout, the connection is closed. A client that reads slowly stays
 //     connected, because the server sees the client's progress in the socket's send queue (keepalive.go).
-//  6. Frames that make no progress: 1,000 in a row within a minute. Window updates, pings, call cancellations and
-//     acknowledgements do not count. The server tolerates at most two early pings. A ping is early if it follows the
-//     previous ping within Config.KeepaliveMinTime, and the server has sent nothing in between.
+//  6. Useless frames, such as empty DATA frames: 1,000 in a row within a minute.
+//  7. Early pings: two. A ping is early if it follows the previous ping within Config.KeepaliveMinTime, and the
+//     server has sent nothing in between.
 //
 // A slow client delays only its own connection. Goroutines that answer other clients never wait for it.
 //
@@ -82,8 +82,9 @@
 //
 //   - A large answer to a read is discarded, and the call runs again when there is room. Answers that exceed their
 //     stream's flow-control window have a separate budget, because they can stay queued for long.
-//   - A small answer, or an answer to a write, is queued anyway, and new calls wait instead. If these answers reach a
-//     hard limit of 256 MiB, the server sends an error in place of each further large answer.
+//   - A small answer, or an answer to a write, is queued anyway, and new calls wait instead.
+//
+// Each budget also has a hard limit of 256 MiB. Above it, the client gets an error in place of a large answer.
 //
 // Streaming calls have no budget, because each queues only about one message. If the streams that the client has
 // stopped reading hold more than 64 MiB together, the server resets some of them. Each stream counts as at most 8 MiB
@@ -91,9 +92,9 @@
 //
 // # Waits
 //
-// The list below names each wait, the event that ends it, and the tests that cover it. A call never keeps waiting once
-// the cause is gone (TestNoCallWaitsForNothing). An unanswered call also stops waiting when it is reset, its deadline
-// passes, or the connection ends.
+// The list below names each wait, the event that ends it, and the tests that cover it. An unanswered call also stops
+// waiting when it is reset, its deadline passes, or the connection ends. TestNoCallWaitsForNothing checks for missed
+// wake-ups.
 //
 // Two timeouts limit the time without progress (stall.go). The long timeout is Config.WriteTimeout, and the short
 // timeout is a twelfth of that. A tick is a step of the server's coarse clock, and lasts at most a second. The reader
@@ -111,8 +112,8 @@
 //     them. If the client never reads, the stream normally stays open and blocks nothing else. But if the stalled
 //     streams together queue more than 64 MiB, the stream is reset after the short timeout. TestUnreadStreams,
 //     TestHTTP.
-//  5. LongMessage.Wait blocks as in wait 4, but a unary call is reset after the long timeout in any case.
-//     TestSendersAreWoken.
+//  5. LongMessage.Wait blocks until the stream's queue is short. If the client never reads, a unary call is reset
+//     after the long timeout. TestSendersAreWoken.
 //  6. A large upload waits for its turn. At most 64 uploads, totaling at most 96 MiB, run at a time. When an
 //     upload ends, or delivers less than 16 KiB in two ticks, endTurnLocked gives its turn to another upload.
 //     TestStalledUploads.

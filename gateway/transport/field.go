@@ -34,7 +34,7 @@ const headerTimeout = "grpc-timeout"
 type field struct {
 	name, value string
 	kind        fieldKind
-	// timeout is the parsed value of a fieldTimeout. It is negative if the value is malformed.
+	// timeout is the parsed value of a grpc-timeout header. It is negative if the value is malformed.
 	timeout time.Duration
 	// raw is the value in its HPACK encoding. It is set only if the decoder caches the field (decoder.recent).
 	raw string

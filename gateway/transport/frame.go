@@ -52,7 +52,7 @@ const (
 	// defaultWindow is the initial size of an HTTP/2 flow-control window, in bytes.
 	defaultWindow = 1<<16 - 1
 	maxStreamID   = 1<<31 - 1
-	// minMaxFrame and maxMaxFrame are the bounds of settingMaxFrame.
+	// HTTP/2 requires SETTINGS_MAX_FRAME_SIZE to lie between these two values.
 	minMaxFrame = 1 << 14
 	maxMaxFrame = 1<<24 - 1
 )

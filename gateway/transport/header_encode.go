@@ -49,8 +49,7 @@ func (e *encoder) begin(b []byte, flags byte, stream uint32) []byte {
 	return b
 }
 
-// endBlock finishes the HEADERS frame that begins at b[at]. A block longer than minMaxFrame is split into CONTINUATION
-// frames.
+// endBlock finishes the HEADERS frame that begins at b[at]. Header data beyond 16 KiB moves into CONTINUATION frames.
 func endBlock(b []byte, at int) []byte {
 	if len(b)-at-frameHeader <= minMaxFrame {
 		setLength(b, at)
@@ -198,10 +197,11 @@ func isSent(name string) bool {
 // detailsField is the header field that carries a status with its details.
 const detailsField = "grpc-status-details-bin"
 
-// maxText limits the message of a gRPC status, in bytes before percent-encoding.
+// maxText is the maximum length of a gRPC error message, in bytes.
 const maxText = 4 << 10
 
-// appendStatus appends a status. It truncates the text and omits the details as needed to fit them into maxBytes.
+// appendStatus appends the header fields of a gRPC status. To stay within maxBytes, it may shorten the error message or
+// omit the details.
 func appendStatus(b []byte, st *status.Status, maxBytes int) []byte {
 	b = appendField(b, "grpc-status", strconv.Itoa(int(st.Code())))
 	text := encodeMessage(st.Message(), maxBytes)
@@ -234,7 +234,7 @@ func encodeMessage(text string, room int) string {
 			b = append(b, byte(r))
 		}
 		if taken += utf8.RuneLen(r); taken > maxText || len(b) > room {
-			return strings.TrimRight(string(b[:before]), " ") // A field must not end with a space.
+			return strings.TrimRight(string(b[:before]), " ") // HTTP/2 forbids trailing spaces in header values.
 		}
 	}
 	return string(b)

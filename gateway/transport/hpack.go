@@ -61,8 +61,8 @@ type decoder struct {
 
 	// fields holds the most recently decoded block, without grpc-timeout.
 	fields []*field
-	// timeout is the grpc-timeout field of the most recently decoded block. It changes with every call, so it is kept
-	// apart from the other fields, which serve as a cache key.
+	// timeout is the latest grpc-timeout header. It is stored separately because it differs for every call, and would
+	// defeat the cache of parsed header lists.
 	timeout *field
 }
 

@@ -14,8 +14,7 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// A proxy may send gRPC calls and plain HTTP requests over one connection. Config.HTTP serves each plain
-// request as a stream of bytes, without gRPC's message framing.
+// This file serves plain HTTP requests, because a proxy may send them on the same connection as gRPC calls.
 
 func (s *Call) isPlainHTTP() bool { return s.request != nil && s.request.http }
 

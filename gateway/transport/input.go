@@ -63,8 +63,9 @@ func (in *input) unparsed() []byte {
 	return in.buffer[in.from:in.to]
 }
 
-// next blocks until more input arrives, and invalidates all slices of earlier input. The caller must first start all
-// calls that are ready.
+// next blocks until more input arrives. It invalidates all slices of earlier input.
+//
+// REQUIRES: every call whose request has fully arrived has been started.
 func (in *input) next() error {
 	in.release()
 	if in.from > 0 {

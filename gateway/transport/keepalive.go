@@ -11,8 +11,8 @@ import (
 // maxStrikes is how many pings may arrive too early before the connection is closed.
 const maxStrikes = 2
 
-// maxAckDelay is how long a ping ack may wait to share a write with other data. Clients ping after nearly every
-// response, and a separate write costs about as much as a call.
+// maxAckDelay is how long a ping ack may wait to share a socket write with other data. This saves many writes, because
+// clients ping after nearly every response.
 const maxAckDelay = 2 * time.Millisecond
 
 // ackBytes is the size of the answer to a ping.
@@ -64,13 +64,12 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of the ping with which a grpc-go client measures bandwidth, to size its flow-control
-// windows. A busy client sends the next probe right after each ack, which costs CPU on both sides. To make probes
-// rarer, the server delays the ack until it has sent probeBytes of output, or until the next clock tick.
+// windowProbe is the payload of the pings that grpc-go clients send to measure bandwidth. A busy client pings again
+// right after each ack, which wastes CPU. So the server delays these acks, by up to a second.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
-	// probeBytes is how much output the server sends before it acks the next probe. A client that has received 42 KiB
-	// needs the ack to enlarge its windows, so this value must be lower.
+	// probeBytes is the amount of output after which a delayed ack is sent. Keep it below 42 KiB, which is grpc-go's
+	// threshold for enlarging its flow-control windows.
 	probeBytes = 32 << 10
 )
 
@@ -102,7 +101,7 @@ func (c *conn) flushBatch() {
 	}
 }
 
-// tick runs the connection's periodic checks: that the client is alive, and that it reads the server's output.
+// tick runs periodically. It checks that the client is alive and is reading the server's output.
 func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()

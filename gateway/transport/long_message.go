@@ -12,12 +12,13 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// LongMessage lets a handler send one message in parts, as it produces them. In a unary call, this message is the
-// answer, and the response that the handler returns is ignored. Only Wait is safe for concurrent use.
+// LongMessage lets a handler send one message in parts. In a unary call, this message replaces the handler's return
+// value. Only Wait is safe for concurrent use.
 //
 // The stream is reset if the handler returns before the message is complete, or if a unary handler returns an error.
 //
-// NB: a handler that has modified data must not return Unavailable, because the client may retry the call.
+// NB: a handler that has modified data must not return Unavailable. That error resets the stream with REFUSED_STREAM,
+// which invites the client to repeat the call.
 type LongMessage struct {
 	call *Call
 	// left is the number of bytes still to be sent.
@@ -27,7 +28,8 @@ type LongMessage struct {
 // CanSendLong reports whether the handler of ctx may call SendLong.
 func CanSendLong(ctx context.Context) bool { return longCall(ctx) != nil }
 
-// longCall returns the call of ctx, or nil if it uses compression or another transport.
+// longCall returns the call that ctx belongs to. It returns nil if the call is compressed, or is not served by this
+// package.
 func longCall(ctx context.Context) *Call {
 	t, ok := grpc.ServerTransportStreamFromContext(ctx).(transportStream)
 	if !ok || t.call.compressor != nil {
@@ -36,7 +38,7 @@ func longCall(ctx context.Context) *Call {
 	return t.call
 }
 
-// SendLong begins an answer with the given size in bytes.
+// SendLong starts a message that will be sent in parts. size is the message's total length in bytes.
 //
 // REQUIRES: CanSendLong(ctx) is true.
 func SendLong(ctx context.Context, size int) (*LongMessage, error) {
@@ -87,8 +89,8 @@ func (s *Call) sendPart(part mem.Buffer) error {
 	return nil
 }
 
-// Ready reports whether it is time to send the next part, because little data remains queued. Parts that are sent
-// sooner pile up in memory. Ready also returns true once the call has ended.
+// Ready reports whether the send queue has room for the next part, or the call has ended. Sending before Ready is true
+// makes parts pile up in memory.
 func (l *LongMessage) Ready() bool {
 	c := l.call.conn
 	c.mu.Lock()
@@ -130,7 +132,7 @@ func (s *Call) endLongLocked(err error) {
 		// The message cannot be completed, so drop its queued parts.
 		s.conn.dropQueueLocked(s)
 		if s.expired {
-			// Let the client's own timer end the call. A reset would look like a broken message instead of a timeout.
+			// The deadline has passed. Send nothing more, so that the client reports its own timeout.
 			s.conn.forgotten.add(s.id)
 			s.conn.removeLocked(s)
 			return

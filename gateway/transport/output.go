@@ -2,8 +2,8 @@ package transport
 
 import "google.golang.org/grpc/mem"
 
-// A connection collects its output and sends it in one write. Small pieces are copied into one buffer, and large ones
-// are written from their own memory.
+// A connection collects its output and sends it in one write. Small slices are copied into a shared buffer. Large
+// slices go to the socket without a copy.
 
 const (
 	// copiedBytes is the size up to which message data is copied into the connection's output buffer.
@@ -38,7 +38,7 @@ func freeAll(ps []piece) {
 // reference points to message data that goes to the socket directly, to avoid a copy into the output buffer.
 type reference struct {
 	piece
-	// at is the offset in output.b at which piece.data is inserted when the output is written.
+	// at is the position in the output buffer where this data belongs.
 	at int
 }
 
@@ -46,14 +46,14 @@ type reference struct {
 type output struct {
 	b          []byte
 	references []reference
-	// referenced is the total size, in bytes, of the pieces in output.references.
+	// referenced is the total number of bytes that the references point to.
 	referenced int
 }
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add appends p's data to the output, and takes over the duty to free p.buffer. A caller can pass a piece without data
-// just to have its buffer freed after the output is written.
+// add appends p.data to the output, and takes ownership of p.buffer. If p.data is empty, the only effect is that
+// p.buffer is freed after the write.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)

@@ -141,7 +141,7 @@ func (c *conn) handleFrame(kind, flags byte, stream uint32, p []byte) error {
 	return c.countIdle()
 }
 
-// countIdle counts a frame toward maxIdleFrames.
+// countIdle counts a frame that does no useful work. It returns an error if the client sends too many of them.
 func (c *conn) countIdle() error {
 	now := c.server.ticks.Load()
 	if c.idleFrames == 0 || now-c.idleSince > c.server.inTicks(idleTime) {
@@ -383,7 +383,7 @@ func (c *conn) registerLocked(s *Call) {
 	var code errorCode
 	switch most := c.server.cfg.MaxStreams; {
 	case c.closing.refuses():
-		s.over = true // GOAWAY has told the client that the call is not served.
+		s.over = true // Drop the call silently. Our GOAWAY tells the client that new calls are refused.
 		c.releaseLocked(s)
 		return
 	case most > 0 && len(c.calls) >= int(most), s.isPlainHTTP() && c.httpRequests == maxHTTPRequests:

@@ -22,7 +22,7 @@ type request struct {
 	fields []*field
 	method *method
 	tap    tap.Info
-	// base carries the client's peer.Peer and the request's metadata.
+	// base carries the client's address, its TLS state and the request's metadata.
 	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
 	// contentType is the content type of the answer. request.encoding names the compression of messages.
 	contentType, encoding string
@@ -35,7 +35,7 @@ type request struct {
 	httpStatus int
 	// refusal, if not nil, is the gRPC error that answers the request, for example for an unknown method.
 	refusal *status.Status
-	// http is set if Config.HTTP serves the request.
+	// http is set if the request is served as plain HTTP instead of gRPC.
 	http bool
 }
 
@@ -153,7 +153,7 @@ func answerType(f *field) (string, bool) {
 	return baseContentType + "+" + subtype[1:], true
 }
 
-// find returns the method with the given path, or the status for an unknown method.
+// find returns the method with the given path. If there is none, it returns a gRPC error for the client.
 func (s *Server) find(path string) (*method, *status.Status) {
 	if m := s.methods[path]; m != nil {
 		return m, nil

@@ -11,8 +11,8 @@ const (
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
-	// maxRounds limits how many socket writes in a row a handler or the connection's reader does itself. It then leaves
-	// the rest to a new goroutine, and returns to its own work.
+	// maxRounds keeps a goroutine from being tied up in a flush. After this many socket writes, a new goroutine takes
+	// over the writing.
 	maxRounds = 4
 )
 
@@ -31,7 +31,7 @@ type sender struct {
 	// progressAt is the value of Server.ticks when sending to the client last made progress. Config.WriteTimeout is
 	// measured from it.
 	progressAt uint32
-	// backlog queries the kernel for the size of the socket's send queue.
+	// backlog is used to measure the socket's send queue in the kernel.
 	backlog backlog
 	// backlogBytes is the last measured size of the socket's send queue.
 	backlogBytes int64
@@ -51,7 +51,7 @@ type sender struct {
 	sentSincePing bool
 	// probePending is set while the server delays its ack of a [windowProbe] ping.
 	probePending bool
-	// probeAckEnd is how many bytes the connection had output in total when it last acked a [windowProbe] ping.
+	// probeAckEnd is the offset in the outgoing byte stream just after the last ack of a [windowProbe] ping.
 	probeAckEnd int64
 	corks       corks
 
@@ -86,8 +86,8 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may send right away, ahead of the calls that are queued to send (c.line).
-// Half of each write is reserved for queued calls, if there are any, so that they do not starve.
+// maySkipLineLocked reports whether a call may send right away, ahead of any waiting calls. Half of the output buffer
+// is reserved for the waiting calls, so that they do not starve.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2
@@ -163,7 +163,7 @@ func (c *conn) pumpLocked() {
 	}
 }
 
-// unscheduleSendLocked removes s from c.line, if it is there.
+// unscheduleSendLocked removes s from the queue of calls that are waiting to send.
 func (c *conn) unscheduleSendLocked(s *Call) {
 	if s.lineElem != nil {
 		c.line.Remove(s.lineElem)
@@ -212,10 +212,8 @@ func (c *conn) flushSoon() {
 	c.flush()
 }
 
-// flush writes the pending output, unless another goroutine is already writing.
-//
-// On a plain socket, flush never blocks. On a wrapped socket, as with TLS, it may block, because it does small writes
-// on the calling goroutine.
+// flush writes the pending output, unless another goroutine is already writing. It never blocks on a plain socket, but
+// it can block on a wrapped connection, such as TLS.
 func (c *conn) flush() { c.write(false) }
 
 // flushAll is like flush, but writes all output on the calling goroutine. It blocks while the socket is full.
@@ -299,7 +297,7 @@ func (c *conn) dropOutLocked() {
 // write without blocking.
 func (c *conn) writeOut(out *output, wait bool) (left [][]byte, err error) {
 	if c.in.socket == nil {
-		_, err := c.nc.Write(out.b) // c.copyOutput is set, so out.b holds all the output.
+		_, err := c.nc.Write(out.b) // Without direct socket access, all output has been copied into out.b.
 		return nil, err
 	}
 	c.parts = out.parts(c.parts[:0])

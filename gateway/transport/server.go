@@ -44,8 +44,8 @@ type Config struct {
 	// Unary and Stream are the interceptors that wrap the handlers.
 	Unary  grpc.UnaryServerInterceptor
 	Stream grpc.StreamServerInterceptor
-	// Repeatable, if set, reports whether an answer comes from a read-only unary call. The server may drop such an
-	// answer and run the call again later.
+	// Repeatable, if set, reports whether an answer comes from a read-only unary call. To save memory, the server may
+	// drop such an answer and run the call again later.
 	Repeatable func(answer any) bool
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending.
 	// It must not block.
@@ -62,8 +62,8 @@ type Config struct {
 	KeepaliveInterval time.Duration
 	// KeepaliveTimeout is how long a client may take to answer a ping. The default is 20 seconds.
 	KeepaliveTimeout time.Duration
-	// WriteTimeout limits how long a client may go without reading, or leave a request incomplete. The default is a
-	// minute.
+	// WriteTimeout is how long the server waits for a client that has stopped reading. It also applies to a client that
+	// stalls in the middle of a request. The default is a minute.
 	WriteTimeout time.Duration
 	// Workers is the number of long-lived goroutines that serve calls. More are started on demand.
 	Workers int
@@ -361,7 +361,7 @@ func (s *Server) serveWork() {
 	go s.serveWork()
 }
 
-// tick advances the coarse clock and runs the periodic checks of all connections.
+// tick periodically increments s.ticks and checks all connections for timeouts, until the server stops.
 func (s *Server) tick() {
 	ticker := s.cfg.Clock.NewTicker(s.tickLength)
 	defer ticker.Stop()

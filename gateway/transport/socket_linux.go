@@ -16,7 +16,7 @@ import (
 type socket struct {
 	raw syscall.RawConn
 
-	// The following fields belong to the reading goroutine.
+	// Only the reading goroutine uses the fields from getBuffer to readErr.
 
 	// getBuffer returns the buffer for a read.
 	getBuffer func() []byte
@@ -30,7 +30,7 @@ type socket struct {
 
 	// parts holds the data that remains to be written.
 	parts [][]byte
-	// wait is set if the write may block.
+	// wait is set if the write is allowed to block.
 	wait      bool
 	writeFunc func(fd uintptr) bool
 	writeErr  error

@@ -18,7 +18,7 @@ import (
 type incoming struct {
 	call *Call
 
-	// current[at:] is the data that the handler reads next. Only the handler uses this field and the next two.
+	// current[at:] is the data that the handler reads next. Only the handler uses the fields above mu.
 	current []byte
 	at      int
 	// charged is how many bytes this stream counts against maxIncompleteBytes, the connection's memory limit for
@@ -134,7 +134,7 @@ func (in *incoming) charge(n int) error {
 	return nil
 }
 
-// take moves the data from in.arrived to in.current. If shouldWait is set, it blocks until there is some.
+// take moves newly arrived data into the handler's read buffer. If shouldWait is set, it blocks until data arrives.
 func (in *incoming) take(shouldWait bool) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -203,7 +203,7 @@ func (s *Call) endStream(err error, midMessage bool) {
 	c.handlerReturnedLocked(s)
 	if midMessage && !s.over {
 		// Reset the stream, because clients ignore a status in the middle of a message.
-		c.sendResetLocked(s.id, codeInternal) // etcd's clients resume their watches if they get this error code.
+		c.sendResetLocked(s.id, codeInternal) // Use codeInternal, because it makes etcd's clients resume their watches.
 		c.removeLocked(s)
 	}
 	s.endLocked(statusOf(err))
@@ -271,7 +271,7 @@ func (ss *serverStream) SendMsg(m any) error {
 	c.mu.Unlock()
 	switch {
 	case large, ss.usesCorks && !held:
-		c.flush() // Write at once, because waiting for more output would gain little.
+		c.flush() // Write at once: either the output is large, or there is no corked stream to wait for.
 	case !held:
 		c.flushSoon()
 	}
@@ -327,8 +327,7 @@ func (ss *serverStream) receive(m any, wait bool) error {
 	return nil
 }
 
-// AsyncReceiver is implemented by a Server's streams. It lets a handler receive messages without a
-// goroutine that blocks in RecvMsg.
+// AsyncReceiver lets a handler receive messages without blocking. All streams of a Server implement it.
 type AsyncReceiver interface {
 	// OnArrival registers a callback that runs whenever TryRecvMsg may have a new result. The callback must not block.
 	// It may run on any goroutine, even after the handler has returned.

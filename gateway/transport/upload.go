@@ -98,8 +98,8 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
 	s.body, s.ownsBody = append(s.body, p...), true
-	// The client needs flow-control window for the rest of the message. Add one byte, so that a faulty client can begin
-	// a second message and get an error, instead of waiting for window forever.
+	// Grant enough flow-control window for the rest of the message, plus one byte. A unary call allows only one
+	// message, and the extra byte lets us detect a client that tries to send a second.
 	need := length + messagePrefix + 1 - n
 	if !progress && need <= s.recvWindow {
 		return true
@@ -107,7 +107,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if s.over {
-		return false // The call's deadline has passed.
+		return false
 	}
 	if progress {
 		s.movedAt = c.server.ticks.Load()
@@ -143,8 +143,8 @@ func lengthOf(buffered, payload []byte) int {
 	return int(binary.BigEndian.Uint32(prefix[1:]))
 }
 
-// maxAllocRatio limits the ratio of a message's buffer to the bytes received, so that a client cannot take up memory
-// just by announcing a long message.
+// maxAllocRatio is how many bytes may be allocated for each byte received. It keeps a client from taking up memory just
+// by announcing a long message.
 const maxAllocRatio = 8
 
 // makeRoom grows s.body to hold at least the first n bytes of a message. It returns false if the call has ended.
@@ -152,7 +152,7 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 	c.mu.Lock()
 	if s.over {
 		c.mu.Unlock()
-		return false // The call's deadline has passed.
+		return false
 	}
 	if s.recvWindow < s.neededWindow { // The client has exceeded the granted window.
 		c.resetLocked(s.id, codeFlowControl)
@@ -178,8 +178,8 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 	return true
 }
 
-// uploads limits the memory of a connection's large requests. A request that exceeds the stream's window must wait for
-// its turn to send the rest.
+// uploads limits how many large requests a connection receives at once, to bound their memory. A request is large if it
+// exceeds its stream's flow-control window.
 type uploads struct {
 	// active counts the large requests that are allowed to upload now. bytes is the sum of their declared lengths.
 	active, bytes int
@@ -187,7 +187,7 @@ type uploads struct {
 	waiting list.List
 }
 
-// hasRoom reports whether the limits allow the upload of s to start in addition to the active uploads.
+// hasRoom reports whether call s can start uploading without exceeding the limits.
 func (u *uploads) hasRoom(s *Call) bool {
 	return u.active == 0 || u.active < maxUploads && u.bytes+int(s.uploadBytes) <= maxUploadBytes
 }

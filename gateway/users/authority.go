@@ -46,10 +46,10 @@ type Authority struct {
 	logins logins
 	// failedLogins throttles the log lines about failed logins.
 	failedLogins throttle.Throttle
-	// failedReads throttles the log lines about an unreadable auth table, which each request tries to read again.
+	// failedReads throttles the log lines about an unreadable auth table.
 	failedReads throttle.Throttle
 
-	// state caches the users and roles. It is nil if they must be read again. Writers hold stateMu.
+	// state caches the users and roles. It is nil if they must be read again. Hold stateMu to set this field.
 	state atomic.Pointer[auth.State]
 	// invalidations counts the calls of Invalidate. Writers hold stateMu.
 	invalidations atomic.Uint64
@@ -59,7 +59,7 @@ type Authority struct {
 	mu sync.Mutex
 }
 
-// New returns an Authority. It reads the store at the first request.
+// New returns an Authority that loads the users and roles on first use.
 func New(cfg Config) *Authority {
 	cfg.BcryptCost = bcryptCost(cfg.BcryptCost, cfg.Logger)
 	return &Authority{cfg: cfg}
@@ -97,7 +97,8 @@ func (a *Authority) Current() *auth.State {
 	}
 }
 
-// maybeCache caches st if a.invalidations still has the given value. It reports whether it did.
+// maybeCache caches st, unless Invalidate has been called since the caller sampled a.invalidations. It reports whether
+// st was cached.
 func (a *Authority) maybeCache(st *auth.State, invalidations uint64) bool {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
@@ -221,7 +222,7 @@ func (a *Authority) Change(ctx context.Context, fn func(*auth.State) ([]auth.Wri
 	}
 }
 
-// write applies the writes to the auth table, provided that the table has not changed since st was read.
+// write updates the auth table. It fails if the table has changed since st was read.
 func (a *Authority) write(ctx context.Context, st *auth.State, writes []auth.Write) error {
 	rows := make([]mvcc.RecordWrite, len(writes))
 	for i, w := range writes {

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// JSONHeader is the metadata key that marks a call that arrived as JSON.
+// JSONHeader is a gRPC metadata key. It marks the calls that come through the JSON API.
 const JSONHeader = "grpcgateway-accept"
 
 // errWouldBlock means that a non-blocking identification or permission check gave up, because it would have had to
@@ -78,10 +78,10 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 }
 
 // Recheck repeats a permission check if the users or roles may have changed since the caller was identified. It does
-// not verify the token again, so a request may outlive its token.
+// not verify the token again.
 //
-// A request that has waited must call Recheck before it sends data. Otherwise it could send data that was written after
-// its permission was revoked.
+// A request that has blocked for any reason must call Recheck before sending data, because the permission may have been
+// revoked in the meantime.
 func (c Caller) Recheck(may Rule) error {
 	if c.authority == nil {
 		return nil
@@ -104,8 +104,8 @@ func (c Caller) Recheck(may Rule) error {
 	return may(c)
 }
 
-// PredatesUsers reports whether the caller was identified while this member's auth table was empty, and the table has
-// changed since. To be safe, an unreadable table counts as changed.
+// PredatesUsers reports whether this member learned of its first users or roles after the caller was identified. If so,
+// the caller's permission check is out of date. An unreadable auth table is assumed to contain users.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && mayBeNewer(a.Current(), by.State)
 }
@@ -139,7 +139,7 @@ func (a *Authority) identify(ctx context.Context, st *auth.State) (Caller, error
 	return by, nil
 }
 
-// commonName returns the common name of the client's verified certificate, if it identifies a user.
+// commonName returns the common name of the client's verified certificate, for use as a user name.
 func (a *Authority) commonName(ctx context.Context) (string, bool) {
 	if !a.cfg.CommonNames {
 		return "", false

@@ -1,9 +1,9 @@
 // Package users identifies the caller of a request and checks its permissions. It also logs users in, and writes
-// changes of users and roles. storage/auth defines users, roles and tokens; package gateway serves etcd's Auth service
-// with this package, and translates its errors to gRPC.
+// changes of users and roles. storage/auth defines users, roles and tokens. Package gateway builds etcd's Auth service
+// on this package.
 //
 // Users and roles are stored in the auth table. A member checks requests against its own copy of this table, which may
-// be stale. So each request carries the version of that copy to the store (member.TableVersion). If the version is
+// be stale. So each request tells the store which version of the table was used. If that version is
 // outdated, the store refuses the request, and this package checks again with the latest table ([Authority.Write]).
 //
 // # Invariants

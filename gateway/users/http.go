@@ -59,7 +59,8 @@ func (c Caller) IsKnown(r *http.Request) bool {
 
 // MaySeeValues reports whether the response to r may contain stored values.
 func (c Caller) MaySeeValues(r *http.Request) bool {
-	// Check the Host header to prevent DNS rebinding.
+	// An anonymous client must be local, and must address the server by IP or as localhost. Any other host name could
+	// be a DNS rebinding attack.
 	return c.IsKnown(r) || isLocal(r) && isAddress(r.Host)
 }
 

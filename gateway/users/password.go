@@ -32,7 +32,8 @@ func bcryptCost(cost int, log *slog.Logger) int {
 	return cost
 }
 
-// HashPassword hashes a new password. Only administrators may call it, because hashing is expensive.
+// HashPassword hashes a new password. Hashing is expensive, so it returns an error unless the caller is an
+// administrator.
 func (a *Authority) HashPassword(ctx context.Context, password string) ([]byte, error) {
 	if len(password) > maxPassword {
 		return nil, bcrypt.ErrPasswordTooLong
@@ -61,7 +62,7 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 			return "", err
 		}
 		if st.NeedsSecret() {
-			// A restored cluster has no secret for signing tokens yet. A concurrent login may create it first.
+			// A restored cluster has no secret for signing tokens yet. Create the secret and start over.
 			if err := a.write(ctx, st, st.SetSecret(NewSecret())); err != nil && !errors.Is(err, evaluate.ErrRecordsChanged) {
 				return "", err
 			}

@@ -72,7 +72,7 @@ func (a *Authority) CheckRequest(ctx context.Context, by Caller, req any) error 
 	return a.CheckLease(ctx, by, slices.Compact(c.leases)...)
 }
 
-// requestCheck checks the keys of a request, and collects the leases that its puts use.
+// requestCheck checks the permissions for a request's keys. It also collects the lease IDs of put operations.
 type requestCheck struct {
 	by     Caller
 	leases []int64
@@ -202,9 +202,8 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// Check against the cluster's latest users and roles, because data cannot be taken back once it is streamed. Save
-	// this round trip if auth seems never to have been set up (version 0). RecheckStream notices if that assumption was
-	// wrong.
+	// Fetch the cluster's latest users and roles, because streamed data cannot be taken back. Skip the fetch if this
+	// member has never seen any users or roles (version 0). RecheckStream catches any that appear later.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}

@@ -17,14 +17,14 @@ import (
 // watched, the hub reads the events from the store. It does so in the background, to avoid delaying the watchers of
 // other keys:
 //
-//  1. PublishBulk takes a snapshot of the store (a [view]), which protects the events from compaction. It adds a
+//  1. PublishBulk opens a read view of the store (a [view]), which protects the events from compaction. It adds a
 //     placeholder for them to the window of recent events.
 //  2. The hub stops live delivery to the watchers of the deleted keys, and starts loading the events.
 //  3. Once the events are loaded, these watchers catch up from the window, as slow watchers do.
 //
 // If the events exceed Config.MaxRevisionBytes, each watcher reads them from the store instead (large_revision.go).
 
-// view is a pinned read view of one revision's changes; see Source.ChangesAt.
+// view gives access to one revision's events in the store, and protects them from compaction.
 type view struct {
 	each func(context.Context, func(*mvccpb.Event) error) error
 	done func()
@@ -53,7 +53,7 @@ type bulk struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// view is a snapshot of the store. It protects the delete's events from compaction until they are loaded.
+	// view is a read view of the store. It protects the delete's events from compaction until they are loaded.
 	view    *view
 	loading bool
 	// waiting holds the streams to wake when the bulk delete's events have finished loading (bulk.ready).
@@ -74,12 +74,12 @@ func (b *bulk) touches(key, end []byte) bool {
 	return false
 }
 
-// PublishBulk is like Publish, for a bulk delete. Instead of events for the deleted keys, the caller passes ranges that
-// cover them.
+// PublishBulk is like Publish, for a revision that contains a bulk delete. The spans cover the deleted keys. The events
+// are the revision's other changes.
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
-		// An error is harmless here, because the view is opened again when a watcher needs the events.
+		// Protect the delete's events from compaction. Ignore an error, because we retry when a watcher needs them.
 		b.view, _ = h.viewOf(revision)
 	}
 	h.bulksMu.Lock()
@@ -122,9 +122,8 @@ func (h *Hub) detachWatchersLocked(b *bulk) {
 	}
 }
 
-// resolveBulks decides for each pending bulk delete whether to load its events from the store. If the deleted keys are
-// watched, it starts the load. Otherwise it releases the store snapshot that was kept for the load. A delete stays
-// pending until the hub has processed its revision.
+// resolveBulks handles the pending bulk deletes whose revision the hub has reached. If the deleted keys are watched, it
+// starts loading their events from the store. Otherwise it releases the delete's read view.
 func (h *Hub) resolveBulks() {
 	if !h.hasPendingBulks.Load() {
 		return

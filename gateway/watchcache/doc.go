@@ -4,15 +4,15 @@
 //
 //	applier ── Publish ──> resources           each resource's event buffer and objects
 //	                         v
-//	                       window              recent batches; also the queue to the hub
-//	                         │ the hub's goroutine reads each new batch once
+//	                       window              the recent events of all keys
+//	                         │ the Hub's goroutine reads each new event once
 //	                         v
 //	                       spans               one log for all watchers of the same keys
 //	                         │ wakes the streams of idle watchers
 //	                         v
 //	                       stream ── Next ──> gateway
 //	                         ^
-//	                         │ watchers that are behind read on their stream's goroutine:
+//	                         │ a lagging watcher gets its events from
 //	                       the window, a buffer or the store, tried in this order
 //
 // A span is a watched key or range. Events are not copied per watcher: a watcher is a cursor into the log of its span,
@@ -22,9 +22,9 @@
 //
 //   - idle: the watcher has received everything in its span's log.
 //   - queued: the span's log has events that the watcher has not received yet.
-//   - behind: the watcher needs events that its span's log does not have. For example, it starts in the past, it or the
-//     hub was too slow, or a bulk delete removed its keys. The watcher reads the missing events from the window, its
-//     resource's event buffer or the store. When it has caught up, it joins its span.
+//   - behind: the watcher needs events that its span's log does not have. This happens, for example, if the watcher
+//     is slow or starts in the past. It reads the missing events from the window, its resource's event buffer or the
+//     store. When it has caught up, it joins its span.
 //
 // # Files
 //

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/pbencode"
 )
 
-// eventOverhead is the memory of an event without its key and value.
+// eventOverhead is how many bytes an event uses in addition to its key and value.
 const eventOverhead = 200
 
 // Event is one change of one key, shared by all watchers. It is immutable, except for the previous
@@ -26,7 +26,7 @@ type Event struct {
 
 	// prev is the key's previous version, if known. It is cleared once wireWithPrev holds that version in encoded form.
 	prev atomic.Pointer[mvccpb.KeyValue]
-	// wireWithPrev caches the encoded event with its PrevKv, if any.
+	// wireWithPrev caches the event's encoding for watchers that want PrevKv.
 	wireWithPrev atomic.Pointer[[]byte]
 	// attached is how many bytes this event counts toward the memory limit for previous values. attachments.mu guards
 	// it.

@@ -10,14 +10,15 @@ import (
 // out of the shared [window].
 type eventBuffer struct {
 	maxEvents int
-	// total points to resources.bytes, the memory counter of the whole cache. The buffer adds its own size to it.
+	// total points to a shared counter: the size of the whole cache, including this buffer.
 	total *atomic.Int64
 	// bufferTotal points to a shared counter: the size of all buffers.
 	bufferTotal *atomic.Int64
 
 	// mu guards the fields below, but the atomics may be read without it. No other lock is taken while it is held.
 	mu sync.Mutex
-	// events[head:] are the retained events. They have consecutive sequence numbers, starting at eventBuffer.first.
+	// events[head:] are the retained events. The buffer gives each event a sequence number as it arrives: 0, 1, 2 and
+	// so on. eventBuffer.first is the number of events[head].
 	events []*Event
 	head   int
 	first  int64
@@ -134,8 +135,8 @@ func (b *eventBuffer) readFromSeq(seq int64, dst []*Event) (events []*Event, ok 
 	return append(dst, b.events[b.head+int(seq-b.first):]...), true
 }
 
-// seqAfter returns the sequence number of the first event above revision. ok is false if that event may have been
-// dropped.
+// seqAfter returns the sequence number of the first event after the given revision. It returns false if that event may
+// have been dropped.
 func (b *eventBuffer) seqAfter(revision int64) (number int64, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

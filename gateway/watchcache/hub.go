@@ -50,7 +50,8 @@ type Config struct {
 	// BufferEvents limits the events in each resource's [eventBuffer]. The default is 10,000. A negative value disables
 	// the buffers and the caching of objects.
 	BufferEvents int
-	// BufferSizes overrides BufferEvents by resource path. A size of 0 disables the cache for that resource.
+	// BufferSizes overrides BufferEvents for individual resources, identified by key prefix. A resource with size 0 is
+	// not cached at all.
 	BufferSizes map[string]int
 	// MaxBytes limits the combined memory of the resources' event buffers, their cached objects, and the events' PrevKv
 	// values. The PrevKv values may use up to a quarter of it. The default is 256 MiB.
@@ -59,7 +60,7 @@ type Config struct {
 	MaxPendingEvents int
 	// MaxWatchers limits the watchers of all streams. The default is 1,000,000.
 	MaxWatchers int64
-	// MaxWatchKeyBytes limits the total length of the keys and range ends of all watchers. The default is 512 MiB.
+	// MaxWatchKeyBytes limits the total size of Watch.Key and Watch.End over all watchers. The default is 512 MiB.
 	MaxWatchKeyBytes int64
 	// MaxStoreReads limits how many streams may read events from the store at once. The default is 4.
 	MaxStoreReads int
@@ -69,10 +70,10 @@ type Config struct {
 	// ChunkRevisions limits how much a lagging watcher reads in one step. It counts revisions when reading from the
 	// store, and events when reading from memory. The default is 10,000.
 	ChunkRevisions int64
-	// MaxRevisionBytes limits the memory for the events of one revision. A larger revision is read in parts, with
+	// MaxRevisionBytes limits the memory for the events of one revision. If they exceed it, they are read in parts with
 	// Stream.ReadLarge. The default is 16 MiB.
 	//
-	// The hub does not count PrevKv values. So a caller that adds them (Hub.WithPrevious) must check the limit itself.
+	// The hub does not count PrevKv values. So a caller that adds them must check the limit itself.
 	MaxRevisionBytes int
 }
 
@@ -147,7 +148,7 @@ type Hub struct {
 
 	// bulksMu guards pendingBulks. No other lock is taken while it is held.
 	bulksMu sync.Mutex
-	// pendingBulks holds the bulk deletes that resolveBulks has not handled yet.
+	// pendingBulks is the queue of bulk deletes for resolveBulks.
 	pendingBulks []*bulk
 	// hasPendingBulks lets resolveBulks check for pending bulk deletes without taking bulksMu. It is set after each
 	// addition to pendingBulks.
@@ -157,10 +158,10 @@ type Hub struct {
 	// while it is held.
 	publishMu sync.Mutex
 
-	// mu guards the fields below. It is taken before the locks of spans, the window and attachments. The hub releases
-	// it before waking streams.
+	// mu guards the fields below. It is taken before span.mu, window.mu and attachments.mu. The hub releases it before
+	// waking streams.
 	mu sync.Mutex
-	// pos is the hub's read position in the window: the next batch to distribute to the spans.
+	// pos points to the next events that the hub will distribute to watchers.
 	pos position
 	// appended is the revision up to which the hub has added events to the logs of the watched key ranges.
 	appended int64
@@ -172,8 +173,8 @@ type Hub struct {
 	previousWanted int
 	// previous is the cache that supplies PrevKv. It is updated only while at least one watcher wants PrevKv.
 	previous previousValues
-	// logs[logsAt:] lists each [span] whose log holds events, exactly once. The hub cycles through this list to drop
-	// old events.
+	// logs[logsAt:] is a queue of the watched key ranges that hold events. The hub cycles through it to drop old
+	// events. The queue has no duplicates.
 	logs   []*span
 	logsAt int
 
@@ -183,7 +184,8 @@ type Hub struct {
 
 	// waitMu guards the map below. No other lock is taken while it is held.
 	waitMu sync.Mutex
-	// waiting maps a stream to the revision that it waits for. The hub wakes the stream when Hub.fanned reaches it.
+	// waiting maps each waiting stream to a revision. The hub wakes the stream after distributing that revision's
+	// events.
 	waiting map[*Stream]int64
 	// waitingCount is len(waiting), readable without the lock.
 	waitingCount atomic.Int32
@@ -238,11 +240,10 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	addedSegment := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// Wake the hub if there are watchers. Also wake it for each new segment, so that it moves on and the old segments
-	// can be garbage collected.
+	// Wake the hub if there are watchers. Also wake it when the window gains a segment, because a sleeping hub points
+	// into an old segment and keeps it in memory.
 	//
-	// NB: a watcher that is being added right now cannot miss these events. Stream.Add increments h.watchers before it
-	// reads the published revision. So either we see the watcher, or it sees our revision.
+	// NB: load h.watchers after publishing. That way, either we see a new watcher, or the watcher sees our revision.
 	if addedSegment || h.watchers.Load() > 0 {
 		h.maybeWake()
 	}
@@ -367,7 +368,7 @@ func (h *Hub) bind(source Source, revision int64) {
 	h.mu.Unlock()
 }
 
-// Close ends the hub and its streams. Publish may still be called.
+// Close ends the hub and its streams. It is safe to call Publish afterwards.
 func (h *Hub) Close() {
 	h.close.Do(func() { close(h.stop) })
 	h.resources.close()
@@ -428,8 +429,8 @@ func (h *Hub) skipToTailLocked() {
 	}
 }
 
-// pass distributes the next events and wakes their watchers. It reports whether more events are waiting. It runs on the
-// hub's goroutine.
+// pass is one iteration of the hub's goroutine. It distributes new events and wakes their watchers. It reports whether
+// more events are waiting.
 func (h *Hub) pass() (more bool) {
 	h.recent.update(h.source.Bytes())
 	more = h.advance()
@@ -438,8 +439,8 @@ func (h *Hub) pass() (more bool) {
 	return more
 }
 
-// advance distributes new events to the spans, and reports whether more are waiting. The caller must always call
-// wakeStreams afterwards.
+// advance distributes new events to the watched key ranges, and reports whether more events are waiting. The caller
+// must call wakeStreams afterwards.
 func (h *Hub) advance() (more bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -470,8 +471,8 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.wakePending = false
-	// All watchers with events up to h.appended have now been notified. Another goroutine may have raised h.appended
-	// meanwhile, but that is harmless: it does so only when no keys are watched.
+	// All watchers with events up to h.appended have now been notified. Releasing the lock was safe, because other
+	// goroutines raise h.appended only when no keys are watched.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -509,8 +510,8 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// Leave the bulk delete for the next call. It detaches watchers from the hub, so the events collected
-				// so far must be passed on first.
+				// A bulk delete detaches watchers from the hub. Stop before it, so that they first get the events
+				// collected so far.
 				break
 			}
 			h.detachWatchersLocked(at.seg.bulk)
@@ -550,12 +551,12 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Drop old events from a few logs. Visit more logs than have just grown, so that the cleanup outpaces the growth.
+	// Drop old events. For each log that has just grown, clean one log. Clean two extra so that cleanup stays ahead.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
 
-// dropOldLocked visits up to n spans, round-robin, and drops their events that have left the window.
+// dropOldLocked drops old events from up to n spans, round-robin. An event is old once it has left h.window.
 func (h *Hub) dropOldLocked(n int) {
 	start := h.window.start.Load()
 	for ; n > 0 && h.logsAt < len(h.logs); n-- {
@@ -591,12 +592,12 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	// Freeze the revision that streams report as progress, until the watchers have been told that they missed events.
+	// Setting wakePending holds back progress notifications until the watchers know that they have missed events.
 	h.wakePending = true
 	h.skipToTailLocked()
 }
 
-// notify adds each idle watcher to its stream's inbox, and wakes the streams. The watchers' new events are at or above
+// notify tells idle watchers that they have new events, and wakes their streams. The events are at or above
 // minRevision.
 func notify(idle []*Watcher, minRevision int64) {
 	var s *Stream
@@ -669,7 +670,7 @@ func (h *Hub) join(w *Watcher) bool {
 	return true
 }
 
-// leave removes each watcher from its [span], if it has one. It works in batches, so that it holds h.mu only briefly.
+// leave stops live delivery to the given watchers. It works in batches, to hold h.mu only briefly.
 func (h *Hub) leave(watchers ...*Watcher) {
 	const atOnce = 256
 	for len(watchers) > 0 {

@@ -50,7 +50,8 @@ func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) e
 	})
 }
 
-// PeekLarge is like [Stream.ReadLarge], but does not count the events as sent. Use it to measure a response.
+// PeekLarge is like [Stream.ReadLarge], but does not update the metric of sent events. Use it to compute the size of a
+// response in advance.
 func (s *Stream) PeekLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	w, h := d.Watcher, s.hub
 	if len(d.Events) > 0 {

@@ -12,8 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// counts holds the values of the metrics. Prometheus reads them at scrape time, so an update costs only an atomic
-// addition.
+// counts is the set of counters behind the hub's metrics. Prometheus reads them at scrape time.
 type counts struct {
 	watchers, keyBytes, streams, behind           atomic.Int64
 	pending, sent                                 atomic.Int64
@@ -123,7 +122,8 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 // maxLabelBytes limits a resource name in a metric label. Any Kubernetes group and plural name fits.
 const maxLabelBytes = 320
 
-// resourcesToReport returns the resources that get metrics. It prefers built-in resources, then older ones.
+// resourcesToReport picks up to maxReported resources to get metrics. It prefers built-in resources, and then those
+// that were cached first.
 func (m *resourceMetrics) resourcesToReport() []*resource {
 	custom := func(r *resource) int { return min(1, strings.Count(r.name, ".")) }
 	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {

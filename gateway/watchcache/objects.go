@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// objectOverhead is the size in bytes of a cached object, without its key and value.
+	// objectOverhead is how many bytes of bookkeeping each cached object needs.
 	objectOverhead = 150
-	// maxUndo limits how many changes a read may undo to reach a past revision. Older revisions are read from the
-	// store.
+	// maxUndo limits how far back the cache serves reads. A read that goes back more than this many events uses the
+	// store instead.
 	maxUndo = 1024
 	// stepsPerCheck is how many keys a scan visits before it checks its context again.
 	stepsPerCheck = 1024
@@ -27,7 +27,7 @@ const (
 // objects caches the keys and values of one resource, for reads at current and recent revisions.
 type objects struct {
 	buffer *eventBuffer
-	// total points to resources.bytes, the memory counter of the whole cache. The cached objects count toward it.
+	// total points to a shared counter: the size of the whole cache, including these objects.
 	total *atomic.Int64
 	// maxBytes limits the memory of this resource's objects.
 	maxBytes int64
@@ -36,7 +36,7 @@ type objects struct {
 	mu sync.Mutex
 	// tree holds the keys in a copy-on-write B-tree, or is nil if they are not cached.
 	tree *btree.BTreeG[*mvccpb.KeyValue]
-	// hasTree mirrors o.tree != nil, for readers that do not hold o.mu. It is written under o.mu.
+	// hasTree is set while the tree exists. It may be read without holding mu.
 	hasTree atomic.Bool
 	// next is the sequence number of the first buffered event that has not been applied to the tree yet.
 	next int64
@@ -63,8 +63,8 @@ func objectBytes(kv *mvccpb.KeyValue) int64 {
 	return int64(len(kv.Key) + len(kv.Value) + objectOverhead)
 }
 
-// fill installs a tree that was read from the store at revision. It returns false if o.buffer has dropped any later
-// event.
+// fill caches a tree of objects that were read from the store at the given revision. Keeping the tree current requires
+// all later events, so fill returns false if o.buffer has already dropped some of them.
 func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int64) (ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -120,8 +120,8 @@ func (o *objects) count() (keys, size, lag int64) {
 	return int64(o.tree.Len()), o.bytes, o.buffer.end.Load() - o.next
 }
 
-// applyEventsLocked brings o.tree up to date, and reports whether it could. It drops a tree that has missed events or
-// outgrown o.maxBytes.
+// applyEventsLocked applies new events to the cached objects, and reports whether it succeeded. It empties the cache if
+// events are missing, or if the objects outgrow o.maxBytes.
 func (o *objects) applyEventsLocked() (ok bool) {
 	if o.tree == nil {
 		return false
@@ -149,7 +149,8 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	clear(fresh)
 	o.fresh = fresh[:0]
 	o.growLocked(delta)
-	// Reads need only the last maxUndo entries. Drop older ones in batches.
+	// o.replaced keeps old versions for reads at past revisions. Those reads go back at most maxUndo events, so drop
+	// the excess from time to time.
 	if n := len(o.replaced) - maxUndo; n > maxUndo {
 		o.forgetLocked(n)
 	}
@@ -172,10 +173,10 @@ func (o *objects) forgetLocked(n int) {
 	o.oldest += int64(n)
 }
 
-// changesAfterLocked returns the events after revision, in order. old[i] is the version that the event changed[i]
-// replaced. ok is false if the cache does not reach back to revision.
+// changesAfterLocked returns the events after the given revision, in order, and the version that each event replaced.
+// It returns false if the cache does not reach back that far.
 //
-// REQUIRES: the caller has brought the cache up to date, with a successful call of applyEventsLocked.
+// REQUIRES: applyEventsLocked has just succeeded.
 func (o *objects) changesAfterLocked(revision int64) (changed []*Event, old []*mvccpb.KeyValue, ok bool) {
 	number, ok := o.buffer.seqAfter(revision)
 	if !ok || number < o.oldest || o.next-number > maxUndo {

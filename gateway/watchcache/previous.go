@@ -11,8 +11,7 @@ import (
 // becomes the new event's PrevKv. If the hub skips an event, it must clear the cache, because an entry may now be
 // stale. Hub.mu guards the cache.
 type previousValues struct {
-	// maxBytes limits the size of the cache. The size is an overestimate, because overwritten entries are not
-	// subtracted.
+	// maxBytes limits the size of the cache.
 	maxBytes int64
 	recent   *recentLimit
 	bytes    int64
@@ -49,8 +48,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// PrevKv is the key's version before the transaction, so reject a version that the same transaction wrote. After a
-	// nil result, PrevKv is read from the store if it is needed.
+	// PrevKv is the key's version before the transaction. So return nil if the same transaction wrote the cached
+	// version.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}
@@ -89,7 +88,7 @@ func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 	a.countLocked(e, int64(len(prev.Key)+len(prev.Value)+eventOverhead))
 }
 
-// setFull caches the encoding of e with PrevKv in e.wireWithPrev. It clears e.prev, which is no longer needed.
+// setFull caches the encoded form of e that includes PrevKv. It clears e.prev, which is no longer needed.
 func (a *attachments) setFull(e *Event, full []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -98,7 +97,7 @@ func (a *attachments) setFull(e *Event, full []byte) {
 	a.countLocked(e, int64(len(full)))
 }
 
-// countLocked records that e's previous value takes n bytes, and enforces the limit.
+// countLocked records that e's previous value takes n bytes. It evicts older values if memory runs short.
 func (a *attachments) countLocked(e *Event, n int64) {
 	if e.attached == 0 {
 		a.events = append(a.events, e)
@@ -106,7 +105,7 @@ func (a *attachments) countLocked(e *Event, n int64) {
 	n += int64(e.bytes)
 	a.growLocked(n - e.attached)
 	e.attached = n
-	// Keep the newest value, which is about to be used.
+	// Evict the oldest values until the rest fit. Never evict the newest value, because it is about to be used.
 	for a.bytes.Load() > a.limit() && a.head < len(a.events)-1 {
 		old := a.events[a.head]
 		a.events[a.head] = nil

@@ -11,7 +11,7 @@ import "cmp"
 // stream sets no barrier while a watcher is catching up on old events, because the pause could be long.
 
 // RequestProgress asks the stream to deliver a progress notification once its watchers have reached the current
-// revision. One notification may answer several requests. A new request never delays the answer to the oldest one.
+// revision. One notification may answer several requests.
 //
 // As in etcd, the request is ignored if the stream has no watchers, or if a watcher starts at a future revision.
 func (s *Stream) RequestProgress() {
@@ -38,8 +38,8 @@ func (s *Stream) allBegun(revision int64) bool {
 // Synced reports whether w is up to date, and returns the revision to report as its progress. As in
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
-	// The order of these two reads matters. The hub first marks the watchers that have new events as queued, and then
-	// raises fanned. Reading in the opposite order ensures that we see the mark (invariant 4 in doc.go).
+	// Read the hub's revision before w.queued. Otherwise an event could arrive between the two reads, and we would
+	// report its revision before delivering it.
 	fanned := s.hub.fanned.Load()
 	s.mu.Lock()
 	queued := w.queued
@@ -52,8 +52,8 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	return revision, true
 }
 
-// Reached reports whether watcher w is up to date and has reached at least minRevision. If so, it returns the revision
-// to report as w's progress. If not, try again after the next call of Stream.Next or signal on Stream.Wake.
+// Reached reports whether watcher w is up to date and has reached minRevision. If so, it returns the revision to report
+// as w's progress. If not, try again after Stream.Next returns or Stream.Wake fires.
 //
 // REQUIRES: minRevision is at least w's start revision.
 func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {
@@ -71,7 +71,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		return false
 	}
 	need := max(s.minProgress, s.maxShown)
-	// Read the hub's revision before checking the watchers (invariant 4 in doc.go).
+	// Read the hub's revision before checking the watchers, so that the check covers all events up to that revision.
 	fanned := s.hub.fanned.Load()
 	if fanned < need {
 		s.hub.wakeAtRevision(s, need)
@@ -100,8 +100,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		s.minProgress = s.lastRequested
 	}
 	if !s.allBegun(reached) {
-		// Drop the progress request if a watcher starts at a later revision, as etcd does. Clients resume from the
-		// reported revision, so that watcher could get events from before its start.
+		// Drop the progress request if a watcher starts in the future, as etcd does. Reporting revision 10 to a watcher
+		// that starts at 20 would make its client resume too early after a reconnect.
 		return s.maybeProgress(d)
 	}
 	s.maxShown = reached

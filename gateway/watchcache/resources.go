@@ -32,12 +32,11 @@ const (
 	// retryAfter delays the next attempt after a resource's objects failed to load: this many lists must miss the cache
 	// first.
 	retryAfter = 100
-	// objectsShare keeps large resources out of the cache, because the CPU saved is not worth their memory. A
-	// resource's objects are loaded only if they fit into Config.MaxBytes/objectsShare. Once loaded, they may grow to
-	// twice that size.
+	// objectsShare keeps large resources out of the cache, to save memory. A resource's objects are loaded only if they
+	// fit into Config.MaxBytes/objectsShare. Once loaded, they may grow to twice that size.
 	objectsShare = 8
-	// unusedAfter defines when a resource's objects may be evicted to make room for another resource. The cache must
-	// have served this many reads since they were last read.
+	// unusedAfter is how many cache hits in a row must go to other resources before a resource counts as unused. An
+	// unused resource's objects may be evicted to make room.
 	unusedAfter = 100
 )
 
@@ -58,8 +57,7 @@ type resource struct {
 
 	// serial is the resource's position in the order of creation.
 	serial int64
-	// sweptActivity is the resource's count of events and reads at the last call of [Hub.Sweep]. resources.mu guards
-	// it.
+	// sweptActivity is the value that activity() returned at the last [Hub.Sweep]. It is guarded by resources.mu.
 	sweptActivity int64
 }
 
@@ -68,7 +66,7 @@ type resources struct {
 	of       Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recentLimit
-	// events and sizes are Config.BufferEvents and Config.BufferSizes.
+	// events is the default capacity of an event buffer. The sizes map overrides it for individual resources.
 	events int
 	sizes  map[string]int
 
@@ -77,32 +75,30 @@ type resources struct {
 	// published points to window.published, the revision of the hub's newest batch of events.
 	published *atomic.Int64
 	bytes     atomic.Int64
-	// eventBytes is the part of resources.bytes that recent events use (see [eventBuffer]).
+	// eventBytes is the total size of all event buffers.
 	eventBytes atomic.Int64
 	clock      atomic.Int64
-	evicted    atomic.Int64 // counts evictions of a resource's objects
+	evicted    atomic.Int64 // how often a resource has had all its objects evicted
 
 	// byPath maps each resource's key prefix to its cache. The map is copy-on-write, and mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the start revision for new event buffers. A buffer must hold all events of its resource after its
-	// start.
+	// origin is the revision after which a newly created event buffer is known to be complete.
 	//
-	// Invariant: every cacheable resource that has changed after origin already has a buffer. So a new buffer can start
-	// out empty.
+	// Invariant: if a cacheable resource has no buffer yet, its last change was at or before this revision.
 	origin int64
-	// created counts the resource structs created so far. It supplies resource.serial.
+	// created is the serial number of the newest resource.
 	created int64
 
 	// ctx is canceled when the hub closes.
 	ctx    context.Context //nolint:containedctx // It is the hub's lifetime.
 	cancel context.CancelFunc
-	// loads tracks the goroutines of startLoad.
+	// loads is used to wait for the goroutines that load objects from the store.
 	loads sync.WaitGroup
 	// startMu serializes startLoad with resources.close, so that no load starts once the hub is closing.
 	startMu sync.Mutex
-	// loadMu allows only one resource at a time to load its objects. Objects are counted only once all are loaded, so
-	// concurrent loads could together exceed the memory limit.
+	// loadMu allows only one resource at a time to load its objects. The memory limit does not count unfinished loads,
+	// so concurrent loads could exceed it.
 	loadMu sync.Mutex
 }
 
@@ -120,7 +116,7 @@ func (rs *resources) close() {
 	rs.loads.Wait()
 }
 
-// get returns the resource of a path, or nil if it has not been created yet.
+// get returns the resource with the given key prefix, such as "/registry/pods/", or nil if there is none.
 func (rs *resources) get(path []byte) *resource { return (*rs.byPath.Load())[string(path)] }
 
 // getOrCreate returns the resource of a path, creating it if needed, or nil if the path cannot be cached.
@@ -128,9 +124,8 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// Load the map once for both the lookup and the size check. Between two loads, another goroutine could add this
-	// very resource and fill the map. We would then return nil for a cached resource, and its buffer would miss an
-	// event.
+	// The lookup and the maxResources check must use the same version of the map. Otherwise we could return nil for a
+	// resource that another goroutine has just added, and its cache would miss an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -217,7 +212,7 @@ func (rs *resources) addEvents(events []*Event) {
 func (rs *resources) invalidate(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// Make event buffers that are created later start after the bulk delete, because they will lack its events.
+	// Future event buffers will lack this delete's events, so they must cover only later revisions.
 	rs.origin = b.revision
 	for _, r := range *rs.byPath.Load() {
 		end := []byte(r.path)
@@ -247,7 +242,8 @@ func (rs *resources) shrinkBuffers() {
 	}
 }
 
-// makeRoom shrinks the cache to rs.maxBytes. It evicts objects first, and then r's oldest events.
+// makeRoom shrinks the cache to rs.maxBytes. It evicts the objects of the least recently read resources. If that is not
+// enough, it drops r's oldest events.
 func (rs *resources) makeRoom(r *resource) {
 	for rs.bytes.Load() > rs.maxBytes {
 		if oldest := rs.leastRecentlyRead(nil); oldest != nil {

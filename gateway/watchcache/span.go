@@ -12,21 +12,21 @@ type span struct {
 
 	// fresh holds new events until flush appends them to span.log. Hub.mu guards it.
 	fresh []*Event
-	// listed is set while the span is in Hub.logs. Hub.mu guards it.
+	// listed is set while the span is in the hub's cleanup queue (Hub.logs). This field is guarded by Hub.mu.
 	listed bool
-	// spare is an empty slice that takeIdleLocked reuses, to save an allocation. The hub's goroutine owns it.
+	// spare is an empty slice that is kept for reuse. Only the hub's goroutine uses this field.
 	spare []*Watcher
 
 	// mu guards the fields below, and Watcher.place. No other lock is taken while it is held.
 	mu sync.Mutex
-	// log[head:] holds the events that are waiting for the span's watchers to read them. base is the sequence number of
-	// log[head]. Old events are dropped, read or not, when the log grows too long or they leave the hub's [window].
+	// log[head:] holds the span's recent events. base is the sequence number of log[head]. Old events are dropped
+	// without waiting for slow watchers.
 	log  []*Event
 	head int
 	base int64
 	// idle holds the watchers that have read every event in sp.log.
 	idle []*Watcher
-	// round counts how often the hub has emptied span.idle. See Watcher.round.
+	// round is incremented whenever the idle list is emptied. This lets a watcher detect that it is no longer listed.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int
@@ -110,7 +110,7 @@ func (sp *span) dropUpTo(rev int64) bool {
 	return sp.head < len(sp.log)
 }
 
-// dropLocked drops the n oldest events. A watcher that has not read them falls behind.
+// dropLocked drops the n oldest events. A watcher that has not read them must get them from another cache or the store.
 func (sp *span) dropLocked(n int) {
 	clear(sp.log[sp.head : sp.head+n])
 	sp.head += n

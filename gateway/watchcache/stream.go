@@ -13,13 +13,13 @@ import (
 
 // Watch describes the events that a watcher wants.
 type Watch struct {
-	// Key and End are etcd's key and range_end. The caller must not modify them afterwards.
+	// Key and End are etcd's key and range_end. The caller must not modify them after calling Stream.Add.
 	Key, End []byte
 	// Start is the first revision to watch. Zero means the revision after the current one.
 	Start int64
 	// NoPut filters out puts. NoDelete filters out deletions.
 	NoPut, NoDelete bool
-	// Previous must be set if the caller will call Hub.WithPrevious to get the events with PrevKv.
+	// Previous must be set if the watcher needs PrevKv. Call Hub.WithPrevious to add PrevKv to an event.
 	Previous bool
 	// Owner is opaque to the hub. Watcher.Owner returns it.
 	Owner any
@@ -52,12 +52,11 @@ type Watcher struct {
 	// large holds the watcher's next revision if that revision has too many events to fit in memory. Otherwise it is 0.
 	large int64
 
-	// cursor is the position of the watcher's next unread event in its span's event log.
+	// cursor is the sequence number of the next event to read from span.log.
 	//
-	// While the watcher is idle, hold span.mu to access this field and the next two.
+	// While the watcher is waiting for new events, span.mu guards this field and the next two.
 	cursor int64
-	// round is used to check whether the watcher is in its span's list of idle watchers. The watcher copies span.round
-	// when it joins the list, and the span increments span.round when it empties the list.
+	// round is equal to span.round while the watcher is in the span's list of idle watchers.
 	round uint64
 	// place is the watcher's index in the list span.idle. The index is valid only while Watcher.round equals
 	// span.round.
@@ -69,7 +68,7 @@ type Watcher struct {
 	queuedFrom int64
 }
 
-// Owner returns Watch.Owner.
+// Owner returns the Owner value that was passed to [Stream.Add].
 func (w *Watcher) Owner() any { return w.owner }
 
 func (w *Watcher) wants(e *Event) bool {
@@ -81,7 +80,7 @@ func (w *Watcher) wants(e *Event) bool {
 
 // Delivery is a result of Next: events for a watcher, the end of a watcher, or progress of the stream.
 type Delivery struct {
-	// Watcher is nil in a progress delivery. All watchers of the stream have then received everything up to Revision.
+	// Watcher is the recipient. It is nil for a progress notification, which applies to all watchers of the stream.
 	Watcher *Watcher
 	// Events holds the events of whole revisions, in order. The slice is valid until the next call of Next.
 	Events []*Event
@@ -95,7 +94,7 @@ type Delivery struct {
 	Compacted int64
 }
 
-// Status is the outcome of Next.
+// Status is the outcome of [Stream.Next].
 type Status int
 
 const (
@@ -151,7 +150,7 @@ type Stream struct {
 	events []*Event
 	// bytes is the approximate size of the events in Stream.events.
 	bytes int
-	// pendingEvents is the number of events in the last Delivery that are not yet counted as sent.
+	// pendingEvents is this stream's share of the metric for events that are waiting to be sent.
 	pendingEvents int64
 	// hits is a reusable buffer for the events found in a watcher's key range.
 	hits []keyedEvent
@@ -180,11 +179,11 @@ func (h *Hub) NewStream() *Stream {
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
 
-// InCycle reports whether another watcher is waiting for its turn to receive live events. If so, calling [Stream.Next]
-// again will probably return a delivery right away.
+// InCycle reports whether [Stream.Next] is partway through serving a list of watchers that have new events. If so,
+// calling Next again will probably return a delivery right away.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
-// Wake returns a channel that fires when [Stream.Next] may have something to deliver, and after [Stream.Poke].
+// Wake returns a channel that fires when [Stream.Next] may have something to deliver. [Stream.Poke] also fires it.
 func (s *Stream) Wake() <-chan struct{} { return s.wake }
 
 // Poke wakes the stream's goroutine, now or when it next waits. Any goroutine may call it at any time.
@@ -208,8 +207,8 @@ func (s *Stream) unlockAndWake() {
 // Add starts a watch and returns the current revision. A watch without a Start receives everything above that revision.
 func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 	h := s.hub
-	// NB: count the new watcher before reading the current revision below. Publish may skip waking the hub while the
-	// count is 0, so the opposite order could leave an event undelivered.
+	// NB: increment h.watchers before reading the current revision. Otherwise a Publish between the two steps could see
+	// no watchers, and leave its events undelivered.
 	size := int64(len(watch.Key) + len(watch.End))
 	if n, total := h.watchers.Add(1), h.keyBytes.Add(size); n > h.cfg.MaxWatchers || total > h.cfg.MaxWatchKeyBytes {
 		h.watchers.Add(-1)
@@ -402,7 +401,8 @@ func (s *Stream) collectLocked() {
 	s.inbox = s.inbox[:0]
 }
 
-// beginCycle starts the next cycle. If no watcher has work, it marks the stream as sleeping and returns false.
+// beginCycle starts a new pass over the watchers that have work to do. If there are none, it marks the stream as
+// sleeping and returns false.
 func (s *Stream) beginCycle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -410,8 +410,8 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Postpone the watchers that cannot proceed now. Such a watcher is waiting either for slower watchers to reach
-		// revision s.barrier, or for a bulk delete's events to load.
+		// Postpone the watchers that are waiting for a bulk delete's events to load. Also postpone those that have
+		// reached s.barrier, because a progress notification needs all watchers at the same revision.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits

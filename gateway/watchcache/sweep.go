@@ -2,7 +2,8 @@ package watchcache
 
 import "math"
 
-// Sweep forgets the resources that have had no events or reads since the previous Sweep, such as deleted CRDs.
+// Sweep frees the caches of unused resources, such as deleted CRDs. A resource is unused if it has had no events or
+// reads since the previous Sweep.
 func (h *Hub) Sweep() {
 	h.publishMu.Lock()
 	defer h.publishMu.Unlock()
@@ -11,8 +12,8 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// The cache is full, so it may have turned away some resources and ignored their events. If such a resource is
-		// cached later, its event buffer must start after the ignored events.
+		// The cache is full, so it may have ignored the events of further resources. Advance rs.origin, so that future
+		// event buffers do not claim to hold those events.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {
@@ -20,8 +21,7 @@ func (h *Hub) Sweep() {
 			r.sweptActivity, kept[path] = now, r
 			continue
 		}
-		// If the resource is cached again later, its new [eventBuffer] must start after the events that are dropped
-		// here.
+		// Drop the resource's events. Advance rs.origin, so that a future event buffer does not claim to hold them.
 		rs.origin = max(rs.origin, r.buffer.retire())
 		r.objects.clear()
 	}

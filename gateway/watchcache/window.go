@@ -31,9 +31,8 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is the bulk delete that this segment holds, or nil. Such a segment has a single batch, which ends at the
-	// delete's revision. To avoid a data race, check that the batch count (segment.n) is above 0 before reading this
-	// field.
+	// bulk is the bulk delete in this segment, or nil. A bulk delete's revision gets a segment to itself. The publisher
+	// sets this field before it increments segment.n, so readers must first check that segment.n > 0.
 	bulk *bulk
 	// These fields hold the segment's size in bytes and its number of events. A bulk delete adds to them later, when
 	// its events are read from the store.
@@ -113,8 +112,8 @@ func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 type window struct {
 	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64
-	// recent is a second limit on the window's bytes, which scales with the store's size. The window may exceed it to
-	// keep events that have yet to be distributed to watchers.
+	// recent is a soft limit on the memory for recent events. The window may exceed it to keep events that have yet to
+	// be distributed to watchers.
 	recent *recentLimit
 	// fanned points to [Hub.fanned], the revision up to which events have been fanned out to watchers.
 	fanned *atomic.Int64
@@ -126,7 +125,7 @@ type window struct {
 	start atomic.Int64
 	// last is the segment to which window.publish appends. Hub.publishMu guards it.
 	last *segment
-	// onEvents, if set, is called with events before they are published.
+	// onEvents, if set, is called with each new batch of events, just before the batch is published.
 	onEvents func(events []*Event)
 	// onBulk, if set, is called after onEvents and before a bulk delete is published.
 	onBulk func(b *bulk)
@@ -192,9 +191,7 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// w.limit() is a soft limit: it evicts a segment only after the hub has finished reading that segment. The hub has
-	// read up to revision w.fanned. The comparison uses < because the hub may still point into a segment that ends
-	// exactly there.
+	// w.limit() is a soft limit. It applies only if the hub's read position (w.fanned) is past the oldest segment.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 
@@ -292,7 +289,8 @@ func (w *window) prepend(base, lastRevision int64, revisions []batch) (done bool
 	return true
 }
 
-// find returns the position of the first batch at or after the given revision. ok is false if the window starts later.
+// find returns the position from which to read the events at or after the given revision. It returns false if the
+// window does not reach back that far.
 func (w *window) find(from int64) (p position, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

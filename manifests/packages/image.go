@@ -85,8 +85,7 @@ func (r *release) image(p *program) error {
 	if err != nil {
 		return err
 	}
-	// The annotations give the image its name when a container runtime loads it. podman and docker use
-	// io.containerd.image.name.
+	// The annotations give the image its name and tag when a container runtime loads it.
 	if err := files.AppendImage(img, layout.WithPlatform(v1.Platform{OS: "linux", Architecture: p.arch}), layout.WithAnnotations(map[string]string{
 		"io.containerd.image.name": name, "org.opencontainers.image.ref.name": r.version,
 	})); err != nil {
@@ -138,7 +137,7 @@ func (r *release) layer(fill func(*tarWriter)) (v1.Layer, error) {
 func authorities() []byte {
 	var b bytes.Buffer
 	for root := range bundle.Roots() {
-		if root.Constraint == nil { // Skip constrained roots: a PEM file cannot express constraints.
+		if root.Constraint == nil { // Skip roots that are only partly trusted, because PEM cannot express that.
 			_ = pem.Encode(&b, &pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate})
 		}
 	}

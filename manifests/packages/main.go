@@ -25,8 +25,7 @@ type release struct {
 	version string
 	// ldflags are the linker flags that set the program's version.
 	ldflags string
-	// time is the time of the Git commit. It is the modification time of all files inside archives, packages and
-	// images.
+	// time is the Git commit's timestamp. All packaged files get it as their modification time.
 	time  time.Time
 	archs []string
 }
@@ -36,7 +35,7 @@ type program struct {
 	arch string
 	// binary is the path of the executable, and libc is the version of its C library.
 	binary, libc string
-	// manual and completions are the same for all architectures. completions is indexed by shell.
+	// manual is the man page. The completions map holds a completion script for each shell.
 	manual      []byte
 	completions map[string][]byte
 }

@@ -31,7 +31,7 @@ var variables []byte
 type packaged struct {
 	path string
 	mode fs.FileMode
-	// content holds the file's bytes. It is nil if the file is copied from the path in source.
+	// content holds the file's bytes. If it is nil, the source field names a file to copy.
 	content []byte
 	source  string
 	// kind is one of the files.Type constants, or "" for a plain file.
@@ -151,7 +151,7 @@ func compressed(content []byte) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// followerUnit returns the systemd unit of the backup follower, adjusted to the package's install path.
+// followerUnit returns the systemd unit that runs "pebbledash backup follow", adjusted to the package's install path.
 func (r *release) followerUnit() ([]byte, error) {
 	unit, err := os.ReadFile(filepath.Join(r.root, "manifests/backup/pebbledash-backup.service"))
 	return bytes.Replace(unit, []byte("ExecStart=pebbledash "), []byte("ExecStart=/usr/bin/pebbledash "), 1), err

@@ -10,14 +10,14 @@ import (
 //	c.WaitForTimers(1)
 //	c.Advance(5 * time.Second)
 type Manual struct {
-	// mu guards the fields below and those of every [alarm]. Its holder never blocks or takes another lock.
+	// mu guards the fields below, and the fields of every [alarm]. Never block or take another lock while holding mu.
 	mu  sync.Mutex
 	now time.Time
 	// alarms holds the running timers and tickers. It is unordered, because tests have only a few.
 	alarms map[*alarm]struct{}
 	// seq numbers the alarms as they are started. It breaks ties between equal due times.
 	seq uint64
-	// changed wakes WaitForTimers. It is closed and replaced whenever a timer or ticker is started.
+	// changed is closed and replaced whenever a timer or ticker starts. This wakes WaitForTimers.
 	changed chan struct{}
 }
 
@@ -136,13 +136,13 @@ type alarm struct {
 	c      chan time.Time
 	due    time.Time
 	seq    uint64
-	period time.Duration // 0 for a timer
+	period time.Duration // a ticker's interval, or 0 for a one-shot timer
 }
 
 // C returns the channel on which the alarm fires.
 func (a *alarm) C() <-chan time.Time { return a.c }
 
-// stopLocked stops the alarm and discards an unreceived value, as package time does since Go 1.23.
+// stopLocked stops the alarm and drains its channel, to match the behavior of [time.Timer.Stop].
 func (a *alarm) stopLocked() bool {
 	_, running := a.m.alarms[a]
 	delete(a.m.alarms, a)

@@ -21,10 +21,11 @@ const (
 type HTTPLimiter struct {
 	limit int
 
-	// mu guards the fields below, and all httpConns. No other lock is taken while it is held.
+	// mu guards the fields below, and the fields of each [httpConn]. No other lock is taken while mu is held.
 	mu    sync.Mutex
 	conns map[net.Conn]*httpConn
-	// idle and busy hold net.Conns, the oldest first. Invariant: each connection is in one of them.
+	// idle and busy are lists of net.Conns, least recently used first. Invariant: each connection is in exactly one
+	// list.
 	idle, busy list.List
 }
 
@@ -80,8 +81,8 @@ func (h *HTTPLimiter) admit(c net.Conn) (victim net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.conns) >= h.limit {
-		// Prefer to evict the oldest idle connection. But if more than three quarters of the connections are busy,
-		// evict the oldest busy connection.
+		// Evict the oldest idle connection. But if over three quarters of the connections are busy, evict a busy one,
+		// so that slow requests cannot crowd out new clients.
 		oldest := h.idle.Front()
 		if oldest == nil || h.busy.Len() > share(h.limit) {
 			oldest = h.busy.Front()

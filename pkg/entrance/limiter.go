@@ -13,7 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// gracePeriod is how long a pending connection is safe from eviction, provided that it has sent data.
+// gracePeriod is how long a new connection has to finish its handshake before it can be evicted. A connection that has
+// sent no data gets no grace period.
 const gracePeriod = 10 * time.Second
 
 // Config configures a Limiter.
@@ -34,13 +35,13 @@ type Limiter struct {
 	// mu guards the fields below, and also Slot.place and Slot.released. No other lock is taken while it is held.
 	mu   sync.Mutex
 	open int
-	// pending holds the *Slot of each connection whose protocol is not known yet, oldest first.
+	// pending lists the connections that have not finished their handshake, oldest first. Its elements are *Slot.
 	pending list.List
 	hosts   map[netip.Addr]*host
 	closed  bool
 }
 
-// host counts the connections of one address.
+// host holds the connection counts of one client address.
 type host struct{ open, pending int }
 
 // Slot represents an admitted connection. It counts against the limits until it is released.
@@ -55,7 +56,7 @@ type Slot struct {
 	released bool
 }
 
-// New returns a Limiter without connections.
+// New returns a Limiter that enforces the limits in cfg.
 func New(cfg Config) *Limiter { return &Limiter{cfg: cfg, hosts: map[netip.Addr]*host{}} }
 
 // Admit returns a Slot for c. To make room, it may close a connection that has not finished its handshake. If ok is
@@ -118,11 +119,11 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 	return victim, ok
 }
 
-// share returns three quarters of the connection limit n. One client address may use at most that many connections.
+// share returns the part of a connection limit that a single client address may use: three quarters.
 func share(n int) int { return n - n/4 }
 
-// victimLocked returns a pending connection to evict, or nil. If a host is given, only that host's connections are
-// candidates.
+// victimLocked picks a connection to evict among those that have not finished their handshake, or returns nil. If a
+// host is given, only that host's connections are candidates.
 func (l *Limiter) victimLocked(now time.Time, from *host) *Slot {
 	var oldest *Slot
 	for p := l.pending.Front(); p != nil; p = p.Next() {
@@ -145,7 +146,7 @@ func (l *Limiter) victimLocked(now time.Time, from *host) *Slot {
 	return oldest
 }
 
-// MarkEstablished marks the connection as no longer pending, because its protocol is known.
+// MarkEstablished protects the connection from eviction. Call it once the handshake has revealed the client's protocol.
 func (s *Slot) MarkEstablished() {
 	s.limiter.mu.Lock()
 	defer s.limiter.mu.Unlock()
@@ -213,7 +214,7 @@ func (l *Limiter) Dropped() int64 { return l.dropped.Load() }
 // networkBits is the length of the IPv6 prefix that counts as one address, because a client may own a whole network.
 const networkBits = 64
 
-// hostOf returns the address to which the per-host limits apply, or the zero Addr if a is not TCP.
+// hostOf returns the address to which the per-host limits apply. It returns the zero Addr for a non-TCP address.
 func hostOf(a net.Addr) netip.Addr {
 	tcp, ok := a.(*net.TCPAddr)
 	if !ok {

@@ -57,8 +57,8 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {
-		// This dummy write prevents false reports from the race detector. syscall.Write tells the detector that sending
-		// data happens before receiving it. unix.Writev, which does the real write, lacks that annotation.
+		// This dummy write prevents false reports from the race detector. The detector treats syscall.Write as
+		// synchronization with the reader, but it ignores unix.Writev.
 		_, _ = syscall.Write(-1, nil)
 	}
 	return unix.Writev(int(fd), parts)

@@ -3,7 +3,6 @@
 // All ports are below 32768, because Linux assigns the higher ports to outgoing connections. Such a connection could
 // take the port of a stopped server, and keep the server from restarting.
 //
-// Tests run in several processes at once, and two processes must not pick the same port. So each process hands out
-// ports from its own blocks of ports. It reserves a block by listening on the block's first port. When it runs out of
-// both ports and free blocks, it reuses its earlier ports.
+// Tests run in several processes at once, and two processes must not pick the same port. So each process reserves whole
+// blocks of ports, by listening on the first port of each block. If no free block is left, ports are reused.
 package ports

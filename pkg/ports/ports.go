@@ -24,7 +24,8 @@ var defaultAllocator allocator
 // allocator reserves blocks of consecutive ports, and hands out the ports one at a time.
 type allocator struct {
 	mu sync.Mutex // guards the fields below
-	// blocks holds one listener for each reserved block of ports. A listener reserves its block by staying open.
+	// blocks holds a listener on the first port of each reserved block. Other processes skip a block whose first port
+	// is taken.
 	blocks []net.Listener
 	// next is the next port to hand out.
 	next int
@@ -72,7 +73,7 @@ func probe(port int) error {
 		return err
 	}
 	return errors.Join(
-		syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1), // net.Listen sets this option too
+		syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1), // bind exactly as net.Listen will
 		syscall.Bind(fd, &syscall.SockaddrInet4{Port: port, Addr: [4]byte{127, 0, 0, 1}}),
 		syscall.Close(fd),
 	)

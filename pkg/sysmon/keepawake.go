@@ -11,11 +11,10 @@ import (
 )
 
 const (
-	// KeepAwake is active only while the server handles between minRate and maxRate writes per second. With fewer
-	// writes, it uses more CPU time than it saves. With more, the load itself keeps Go's monitor thread awake.
+	// KeepAwake is active only between minRate and maxRate writes per second. Outside this range it saves no CPU time.
 	minRate, maxRate = 50, 5000
-	// maxProcessors is the CPU use, in cores, above which KeepAwake pauses. KeepAwake occupies one of the GOMAXPROCS
-	// scheduler slots, and a busy process may need all of them.
+	// maxProcessors is how many processors the server may keep busy before KeepAwake pauses. KeepAwake occupies one of
+	// the GOMAXPROCS scheduler slots, and a busy server may need all of them.
 	maxProcessors = 1
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
@@ -25,9 +24,8 @@ const (
 	holdMillis = 8
 )
 
-// KeepAwake saves CPU time by keeping the Go runtime's monitor thread from going to sleep. This helps because the
-// thread polls rapidly after every wake-up, but slows down if it stays awake (see doc.go). KeepAwake acts only under
-// moderate load.
+// KeepAwake keeps the Go runtime's monitor thread from sleeping, because each wake-up causes a costly burst of polling.
+// KeepAwake acts only under moderate load.
 //
 // It runs until ctx ends. writeCount returns the number of writes that the server has made so far.
 func KeepAwake(ctx context.Context, c clock.Clock, writeCount func() int64) {
@@ -65,6 +63,6 @@ func CPUTime() time.Duration {
 // hold waits in a system call for holdMillis. This uses no CPU, but makes the process look busy to the Go runtime.
 func hold() {
 	_, _ = unix.Poll(nil, holdMillis) // An interruption only shortens the wait, which is harmless.
-	// Yield, or the monitor thread would take the P away once this goroutine has run for 10 ms.
+	// Yield to start a new time slice. The runtime preempts a goroutine that runs for 10 ms without yielding.
 	runtime.Gosched()
 }

@@ -20,7 +20,7 @@ func EscapeLine(s string) string {
 }
 
 // EscapeText makes s safe to print on a terminal, by escaping control characters and invalid UTF-8. It keeps newlines
-// and tabs. Encoded JSON or YAML decodes to the same data after escaping.
+// and tabs. If s comes from a JSON or YAML encoder, escaping does not change its meaning.
 func EscapeText(s string) string { return escape(s, nil) }
 
 func escape(s string, allowed []string) string {

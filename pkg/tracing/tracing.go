@@ -32,9 +32,8 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// Confirming and Confirmed apply to a write that changes nothing, such as the delete of a missing key. They mark
-	// the start and end of its wait for an answer. The write waits until raft confirms the sequencer's leadership, and
-	// until the changes that it has read are applied.
+	// Confirming and Confirmed apply to a write that changes nothing, such as the delete of a missing key. Between
+	// these two steps, the write waits until raft confirms the sequencer's leadership and earlier writes are applied.
 	Confirming
 	Confirmed
 

@@ -84,7 +84,8 @@ func Buckets(rows map[string][]byte) map[string]map[string][]byte {
 	return map[string]map[string][]byte{bucket: out}
 }
 
-// FromBuckets converts etcd's alarm bucket to sorted row names.
+// FromBuckets reads the alarms from an etcd snapshot. It returns their row names in the alarm table, such as
+// "NOSPACE/1a2b".
 func FromBuckets(buckets map[string]map[string][]byte) ([]string, error) {
 	var rows []string
 	for _, key := range slices.Sorted(maps.Keys(buckets[bucket])) {

@@ -4,7 +4,8 @@
 //
 // The log is a separate Pebble database in the history's directory, and is not part of raft's state. kube-apiserver
 // reports a request to only one member. That member stores the request, and also adds it to a table called the outbox.
-// The other members copy requests from that outbox (follow.go).
+// The other members copy requests from that outbox (follow.go). The oldest requests are trimmed when they expire, or
+// when the log outgrows its size limit.
 //
 // # Layout
 //
@@ -12,7 +13,7 @@
 //
 //	table     key                                                    value
 //	cursors   'c' memberID                                           the last sequence copied from that member's outbox
-//	floor     'f' uint64(0)                                          the minute up to which a full log was trimmed
+//	floor     'f' uint64(0)                                          the cutoff minute of the last trim for size
 //	outbox    'o' sequence                                           requests as JSON, one per line
 //	requests  'r' resource 0x00 minute name 0x00 class end checksum  one request as JSON
 //
@@ -29,7 +30,7 @@
 //
 //  1. A request that arrives twice, from kube-apiserver or from another member, is stored in the same row.
 //  2. Add never waits for the disk. It drops and counts the requests that do not fit its queue.
-//  3. Find returns no request that ended before Config.Horizon.
+//  3. Find never returns an expired request.
 //  4. If the database fails, the member continues without it.
 //
 // A Log may be used concurrently.

@@ -73,7 +73,7 @@ func (l *Log) runFollower(ctx context.Context) {
 	}
 }
 
-// follow copies new audit events from another member's [Log.Outbox] into this log.
+// follow fetches new audit events from another member, and stores them in this log.
 func (l *Log) follow(ctx context.Context, member uint64) error {
 	key := numberKey(tableCursors, member)
 	var cursor []byte

@@ -23,16 +23,15 @@ type Config struct {
 	FS  engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Horizon returns the cutoff time for a key: the log drops the key's requests from before that time. The cutoff is
-	// the start of the key's history. For a key that keeps no history, Horizon returns a future time, so that all
-	// requests are dropped.
+	// Horizon returns the retention cutoff for an etcd key. The log drops that key's audit events from before the
+	// cutoff. A cutoff in the future drops them all.
 	Horizon func(key []byte) time.Time
 	// CatchUp is how long an audit event that this member has received stays available for other members to copy (see
 	// [Log.Outbox]).
 	CatchUp time.Duration
 	// MaxBytes limits the size on disk. The oldest requests are deleted first.
 	MaxBytes int64
-	// Peers returns the IDs of the connected members. Fetch calls Log.Outbox on the given member.
+	// Peers returns the IDs of the connected members. Fetch asks one of them for its audit events after the cursor.
 	Peers   func() []uint64
 	Fetch   func(ctx context.Context, member uint64, cursor []byte) ([]byte, error)
 	Metrics *Metrics
@@ -45,7 +44,7 @@ const (
 	memTableBytes = 2 << 20
 	// maxQueuedBytes limits the size of the requests that wait to be written.
 	maxQueuedBytes = 16 << 20
-	// maxEntryBytes is the target size of an outbox entry, and of an answer of [Log.Outbox].
+	// maxEntryBytes is the target size of a batch of audit events that other members copy.
 	maxEntryBytes = 512 << 10
 	// minFreeBytes is the free disk space below which the log stops writing.
 	minFreeBytes = 512 << 20
@@ -78,8 +77,8 @@ type Log struct {
 	bytesSinceTrim atomic.Int64
 	// floor is a Unix time in minutes. Requests that ended before floor may have been deleted because the log was full.
 	floor atomic.Int64
-	// sequence is the number of the newest entry that other members can fetch with [Log.Outbox]. It needs no lock,
-	// because only Log.writeQueue uses it after startup.
+	// sequence is the number of the last batch of audit events written. Only the writer goroutine uses this field after
+	// startup.
 	sequence uint64
 
 	closeMu sync.RWMutex // read-locked while db is in use; guards closed
@@ -192,7 +191,7 @@ func (l *Log) enqueue(r row) error {
 	return nil
 }
 
-// Drop records that n requests were lost. It updates a metric and logs a warning.
+// Drop reports the loss of n requests, with a metric and a warning.
 func (l *Log) Drop(n int, reason error) {
 	l.cfg.Metrics.dropped.Add(float64(n))
 	if skipped, ok := l.warned.Allow(l.cfg.Clock.Now()); ok {

@@ -67,8 +67,8 @@ const (
 // durationClasses divides requests into fast ones (up to 2 seconds) and slow ones (up to 2 minutes). Each class is
 // stored separately, sorted by end time.
 //
-// This speeds up searches. To find the fast requests that were running at 10:00:00, Find needs to scan only the end
-// times up to 10:00:02.
+// This speeds up the search for requests that were running at a given time. Find scans the next 2 minutes for the few
+// slow requests, but only the next 2 seconds for the many fast ones.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.
@@ -98,7 +98,7 @@ func newRow(prefix route.Prefix, r *Request) (row, error) {
 
 func minuteOf(millis int64) int64 { return max(millis, 0) / time.Minute.Milliseconds() }
 
-// minuteKey returns the key prefix of a resource's requests that ended in the given minute.
+// minuteKey returns the Pebble key prefix for one resource and one minute. Requests are filed by their end time.
 func minuteKey(resource []byte, minute int64) []byte {
 	return binary.BigEndian.AppendUint64(append(append([]byte{tableRequests}, resource...), 0), uint64(minute))
 }

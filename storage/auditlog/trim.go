@@ -15,8 +15,7 @@ import (
 const (
 	// trimInterval is how often the log deletes old requests.
 	trimInterval = 5 * time.Minute
-	// undatedEntries is the number of outbox entries (see [Log.Outbox]) that trimOutbox keeps if it cannot tell their
-	// age.
+	// undatedEntries is how many batches of audit events trimOutbox keeps if a clock jump has made their ages unknown.
 	undatedEntries = 100
 )
 
@@ -33,7 +32,8 @@ func (l *Log) tryTrim(ctx context.Context) {
 	}
 }
 
-// trim deletes the requests older than [Config.Horizon], and then more until the log fits in Config.MaxBytes.
+// trim deletes expired requests. If the log then exceeds Config.MaxBytes, trim deletes the oldest requests until the
+// log fits.
 func (l *Log) trim(ctx context.Context) error {
 	l.trimMu.Lock()
 	defer l.trimMu.Unlock()
@@ -62,9 +62,8 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before the time floor. It also deletes the requests that have expired
-// according to [Config.Horizon]. All remaining requests ended at or after the returned time. Both times are in minutes
-// since 1970.
+// deleteBefore deletes all expired requests, and all requests that ended before the given minute. It returns a lower
+// bound on the end times of the remaining requests. Times are in minutes since 1970.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {
@@ -88,7 +87,8 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 	return oldest, l.trimOutbox(ctx, time.Unix(floor*60, 0))
 }
 
-// trimOutbox deletes the outbox entries that are older than Config.CatchUp or than floor.
+// trimOutbox trims the audit events that are kept for other members to copy. It deletes those whose age exceeds
+// Config.CatchUp, and those from before the given time.
 func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	now := l.cfg.Clock.Now()
 	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.CatchUp).UnixNano()))
@@ -104,7 +104,7 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))
 }
 
-// lastSequence returns the sequence number of the newest entry in the outbox (see [Log.Outbox]), or 0.
+// lastSequence returns the number of the newest batch of audit events that other members can copy, or 0.
 func (l *Log) lastSequence() (last uint64, err error) {
 	it, err := l.db.NewIter(tableBounds(tableOutbox))
 	if err != nil {

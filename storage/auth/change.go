@@ -167,7 +167,7 @@ func (st *State) RevokePermission(role string, key, end []byte) ([]Write, error)
 	return st.withNextRevision(roleRow(&Role{Name: role, Permissions: left})), nil
 }
 
-// withNextRevision returns the given writes, plus one that increments the auth revision.
+// withNextRevision appends a write that increments the auth revision.
 func (st *State) withNextRevision(writes ...Write) []Write {
 	return append(writes, row(metaKey, metaRow{Enabled: st.enabled, Revision: st.revision + 1}))
 }

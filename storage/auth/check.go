@@ -47,7 +47,7 @@ func (st *State) check(who Identity, key, end []byte, write bool) error {
 	return nil
 }
 
-// CheckAdmin returns an error unless the caller is an administrator. As in etcd, it ignores the auth revision.
+// CheckAdmin returns an error unless the caller is an administrator. As in etcd, it accepts an outdated who.Revision.
 func (st *State) CheckAdmin(who Identity) error {
 	if !st.enabled {
 		return nil
@@ -83,7 +83,7 @@ func (st *State) CheckRole(who Identity, role string) error {
 	return err
 }
 
-// Credentials returns a user's password hash. The slow comparison is left to the caller.
+// Credentials returns a user's password hash. It does not verify a password.
 func (st *State) Credentials(name string) ([]byte, error) {
 	if !st.enabled {
 		return nil, ErrAuthNotEnabled
