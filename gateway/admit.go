@@ -64,7 +64,7 @@ func (a *admitter) waitEnded(ctx context.Context, req any, err error) {
 	}
 }
 
-// serveList runs an admitted list. It takes over v, so the caller must not call Leave.
+// serveList serves a list request that has its seats. It frees the seats itself, so the caller must not call v.Leave.
 func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
 	held := false
 	defer func() {
@@ -132,7 +132,7 @@ func (a *admitter) serveLongList(
 	return l, nil
 }
 
-// cpuShare records whether a list holds a CPU slot. See [admission.Visit.AcquireProcessor].
+// cpuShare tracks whether a list request has permission to use a processor. See [admission.Visit.AcquireProcessor].
 type cpuShare struct {
 	visit       *admission.Visit
 	noProcessor bool
@@ -171,7 +171,7 @@ func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req
 		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || a.store.Leader() != 0 {
 			return err
 		}
-		// The leader was lost while the list waited for the slot. Give the slot back, and wait for a quorum again.
+		// The cluster lost its leader during the wait. Release the processor, and repeat the ReadIndex check.
 		v.ReleaseProcessor()
 	}
 }

@@ -130,7 +130,7 @@ func (s *alarmSet) members() []*pb.AlarmMember {
 	return out
 }
 
-// change raises or disarms an alarm, and returns the affected alarms. Disarming ignores al.Group.
+// change raises or disarms an alarm, and returns the affected alarms. Disarming applies to all groups.
 func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alarm.Alarm, error) {
 	for {
 		version, rows, err := a.store.LinearizableRecords(ctx, alarm.Table)

@@ -121,7 +121,8 @@ func fillOp(to *pb.ResponseOp, op evaluate.Op, res *evaluate.Result) {
 	}
 }
 
-// reusedAnswers holds response structs for reuse. Encode each response before building the next.
+// reusedAnswers holds response structs for reuse. Building a response overwrites the previous response, so encode each
+// response right away.
 type reusedAnswers struct {
 	put *putAnswer
 	txn *txnAnswer

@@ -24,7 +24,7 @@ import (
 //  2. The goroutine that gives the call a seat starts it, as part of a [callBatch].
 //  3. The goroutine that applies the write answers the call.
 //
-// This covers the waits for a seat and for the raft commit. For any other wait, the call moves to its own goroutine.
+// A call gets its own goroutine if it must wait for anything other than a seat or the raft commit.
 type asyncCall struct {
 	unaryCall
 	// proposal holds the operation of a write, and later its outcome. Its Op is nil for a read.
@@ -32,7 +32,7 @@ type asyncCall struct {
 	call     *transport.Call
 	// authVersion is the version of the auth table that authorized the write.
 	authVersion member.TableVersion
-	// visit holds the call's seat. It is empty while the call is queued.
+	// visit holds the call's seat, once the call has been admitted.
 	visit admission.Visit
 	// ticket holds the call's place in the queue.
 	ticket *admission.Ticket
@@ -55,7 +55,8 @@ func (s *Server) newAsyncCall(call *transport.Call, now time.Time) *asyncCall {
 // prepare decodes and checks the request, and asks for a seat without blocking. It returns false if the call cannot be
 // served as an asyncCall. The call then holds no resources, and the caller must pass it to the ordinary gRPC handler.
 func (c *asyncCall) prepare() (ok bool) {
-	defer func() { _ = recover() }() // Ignore a panic: Server.unary then reruns the call, and logs the panic if it recurs.
+	// On a panic, return false. The ordinary gRPC handler then serves the call, and logs any further panic.
+	defer func() { _ = recover() }()
 	s := c.server
 	if !c.decode() || s.checkAvailable(c.req) != nil {
 		return false
@@ -123,7 +124,7 @@ func (c *asyncCall) refuse(err error) {
 	c.answerNow(nil, err)
 }
 
-// abandon ends a proposed write after a cancellation or a timeout.
+// abandon fails a write call that was cancelled or has timed out. The write itself may still take effect.
 func (c *asyncCall) abandon(err error) {
 	if c.settled.Swap(true) {
 		return
@@ -175,8 +176,8 @@ func (c *asyncCall) answerNow(resp any, err error) {
 	handoff.Notify()
 }
 
-// answer ends the call, and adds its response to outbox. It also frees the call's seat. If a queued call gets that
-// seat, it is added to handoff, for the caller to wake.
+// answer ends the call, adds its response to outbox, and frees its seat. Call handoff.Notify afterwards, to wake any
+// request that was waiting for the seat.
 func (c *asyncCall) answer(outbox *transport.Answers, handoff *admission.Handoff, took time.Duration, resp any, err error) {
 	c.end(took, err)
 	c.visit.LeaveTo(handoff)

@@ -254,7 +254,7 @@ func (s *authServer) changeAuth(ctx context.Context, change func(st *auth.State)
 	bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	err := s.users.Change(bounded, func(st *auth.State) ([]auth.Write, error) {
-		// Refuse changes to users and roles during a migration, which copies them from the source cluster.
+		// Refuse the change during a migration, because the migration copies users and roles from the source cluster.
 		if err := checkNotMigrating(bounded, s.store); err != nil {
 			return nil, err
 		}

@@ -23,7 +23,7 @@ const (
 	maxAnnouncedBytes = 64 << 20
 )
 
-// backupServer serves file-level backups of the state. Like Snapshot, it is restricted to administrators.
+// backupServer serves file-level backups of the state. Only administrators may use it.
 type backupServer struct {
 	*serviceBase
 	backuppb.UnsafeBackupServer
@@ -51,8 +51,7 @@ func (s *backupServer) Create(stream backupStream) error {
 }
 
 func (s *backupServer) backup(by Caller, b *backupSender) (err error) {
-	// Read the alarms before taking the checkpoint. In the opposite order, an alarm could be disarmed in between, and
-	// the backup would not record that its data was taken under that alarm.
+	// Read the alarms first, so that the backup records an alarm even if it is disarmed during the checkpoint.
 	alarms := s.activeAlarms()
 	if b.Checkpoint, err = s.store.Checkpoint(b.stream.Context()); err != nil {
 		return err

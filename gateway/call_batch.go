@@ -24,7 +24,7 @@ type callBatch struct {
 	deadline time.Time
 }
 
-// enableAsync makes t pass calls of the KV service to serveBatch.
+// enableAsync registers serveBatch as the transport's handler for Range, Put, DeleteRange and Txn.
 func (s *Server) enableAsync(t *transport.Server) {
 	s.reader = &batchReader{work: make(chan *readBatch), stopping: s.stopping}
 	t.HandleBatch(func(calls []*transport.Call) { s.serveBatch(calls) },
@@ -94,7 +94,8 @@ func (b *callBatch) add(c *asyncCall) {
 
 // addWrite adds a write to the batch. It returns false if the write exceeds a quota or cannot be batched.
 func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
-	defer func() { _ = recover() }() // Ignore a panic: the call's handler will hit it again and log it.
+	// On a panic, return false. The write is then retried outside the batch, where panics are logged.
+	defer func() { _ = recover() }()
 	p := &c.proposal
 	p.Set(c.ctx, p.Op, writeListener{b.server})
 	fits, _ := b.server.writer.quota.fits(p.Op)
@@ -130,7 +131,8 @@ func (l writeListener) Finished(proposals []*group.Proposal) {
 		case member.MustRetry(err):
 			go c.finishBlocking()
 		case c.traced != nil, took >= l.server.cfg.SlowRequest, res.Bytes() > maxAsyncBytes:
-			// Tracing, logging or encoding a large response here would delay the other writes.
+			// This call needs extra work: a trace, a log line or a large response. Use a new goroutine, so that the
+			// other writes are not delayed.
 			go func() { c.answerNow(c.response(new(reusedAnswers))) }()
 		default:
 			resp, err := c.response(&reuse)

@@ -30,7 +30,7 @@ var _ encoding.CodecV2 = (*codec)(nil)
 // Name returns the gRPC content subtype that selects this codec.
 func (*codec) Name() string { return "proto" }
 
-// Marshal encodes v into buffers of the pool.
+// Marshal encodes v into pooled buffers.
 func (c *codec) Marshal(v any) (mem.BufferSlice, error) {
 	if w, ok := v.(wireMessage); ok {
 		buffers := w.WireBuffers()

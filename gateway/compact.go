@@ -11,16 +11,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Compact discards old revisions. A physical compaction returns only after they have been deleted. Only the
-// client's deadline bounds that wait.
+// Compact compacts the store at r.Revision. If r.Physical is set, it also waits until the old versions are deleted. The
+// server sets no timeout on this wait.
 func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.CompactionResponse, error) {
 	by, err := s.users.Identify(ctx)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
 	res, err := s.writer.doAs(ctx, by, &evaluate.Compact{Revision: r.Revision}, users.Admin)
-	// Wait even if the revision is already compacted, as etcd does. The client may be retrying a request that timed
-	// out.
+	// As in etcd, also wait after the error "already compacted". The client may be retrying a compaction that is still
+	// deleting old versions.
 	if r.Physical && (err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted)) {
 		if err := s.store.CompactWait(ctx, r.Revision); err != nil {
 			return nil, toGRPC(err)

@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Config configures a Server. A zero field selects the default. Settings that etcd also has use etcd's defaults.
+// Config configures a Server. A zero field selects the default. Defaults match etcd's where etcd has the same setting.
 type Config struct {
 	// MaxRequestBytes limits the size of a write request. For compatibility, the size is that of the raft entry that
 	// etcd would create for the request.
@@ -56,8 +56,8 @@ type Config struct {
 
 	// RequestTimeout limits the duration of a write, except for a range delete or a lease revocation.
 	RequestTimeout time.Duration
-	// ElectionTimeout is the store's election timeout. A stream that requires a leader is ended after three
-	// election timeouts without a leader.
+	// ElectionTimeout is raft's election timeout. It determines how soon "require leader" streams end after the leader
+	// is lost.
 	ElectionTimeout time.Duration
 	// SlowRequest is the threshold for logging a call as slow. At most one slow call is logged per second.
 	SlowRequest time.Duration
@@ -139,7 +139,7 @@ type Config struct {
 // Transport names an implementation of gRPC for the client ports.
 type Transport string
 
-// The available transports are gateway/transport and grpc-go.
+// TransportPebbledash selects our own gRPC server (gateway/transport). TransportGRPCGo selects grpc-go.
 const (
 	TransportPebbledash Transport = "pebbledash"
 	TransportGRPCGo     Transport = "grpc-go"

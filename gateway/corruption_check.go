@@ -56,8 +56,8 @@ func (m corruptionMonitor) tickEvery(d time.Duration) (when <-chan time.Time, st
 	return ticker.C(), ticker.Stop
 }
 
-// compareMembers compares the members' data once. It reports whether all members were compared, and all
-// necessary alarms were raised.
+// compareMembers compares the members' data once. It returns false if it could not check every member or could not
+// raise an alarm.
 func (m corruptionMonitor) compareMembers(ctx context.Context) bool {
 	began := m.clock.Now()
 	c, err := m.store.Compare(ctx)

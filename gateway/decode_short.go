@@ -43,7 +43,7 @@ func decodeTxn(b []byte) (*pb.TxnRequest, error) {
 	return &t.txn, f.finish(b, &t.txn)
 }
 
-// finish completes the decoding of b. If b has an unsupported field, finish decodes all of b again with protobuf.
+// finish falls back to proto.Unmarshal if the fieldDecoder met a field that it does not support.
 func (f *fieldDecoder) finish(b []byte, into proto.Message) error {
 	if !f.unsupported {
 		return nil
@@ -235,7 +235,7 @@ func (f *fieldDecoder) compare(t *shortTxn) {
 	}
 }
 
-// op decodes a transaction's success or failure branch, which must have exactly one operation.
+// op decodes a transaction's success or failure branch. This decoder supports only branches with a single operation.
 func (f *fieldDecoder) op(o *shortOp) []*pb.RequestOp {
 	o.ops[0] = &o.op
 	tag, _, v := f.next()

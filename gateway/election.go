@@ -22,8 +22,7 @@ var errNoLeaderKey = errors.New(`"leader" field must be provided`)
 // observerLease is a placeholder lease ID for a session that only observes an election.
 const observerLease = -1
 
-// Campaign waits until the caller is the leader. A call that is cancelled while it waits withdraws the
-// candidate.
+// Campaign waits until the caller is the leader. Cancelling the call withdraws the caller from the election.
 func (s *electionServer) Campaign(ctx context.Context, r *electionpb.CampaignRequest) (*electionpb.CampaignResponse, error) {
 	return asCaller(ctx, s.clients, func(ctx context.Context, client *clientv3.Client) (*electionpb.CampaignResponse, error) {
 		session, err := orphanSession(ctx, client, r.Lease)

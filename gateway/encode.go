@@ -100,7 +100,7 @@ type listWriter struct {
 
 // An alias refers to a large value that is passed to gRPC as is, instead of being copied into listWriter's buffer.
 type alias struct {
-	// offset is the position in the output buffer (listWriter.b) at which alias.value is inserted.
+	// offset is the number of bytes in the buffer that are sent before the value.
 	offset int
 	value  []byte
 }
@@ -109,8 +109,7 @@ type alias struct {
 func (w *listWriter) ensureRoom() {
 	if cap(w.b)-len(w.b) < maxVarintFieldBytes {
 		w.flush()
-		// The check above always demands maxVarintFieldBytes of free space. Allocate that much more than the list
-		// needs, so that the check passes up to the end of the list.
+		// Add maxVarintFieldBytes of slack, so that the last few bytes of the list do not trigger another flush.
 		w.chunk = w.pool.Get(min(w.bytesLeft+maxVarintFieldBytes, listChunk))
 		w.b = (*w.chunk)[:0]
 	}

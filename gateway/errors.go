@@ -112,7 +112,8 @@ func toGRPC(err error) error {
 			return translations[i].grpc
 		}
 	}
-	if s, ok := err.(interface{ GRPCStatus() *status.Status }); ok { // Not errors.As, which would match a wrapped status.
+	if s, ok := err.(interface{ GRPCStatus() *status.Status }); ok {
+		// Avoid errors.As: it would unwrap err, and lose the outer error's text.
 		return s.GRPCStatus().Err()
 	}
 	return status.Error(codes.Unknown, err.Error())

@@ -23,7 +23,7 @@ func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader
 	return hs.fillMember(h)
 }
 
-// fillMember sets all fields of h except the revision. Responses of the Cluster service use such a header.
+// fillMember sets all fields of h except the revision.
 func (hs *headers) fillMember(h *pb.ResponseHeader) *pb.ResponseHeader {
 	h.ClusterId = hs.clusterID
 	h.MemberId = hs.memberID

@@ -26,7 +26,7 @@ const (
 	maxHistoryWait = 15 * time.Second
 )
 
-// historyServer serves the History service. A user who may read a key now may also read its history.
+// historyServer serves the History service. Permission to read a key includes permission to read its past versions.
 type historyServer struct {
 	*serviceBase
 	historypb.UnsafeHistoryServer
@@ -107,9 +107,10 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 	return toGRPC(err)
 }
 
-// History lets HTTP handlers read the versions of keys. It calls begin once, and then emit for each version that the
-// user (by) may read. It reads only this member's data, which may be stale. If emit fails, History returns that error
-// unchanged.
+// History reads the versions of keys for HTTP handlers. It calls begin() once, and then emit() for each version that
+// the user may read. An error from emit() is returned unchanged.
+//
+// History reads only this member's data, which may be stale.
 func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsRequest, begin func(*historypb.Head) error, emit func(*historypb.Version) error) error {
 	req := *r
 	req.Serializable, req.Visible = true, by.Visible

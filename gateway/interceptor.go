@@ -51,8 +51,8 @@ func requiresLeader(md metadata.MD) bool {
 	return len(vs) > 0 && vs[0] == rpctypes.MetadataHasLeader
 }
 
-// panicError logs the panic of a handler, and returns the error for the client. It does not log the
-// request, which may hold a value.
+// panicError logs a handler's panic, and returns the error for the client. The request is not logged, because it may
+// contain Secrets.
 func (s *serviceBase) panicError(method string, p any) error {
 	s.log.Error("a request caused a panic; only this request failed",
 		slog.String("method", method), slog.Any("panic", p), slog.String("stack", string(debug.Stack())))

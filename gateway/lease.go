@@ -38,7 +38,7 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	if err := checkLeaseGrant(r); err != nil {
 		return nil, err
 	}
-	// All attempts share one deadline.
+	// s.grant may retry, so limit its total time.
 	bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	resp, err := s.grant(bounded, by, r)
@@ -55,7 +55,7 @@ func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequ
 	id, lost := r.ID, false
 	for try := 1; ; try++ {
 		if r.ID == 0 && !lost {
-			id = rand.Int64() // Like etcd's lease IDs, the result is never negative.
+			id = rand.Int64() // rand.Int64 is never negative, like the lease IDs that etcd picks.
 		}
 		res, err := s.writer.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, users.Authenticated)
 		switch {
@@ -176,8 +176,8 @@ func (s *leaseServer) keepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliv
 			s.streamFailed(stream.Context(), err, s.failures.receive)
 			return err
 		}
-		// Read the header's revision before renewing. The lease could be revoked just after the renewal, so a revision
-		// read later might wrongly tell the client that the lease was alive at that revision.
+		// Build the header before renewing, because the client assumes that the lease was alive at the header's
+		// revision. After the renewal, the lease could be revoked at any time.
 		resp := &pb.LeaseKeepAliveResponse{Header: s.header(0), ID: r.ID}
 		if err := s.checkPermission(stream.Context(), func(by Caller) error { return s.users.CheckRenewal(by, r.ID) }); err != nil {
 			return err

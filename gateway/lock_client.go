@@ -38,7 +38,7 @@ func (c loopbackClients) callAs(ctx context.Context) (client *clientv3.Client, b
 	cleanup = func() {
 		stop()
 		cancel(nil)
-		_ = client.Close() // The error only means that the client's context has ended.
+		_ = client.Close() // Close can fail only with a context error, which is harmless.
 		release()
 	}
 	return client, bound, cleanup, nil
@@ -49,9 +49,8 @@ type retryingKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
 func (kv retryingKV) Txn(ctx context.Context) clientv3.Txn {
-	// NB: a client waits for a lock or an election by creating a key. If ctx is cancelled during that transaction, the
-	// key may be left behind, as in etcd. Do not clean it up later: the client may have retried, and be using the same
-	// key again.
+	// NB: if ctx is cancelled while a transaction creates a lock or election key, the key may be left behind, as in
+	// etcd. Do not delete such a key later, because the client may have retried with the same key.
 	return &retryingTxn{Txn: kv.KV.Txn(ctx)}
 }
 
@@ -113,13 +112,13 @@ func asCaller[R any](
 	return r, callError(ctx, err)
 }
 
-// callError converts an error from the server's internal etcd client into the gRPC error to answer with. The parameter
-// bound is the context of the failed call. It tells whether the call failed because the server is stopping.
+// callError converts an error from the server's internal etcd client into a gRPC error. It returns ErrGRPCStopped if
+// the server's shutdown cancelled the call.
 func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped
 	}
-	// etcd's client strips the gRPC status from errors. Restore the code of temporary errors, so that callers retry.
+	// etcd's client drops the gRPC status code. Put the code back on temporary errors, so that callers retry.
 	if e, ok := errors.AsType[rpctypes.EtcdError](err); ok &&
 		(e.Code() == codes.Unavailable || e.Code() == codes.DeadlineExceeded || e.Code() == codes.ResourceExhausted) {
 		return status.Error(e.Code(), e.Error())

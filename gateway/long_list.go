@@ -178,7 +178,7 @@ func (l *longList) finish() error {
 	return l.send()
 }
 
-// appendSuffix appends the fields that follow the padding.
+// appendSuffix appends the last fields of the RangeResponse: More and Count.
 func (l *longList) appendSuffix(b []byte) []byte {
 	if l.end.count == 0 {
 		// Protobuf normally omits a zero field, but this Count must be written. The padding before it consists of dummy

@@ -119,7 +119,7 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 	return &pb.MoveLeaderResponse{}, nil
 }
 
-// Downgrade refuses to downgrade to another etcd version, because etcd cannot read this store in place.
+// Downgrade refuses to start a downgrade, because no etcd release can read Pebbledash's data directory.
 func (s *maintenanceServer) Downgrade(ctx context.Context, r *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {
 	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err

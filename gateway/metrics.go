@@ -68,7 +68,7 @@ var requestTypes = map[string]string{
 	"LeaseGrant": "LeaseGrant", "LeaseRevoke": "LeaseRevoke",
 }
 
-// keyedMethods are the methods that are counted by resource.
+// keyedMethods lists the methods that have a request counter for each Kubernetes resource.
 var keyedMethods = []string{"Range", "RangeStream", "Put", "DeleteRange", "Txn"}
 
 func newServerMetrics(cfg *Config, c *codec, conns *entrance.Limiter, authority *users.Authority) *serverMetrics {

@@ -56,13 +56,12 @@ func newMigrationServer(base *serviceBase, q *quota) *migrationServer {
 	return m
 }
 
-// migration is a row of member.MirrorTable: a running or a finished migration.
+// migration describes a running or finished migration. It is stored as JSON in member.MirrorTable.
 type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
-	// Base is the revision at which the source cluster was compacted when the migration took its first snapshot. Never
-	// update it: older releases of "pebbledash migrate" use it to notice that the source has been compacted since, and
-	// that they cannot continue.
+	// Base is the source cluster's compacted revision at the time of the migration's first snapshot. Never update it:
+	// older releases of "pebbledash migrate" need the original value to detect later compactions of the source.
 	Base int64 `json:"base"`
 	// GapEnd is set if the source cluster compacted some revisions before the migration could copy them. It is the
 	// revision of the latest such compaction. This cluster may lack versions below that revision.
@@ -173,8 +172,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		switch {
 		case m.running == nil:
-			// Check that the cluster is empty before recording the migration. Once it is recorded, the cluster refuses
-			// all other writes.
+			// Recording a migration blocks clients' writes. So check first that the cluster is empty, to avoid blocking
+			// a cluster that is in use.
 			if what, err := s.contents(ctx); err != nil || what != "" {
 				return cmp.Or(err, errNotEmpty(what))
 			}
@@ -280,7 +279,7 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 	return resp, nil
 }
 
-// checkSource returns an error unless a migration from the cluster clusterID is running.
+// checkSource checks that a migration is running and that its source is the given cluster.
 func (m *migrations) checkSource(clusterID uint64) error {
 	switch {
 	case m.running == nil || !m.running.Empty:

@@ -110,7 +110,8 @@ func (s *kvServer) sendChunks(r *pb.RangeRequest, stream grpc.ServerStream) erro
 	return toGRPC(err)
 }
 
-// walk passes the keys of a range to w. A range that is not sorted by key is read and sorted in memory first.
+// walk passes the keys of a range to w. If the request sorts by anything but the key, the whole range is first loaded
+// into memory.
 func (s *kvServer) walk(ctx context.Context, op *evaluate.Range, serializable bool, w *evaluate.Walk) (evaluate.Result, error) {
 	if op.SortTarget == evaluate.SortByKey {
 		return s.store.RangeStream(ctx, op, serializable, member.TableVersion{}, w)

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// readDelayLimit bounds how long a read waits for earlier reads in its batch, which may need the disk.
+// readDelayLimit is how long a slow read may delay the other reads in its batch.
 const readDelayLimit = time.Millisecond
 
 // A batchReader answers batches of reads on a long-lived worker goroutine. A new goroutine for each batch would have to
@@ -22,7 +22,7 @@ type batchReader struct {
 	stopping  <-chan struct{}
 }
 
-// start answers b on another goroutine. It does not block.
+// start hands the batch to another goroutine, without blocking.
 func (r *batchReader) start(b *readBatch) {
 	select {
 	case r.work <- b:
@@ -54,8 +54,7 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff collects the calls that [readBatch.notify] has to wake. Each of them was waiting for a seat, and has
-	// received the seat of a finished read.
+	// handoff collects queued calls that have received a seat from this batch and must now be woken.
 	handoff admission.Handoff
 }
 
@@ -84,7 +83,7 @@ func (b *readBatch) answer() {
 	b.notify()
 }
 
-// notify wakes the calls in b.handoff, and empties it.
+// notify wakes the calls that were waiting for the seats that this batch has freed.
 func (b *readBatch) notify() {
 	b.mu.Lock()
 	handoff := b.handoff

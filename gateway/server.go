@@ -59,7 +59,7 @@ type Server struct {
 
 	admitter *admitter
 	writer   *writer
-	// reader answers the asyncCalls that are reads.
+	// reader answers single-key reads in batches.
 	reader *batchReader
 	stalls *stallMonitor
 
@@ -200,7 +200,7 @@ func (s *Server) serveGRPC(l net.Listener) error {
 	return err
 }
 
-// ServeOps serves the pages of [Server.Ops] on l. It returns nil when the server stops.
+// ServeOps serves HTTP pages such as /metrics on a metrics listener. It returns nil when the server stops.
 func (s *Server) ServeOps(l net.Listener) error {
 	err := s.ops.Serve(l)
 	if errors.Is(err, http.ErrServerClosed) {
@@ -209,8 +209,8 @@ func (s *Server) ServeOps(l net.Listener) error {
 	return err
 }
 
-// Stop refuses new calls, ends watches and keep-alives, and waits for the other calls. It aborts them if ctx ends
-// first.
+// Stop refuses new calls, and ends watches and keep-alives. Other calls have until ctx ends to finish, and are then
+// aborted.
 func (s *Server) Stop(ctx context.Context) {
 	s.beginStop()
 	done := make(chan struct{})

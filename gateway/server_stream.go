@@ -13,12 +13,12 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
 
-// leaderlessTimeouts is how long the member may be without a leader, in election timeouts, before it ends the streams
-// opened with etcd's "require leader" option. It waits because reopening streams is costly for clients.
+// leaderlessTimeouts is how many election timeouts a leaderless member waits before it ends streams that have etcd's
+// "require leader" option. The delay spares clients from reopening their streams after a quick election.
 const leaderlessTimeouts = 3
 
-// stream is the gRPC interceptor for streaming calls. It keeps its state on the heap, so that the stack of an idle
-// watch can shrink.
+// stream is the gRPC interceptor for streaming calls. Keep its stack frame small, because every open watch holds one
+// such frame.
 func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
 	wrapped := s.beginStream(ss, info.FullMethod)
 	defer wrapped.end(&err)

@@ -36,7 +36,7 @@ func (s *serviceBase) isStopping() bool {
 // isSuspect reports whether a CORRUPT alarm names this member. Such a member refuses reads.
 func (s *serviceBase) isSuspect() bool { return s.alarms.now.Load().suspects(s.headers.memberID) }
 
-// header returns a new header for an answer at revision. A revision of 0 means the store's current revision.
+// header returns a new response header with the given revision. 0 means the store's current revision.
 func (s *serviceBase) header(revision int64) *pb.ResponseHeader {
 	return s.headers.fill(new(pb.ResponseHeader), revision)
 }

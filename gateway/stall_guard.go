@@ -59,7 +59,7 @@ func (m *stallMonitor) count(method string) {
 type stallGuard struct {
 	monitor *stallMonitor
 	method  string
-	// left is how much longer the call may wait for its client to read or send.
+	// left holds the remaining time that the call may spend waiting for its client.
 	left time.Duration
 	// stopping is closed when the server begins to stop, which aborts the call. It is nil for calls that the server
 	// allows to finish first.
@@ -97,7 +97,7 @@ func (s *guardedStream) RecvMsg(m any) error {
 	return s.wait(func() error { return s.ServerStream.RecvMsg(m) })
 }
 
-// wait runs fn, which blocks until the client reads or sends. It returns errStalled if fn takes longer than g.left.
+// wait runs fn, which blocks until the client reads or sends. It returns errStalled if the client takes too long.
 func (g *stallGuard) wait(fn func() error) error {
 	done := make(chan error, 1)
 	start := g.monitor.clock.Now()
@@ -125,7 +125,7 @@ func (g *stallGuard) waitReady(m *transport.LongMessage) error {
 	})
 }
 
-// nextStallBudget returns a call's time budget after its client has read or sent a message.
+// nextStallBudget returns how long a call may wait for its client next time. Each message earns the client more time.
 func nextStallBudget(left, waited time.Duration) time.Duration {
 	return min(maxStall, left-waited+stallCredit)
 }

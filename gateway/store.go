@@ -16,9 +16,10 @@ import (
 
 // Store is the part of *member.Member that the gateway uses. All methods may be called concurrently.
 type Store interface {
-	// Do runs a write, and returns when it is applied on this member. The parameter checked is the version of the
-	// table, such as the users, against which the caller checked the request. If that table has changed since, Do
-	// writes nothing and returns evaluate.ErrRecordsChanged.
+	// Do runs a write, and returns when it is applied on this member.
+	//
+	// The last argument guards against stale checks, such as permission checks. It names the version of the records
+	// that the caller used. If those records have changed, Do writes nothing and returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
 	// NewWriteBatch returns a batch that submits writes without blocking. Call ObserveWrite or ObserveAbandonedWrite
 	// for each write that it accepts.
@@ -46,7 +47,7 @@ type Store interface {
 	// such as /registry/pods. It does not block.
 	RequestProgress(key []byte, revision int64)
 
-	// Revision returns the highest revision that may be shown to clients.
+	// Revision returns the current revision, as reported to clients. It may be ahead of Closed().
 	Revision() int64
 	// Closed returns the highest revision up to which this member has applied every change.
 	Closed() int64
@@ -88,8 +89,8 @@ type Store interface {
 	Records(table string) (version int64, rows map[string][]byte, err error)
 	// LinearizableRecords is like Records, but linearizable.
 	LinearizableRecords(ctx context.Context, table string) (version int64, rows map[string][]byte, err error)
-	// WriteRecords changes a table and returns its new version. It returns evaluate.ErrRecordsChanged unless the table
-	// still has the given version.
+	// WriteRecords changes a table and returns its new version. If the given version is out of date, it returns
+	// evaluate.ErrRecordsChanged.
 	WriteRecords(ctx context.Context, table string, version int64, writes []mvcc.RecordWrite) (now int64, err error)
 	// Bytes returns the size of all key versions that compaction has not freed.
 	Bytes() int64
@@ -100,7 +101,8 @@ type Store interface {
 	Snapshot(ctx context.Context, begin func(size int64) io.Writer) error
 	// Checkpoint pins the state's files for a backup. It includes the same writes as Snapshot.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
-	// WriteChanges writes to w all changes after the revision that the [backup.Mark] identifies.
+	// WriteChanges writes all changes after mark.Revision to w. If some are compacted, allowGap makes it skip them
+	// instead of failing.
 	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error
 	// CheckMark checks that mark identifies a revision of this cluster. A restore can invalidate a mark.
 	CheckMark(ctx context.Context, mark backup.Mark) error
@@ -110,6 +112,6 @@ type Store interface {
 	Compare(ctx context.Context) (member.Comparison, error)
 	// MoveLeader transfers this member's leadership to another voter.
 	MoveLeader(ctx context.Context, to uint64) error
-	// CompactWait waits until the compaction at rev has deleted its superseded versions.
+	// CompactWait waits until the compaction at rev has finished deleting old versions.
 	CompactWait(ctx context.Context, rev int64) error
 }

@@ -50,8 +50,7 @@ type tracedCall struct {
 	marks *tracing.Request
 }
 
-// begin starts a call's span if the call is sampled. It follows the client's sampling decision, or else samples at
-// random.
+// begin starts a span if the call is sampled. If the client sent no sampling decision, the call is sampled at random.
 func (t *tracer) begin(ctx context.Context, method string) (context.Context, *tracedCall) {
 	parents := metadata.ValueFromIncomingContext(ctx, "traceparent")
 	if len(parents) > 0 && isUnsampled(parents[0]) {
@@ -105,8 +104,8 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 // childSpans lists the phases of a call that get their own spans.
 var childSpans = []struct {
 	name string
-	// from lists the steps that can start the span, and to lists the steps that can end it. A call may skip steps, so
-	// the span uses the first step in each list that the call has passed.
+	// These fields list the steps at which the span can start and end. A call may skip steps, so later entries in each
+	// list are fallbacks.
 	from, to []tracing.Step
 }{
 	{"queue", []tracing.Step{tracing.Queued}, []tracing.Step{tracing.Admitted}},
@@ -186,7 +185,7 @@ func (c *tracedCall) first(steps []tracing.Step) (at time.Time, ok bool) {
 // traced reports whether a streaming method may be traced.
 func traced(method string) bool { return method == pb.KV_RangeStream_FullMethodName }
 
-// recordOf returns the record of a call's steps, or nil if the call is not traced. t may be nil.
+// recordOf returns a call's trace data, or nil if the call is not traced. The receiver may be nil.
 func (t *tracer) recordOf(ctx context.Context) *tracing.Request {
 	if t == nil {
 		return nil

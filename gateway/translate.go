@@ -11,8 +11,8 @@ import (
 
 // toRange translates a range request.
 func toRange(r *pb.RangeRequest) evaluate.Range {
-	// Pass a negative revision on unchanged, because it is not always the same as 0. Inside a transaction, a read at a
-	// negative revision must fail if the store has ever been compacted.
+	// NB: do not clamp a negative Revision to 0. Inside a transaction, a read at a negative revision must fail if the
+	// store has ever been compacted.
 	return evaluate.Range{
 		Key:        r.Key,
 		End:        r.RangeEnd,
@@ -199,8 +199,8 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 		if c.Target != pb.Compare_VALUE {
 			return cmp, true
 		}
-		// There is one exception: in etcd, a value comparison is always false if the key is missing. So replace the
-		// comparison with a test that the key exists (version > 0).
+		// In etcd, a value comparison on a missing key is false, whatever the operator. So test only that the key
+		// exists (version > 0).
 		return evaluate.Compare{
 			Target: evaluate.CompareVersion, Result: evaluate.CompareGreater, Key: c.Key, End: c.RangeEnd,
 		}, false

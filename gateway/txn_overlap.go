@@ -24,7 +24,7 @@ type span struct {
 	point bool
 	// open is set if the span has no upper bound. span.end is then nil.
 	open bool
-	// owner is the index of the top-level operation that contains the delete.
+	// owner is the index of the transaction operation that deletes this range, directly or in a nested transaction.
 	owner int32
 }
 
@@ -167,14 +167,13 @@ func changesOf(ops []*pb.RequestOp) (changes, error) {
 // check returns an error if one operation of a transaction puts a key that another operation puts or deletes. It also
 // sorts c and removes duplicate puts.
 func (c *changes) check() error {
-	// A change's owner is the operation that contains it, which may be a whole nested transaction. Look for conflicts
-	// only between different owners, because the caller has already checked each nested transaction.
+	// A nested transaction counts as one operation here. The caller has already checked for conflicts inside it.
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Walk through the puts in key order, and look for a deleted range that covers each key. Of the ranges that have
-	// started so far, remember the one that ends last (farthest). A put cannot conflict with its own operation, so also
-	// remember the last-ending range from any other operation (runnerUp).
+	// Sweep through the puts and the deleted ranges in key order. Track two of the ranges seen so far. The variable
+	// farthest is the range that ends last. The variable runnerUp is the same, but ignores the ranges of
+	// farthest.owner.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {
@@ -197,8 +196,8 @@ func (c *changes) check() error {
 				runnerUp = d
 			}
 		}
-		// Check whether another operation deletes put.key. All ranges seen so far start at or before this key. So if
-		// any range of another operation covers the key, the range that ends last does.
+		// Check whether another operation deletes put.key. Of the other operations' ranges seen so far, it is enough to
+		// test the range that ends last.
 		other := farthest
 		if farthest != nil && farthest.owner == put.owner {
 			other = runnerUp

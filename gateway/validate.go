@@ -85,8 +85,8 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 	return checkOverlaps(r.GetFailure())
 }
 
-// checkTxnOps validates r's comparisons and operations. maxOps limits the length of each list. *opsLeft is the
-// remaining budget of the whole request.
+// checkTxnOps validates a transaction. maxOps limits the lengths of r.Compare, r.Success and r.Failure. *opsLeft is how
+// many more comparisons and operations the whole request may contain.
 func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	longest := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	*opsLeft -= len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())
@@ -100,8 +100,8 @@ func checkTxnOps(r *pb.TxnRequest, maxOps, maxDepth int, opsLeft *int) error {
 	}
 	for _, branch := range [2][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
 		for _, op := range branch {
-			// As in etcd, a nested transaction gets the part of the limit that its parent leaves. For example, with a
-			// limit of 128, a parent with a branch of 100 operations leaves 28.
+			// As in etcd, nested transactions get a lower operation limit. For example, if maxOps is 128 and r.Success
+			// has 100 operations, a nested transaction may have 28.
 			if err := checkOp(op, maxOps-longest, maxDepth-1, opsLeft); err != nil {
 				return err
 			}

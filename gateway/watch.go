@@ -18,10 +18,10 @@ import (
 const (
 	// minProgressInterval is the lowest allowed value of Config.WatchProgressInterval.
 	minProgressInterval = 100 * time.Millisecond
-	// maxWatchRequests is the backlog of unhandled requests at which a stream stops receiving.
+	// maxWatchRequests is how many unhandled requests a stream buffers.
 	maxWatchRequests = 16
-	// maxEndedIDs limits how many IDs of ended watches a stream remembers. An ID is normally kept until the client
-	// cancels the watch, but a client might never do so.
+	// maxEndedIDs limits how many watch IDs a stream keeps reserved. When the server ends a watch, the ID stays
+	// reserved until the client sends a cancel request, which might never come.
 	maxEndedIDs = 1 << 16
 
 	// autoWatchID is the watch ID that a client sends to let the server choose the ID.
@@ -36,7 +36,7 @@ const (
 	reasonDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
 )
 
-// watchServer serves etcd's Watch service (see [9] in doc.go) with events from gateway/watchcache.
+// watchServer serves etcd's Watch service with events from gateway/watchcache.
 type watchServer struct {
 	*serviceBase
 	pb.UnsafeWatchServer
@@ -48,8 +48,8 @@ type watchServer struct {
 
 	// interval is the time between periodic progress notifications.
 	interval time.Duration
-	// largeResponse is a semaphore with one slot. The stream that holds it may build a large response in memory right
-	// away. Other streams must first compute the size of their response (see watch_large.go).
+	// largeResponse is a semaphore that lets one stream at a time build a large response of unknown size in memory.
+	// Other streams take a slower path that bounds their memory use (see watch_large.go).
 	largeResponse chan struct{}
 	// measuredBytes is a memory budget for large responses. A stream computes the size of its response, and acquires
 	// that many bytes before building the response.
@@ -107,7 +107,7 @@ func (s *watchServer) remove(ws *watchStream) {
 // watchRPC is the server's end of a Watch call.
 type watchRPC = grpc.BidiStreamingServer[pb.WatchRequest, pb.WatchResponse]
 
-// Watch serves one stream. If the client stops reading, Watch blocks and buffers no events. The watchers catch up
+// Watch serves one stream. If the client stops reading, its watches pause instead of buffering events, and catch up
 // later.
 func (s *watchServer) Watch(rpc watchRPC) error {
 	ws := &watchStream{
@@ -119,8 +119,7 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 		progressWatches: map[*watch]struct{}{},
 	}
 	defer ws.events.Close()
-	// The server may have stopped already. Start the stream as woken, so that ws.serve checks for a stop before it
-	// waits.
+	// Make ws.serve check right away whether the server has already stopped.
 	ws.woken.Store(true)
 	s.add(ws)
 	defer s.remove(ws)

@@ -20,9 +20,9 @@ import (
 // etcd's protocol requires them in a single response unless the client accepts fragments.
 //
 //   - One stream at a time may simply build its response in memory.
-//   - Other streams read the events twice. The first pass computes the length, with which a gRPC message must begin.
+//   - Other streams read the events twice. The first pass computes the length, which gRPC sends first.
 //     The second pass sends the message in parts.
-//   - Sending in parts is impossible with grpc-go, JSON or compression. Such streams build their responses in memory,
+//   - Streams that use grpc-go, JSON or compression cannot send in parts. They build their responses in memory,
 //     and share a budget of Config.MaxWatchResponseBytes.
 //   - If a response is too large for gRPC clients, the server cancels the watch with a "compacted" error. This error
 //     makes the client list the keys again, instead of retrying the same watch forever.
@@ -30,11 +30,11 @@ import (
 // The server ends the call if the client stops reading (stall_guard.go).
 
 const (
-	// responseBufferBytes is the minimum size of each buffer into which a [wholeResponse] is encoded.
+	// responseBufferBytes is the minimum size of each buffer of a large response that is built in memory.
 	responseBufferBytes = 1 << 20
 
-	// previousShare sizes the memory budget for responses with large previous values (PrevKv). The budget is
-	// Config.MaxWatchResponseBytes / previousShare.
+	// Responses with large previous values (PrevKv) have a memory budget of Config.MaxWatchResponseBytes /
+	// previousShare.
 	previousShare = 4
 
 	reasonLargeRevision = "pebbledash: the events of one revision do not fit in a watch response: list the keys again, " +
@@ -43,9 +43,8 @@ const (
 
 var (
 	errLargeResponse = errors.New("gateway: a watch response is too long")
-	// errResponseChanged means that a response differs from the length that was computed for it. This happens if a
-	// compaction removes the events' previous values in the meantime. The code is Unavailable so that the client
-	// retries.
+	// errResponseChanged means that a response changed size between being measured and being sent. A compaction can
+	// cause this by removing the events' previous values. The code Unavailable makes the client retry.
 	errResponseChanged = status.Error(codes.Unavailable, "pebbledash: the size of a watch response changed while it was being sent")
 )
 
@@ -114,7 +113,7 @@ func (ws *watchStream) stallGuard() stallGuard {
 	return p
 }
 
-// eventEncoder returns a callback that encodes each event for w and passes it to emit.
+// eventEncoder returns a callback that encodes a watch's events and calls emit() with each result.
 func (ws *watchStream) eventEncoder(w *watch, emit func(ev []byte) error) func([]*watchcache.Event) error {
 	return func(events []*watchcache.Event) error {
 		if ws.server.isStopping() {
@@ -155,9 +154,8 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	}
 	switch {
 	case len(d.Events) > 0 && s.previousBytes.TryAcquire(int64(size)):
-		// The response is large because of its previous values (PrevKv), which a compaction may remove at any time.
-		// Build it in memory, where it can safely shrink. Sending in parts announces the length first, and fails if the
-		// length changes.
+		// This response is large because of previous values (PrevKv), so a compaction could change its size at any
+		// time. Sending in parts needs a fixed size, so build the response in memory instead.
 		defer s.previousBytes.Release(int64(size))
 	case transport.CanSendLong(ctx):
 		return ws.sendInParts(ctx, w, d, head, size)
@@ -170,7 +168,8 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	return ws.sendAssembled(ctx, w, d, head)
 }
 
-// sendInParts sends one response, part by part, while it reads the events. size is the total length of the response.
+// sendInParts streams one response to the client, without holding the whole response in memory. The size argument is
+// its total length.
 func (ws *watchStream) sendInParts(
 	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage, size int,
 ) (compacted int64, err error) {
@@ -315,7 +314,7 @@ func (*wholeResponse) Get(length int) *[]byte {
 	return &b
 }
 
-// Put implements mem.BufferPool.
+// Put implements mem.BufferPool. It signals that gRPC has finished with one buffer of the response.
 func (r *wholeResponse) Put(b *[]byte) {
 	*b = nil
 	r.taken <- struct{}{}

@@ -18,7 +18,8 @@ import (
 // member that serves the read tells all the others. Losing this message is harmless, because kube-apiserver soon asks
 // for progress anyway.
 
-// resourceWatches indexes the watches that cover a whole resource and accept progress notifications.
+// resourceWatches is an index of watches by resource, such as pods. It holds only whole-resource watches that accept
+// progress notifications.
 type resourceWatches struct {
 	// prefix is kube-apiserver's --etcd-prefix.
 	prefix route.Prefix
@@ -60,8 +61,8 @@ func (s *kvServer) maybeWantProgress(r *pb.RangeRequest, revision int64) {
 	}
 }
 
-// ProgressWanted asks this member's watches on a resource, such as /registry/pods, to report progress once they reach
-// revision. It does not block.
+// ProgressWanted requests a progress notification from this member's watches on a resource, such as /registry/pods.
+// Each watch sends the notification when it reaches the given revision. ProgressWanted does not block.
 func (s *Server) ProgressWanted(root []byte, revision int64) {
 	s.kv.resourceWatches.wantProgress(root, revision)
 }
@@ -123,15 +124,16 @@ func (rw *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// Visiting all watches is costly. So while a stream with n watches is busy, visit them only on about every nth
-	// call.
+	// The loop below visits every watch, which is costly. So a busy stream with 100 watches runs it only about once in
+	// 100 calls.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}
-	ws.progressWanted.Store(false) // NB: clear the flag before the loop, so that a concurrent call of ProgressWanted is not missed.
+	// NB: clear the flag first, so that a request that arrives during the loop is not lost.
+	ws.progressWanted.Store(false)
 	for w := range ws.progressWatches {
-		// Try twice. The first call may answer an older request for progress, while a newer request is also ready to be
-		// answered.
+		// A watch can owe two notifications: one for the revision that it was already waiting for, and one for the
+		// newest requested revision.
 		for range 2 {
 			if err := ws.pushProgressOf(w); err != nil {
 				return err
@@ -141,7 +143,7 @@ func (ws *watchStream) pushProgress(idle bool) error {
 	return nil
 }
 
-// pushProgressOf sends w's next progress notification, if w has reached the requested revision.
+// pushProgressOf sends a progress notification if w has reached the revision that kube-apiserver is waiting for.
 func (ws *watchStream) pushProgressOf(w *watch) error {
 	p := &w.progress
 	reported := p.reportedRev.Load()

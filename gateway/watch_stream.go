@@ -24,10 +24,10 @@ import (
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// underlying is the call's gRPC stream, if the transport implements AsyncReceiver. It becomes nil when the client
-	// half-closes the stream.
+	// underlying is the call's gRPC stream, used when polling for requests. It is nil if the transport cannot poll, or
+	// if the client has finished sending.
 	underlying *serverStream
-	// arrivals lets the stream poll for requests without blocking. It is nil if the transport does not support that.
+	// arrivals is used to receive requests without blocking. It is nil if the transport does not support this.
 	arrivals transport.AsyncReceiver
 	// requests and recvErr are fed by the receive goroutine, which runs only if arrivals is nil.
 	requests chan *pb.WatchRequest
@@ -53,7 +53,7 @@ type watchStream struct {
 	ticker clock.Ticker
 	ticks  <-chan time.Time
 
-	// delivery and message are reused for every response with events.
+	// These two fields are scratch space for sending events.
 	delivery watchcache.Delivery
 	message  eventsMessage
 }
@@ -64,7 +64,8 @@ func (ws *watchStream) wake() {
 	ws.events.Poke()
 }
 
-// connect arranges for ws.wake to be called when a request arrives. It also sets up ws.corker.
+// connect arranges for ws.wake to be called when a request arrives. If possible, it also lets the stream share socket
+// writes with other streams.
 func (ws *watchStream) connect() {
 	if rpc, ok := ws.rpc.(*grpc.GenericServerStream[pb.WatchRequest, pb.WatchResponse]); ok {
 		if below, ok := rpc.ServerStream.(*serverStream); ok {
@@ -140,7 +141,6 @@ func (ws *watchStream) receive() {
 func (ws *watchStream) serve(ctx context.Context) error {
 	d := &ws.delivery
 	for {
-		// Before each delivery, handle any pending requests and ticks.
 		if err := ws.handlePending(ctx); err != nil {
 			return err
 		}
@@ -191,7 +191,8 @@ func (ws *watchStream) wait() error {
 // deliveriesPerTick is how many batches of events a busy stream sends between two checks of its progress ticker.
 const deliveriesPerTick = 16
 
-// handlePending handles ticks and new requests. It fails if the RPC has ended or the server is stopping.
+// handlePending handles new requests and periodic progress notifications. It fails if the RPC has ended or the server
+// is stopping.
 func (ws *watchStream) handlePending(ctx context.Context) error {
 	if ws.turn++; ws.ticks != nil && ws.turn%deliveriesPerTick == 0 {
 		select {
@@ -224,8 +225,8 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 			return err
 		}
 		if r.GetProgressRequest() != nil {
-			// Pause here, so that the progress request is answered before the next request is handled. The next request
-			// might cancel the last watch, and a stream without watches reports no progress.
+			// Leave the loop, so that the progress request is answered now. A later request might cancel the last
+			// watch, and a stream without watches reports no progress. ws.wake resumes the loop later.
 			ws.wake()
 			break
 		}
@@ -375,7 +376,7 @@ func (ws *watchStream) cancelCompacted(w *watch, revision int64) error {
 	})
 }
 
-// end ends a watch from the server's side. The watch's ID cannot be reused until the client also cancels the watch.
+// end terminates a watch from the server's side. The watch's ID stays reserved until the client sends a cancel request.
 func (ws *watchStream) end(w *watch) {
 	ws.forget(w)
 	if len(ws.endedIDs) >= maxEndedIDs {
@@ -384,12 +385,11 @@ func (ws *watchStream) end(w *watch) {
 	ws.endedIDs[w.id] = struct{}{}
 }
 
-// maxMergedBytes limits the size of a response that combines several revisions, to stay below gRPC's default limit of 4
-// MiB. The watch cache also limits its batches of events, but only by their estimated size.
+// maxMergedBytes limits the size of a response that combines several revisions. It is below the 4 MiB that gRPC clients
+// accept by default.
 const maxMergedBytes = 3 << 20
 
-// sendEvents sends d's events in one or more responses, keeping the events of each revision together. It passes a
-// revision to deliverLarge if the events and their previous values are too large for a normal response.
+// sendEvents sends d's events in one or more responses, keeping the events of each revision together.
 func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.Delivery) error {
 	m := &ws.message
 	size := 0
@@ -489,7 +489,8 @@ func (ws *watchStream) sendMsg(m any) error {
 	return err
 }
 
-// startTicker starts the periodic progress notifications. As in etcd, jitter makes streams drift apart.
+// startTicker starts the periodic progress notifications. As in etcd, it adds jitter so that streams do not all send at
+// once.
 func (ws *watchStream) startTicker() {
 	if ws.ticker != nil {
 		return
@@ -500,7 +501,7 @@ func (ws *watchStream) startTicker() {
 	ws.ticks = ws.ticker.C()
 }
 
-// tick sends a progress notification to each quiet watch that has caught up.
+// tick sends a progress notification to each watch that is up to date and has had no events since the last tick.
 func (ws *watchStream) tick() error {
 	for w := range ws.progressWatches {
 		if w.quiet {

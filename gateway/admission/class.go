@@ -30,7 +30,7 @@ func (c Class) String() string { return classNames[c] }
 // kvService is the prefix of the KV service's method names.
 const kvService = "/etcdserverpb.KV/"
 
-// call holds the properties of a request that the limiter needs.
+// call is the limiter's summary of a request.
 type call struct {
 	class Class
 	key   []byte
@@ -69,9 +69,8 @@ func (l *Limiter) classify(method string, req any) call {
 		}
 		return call{class: Mutating}
 	case *pb.LeaseGrantRequest:
-		// kube-apiserver shows that it is alive by regularly rewriting its key under masterleases/ with a new lease.
-		// These grants must not queue behind ordinary writes. The request names no key, so the TTL is the only way to
-		// recognize them.
+		// kube-apiserver regularly requests a new lease to show that it is alive (masterleases/). These requests must
+		// not queue behind ordinary writes. They name no key, so recognize them by their TTL.
 		if r.TTL == masterLeaseTTL {
 			return call{class: Leases}
 		}
@@ -90,7 +89,7 @@ func (l *Limiter) classify(method string, req any) call {
 // masterLeaseTTL is the TTL, in seconds, of kube-apiserver's entry in masterleases.
 const masterLeaseTTL = 15
 
-// txnSummary describes the operations of a transaction, including nested ones.
+// txnSummary describes the operations of a transaction and of its nested transactions.
 type txnSummary struct {
 	// key is the first key that the transaction names.
 	key []byte
@@ -98,12 +97,12 @@ type txnSummary struct {
 	hasList bool
 	// hasDelete is set if an operation deletes keys.
 	hasDelete bool
-	// hasPut is set if an operation puts a key. To be safe, it is also set if an operation is empty or nested too
-	// deeply to examine.
+	// hasPut is set if an operation puts a key. An operation that is empty or too deeply nested also counts as a put.
 	hasPut bool
 }
 
-// add adds the operations of both branches of r, because either may run. It examines at most maxDepth levels.
+// add updates the summary with both branches of r, because either may run. maxDepth limits the recursion into nested
+// transactions.
 func (s *txnSummary) add(r *pb.TxnRequest, maxDepth int) {
 	if maxDepth == 0 {
 		s.hasPut = true
@@ -165,8 +164,8 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 // masterleases/, the result is [Leases]. Otherwise it is the given class.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
-		// Also match the bare resource path, such as /registry/leases: kube-apiserver reads that key before answering a
-		// GET from its cache.
+		// Also match the root key itself, such as /registry/leases. kube-apiserver reads that key before it serves a
+		// Lease from its cache, so this read is just as urgent.
 		if n := len(root); len(key) >= n && string(key[:n]) == root && (len(key) == n || key[n] == '/') {
 			return Leases
 		}

@@ -31,7 +31,7 @@ func (l *Limiter) allResources() []*resource {
 	return append(list, l.other)
 }
 
-// allGates returns the gates of the classes, followed by those of individual resources.
+// allGates returns all concurrency limits: first the limit of each request class, then the per-resource limits.
 func (l *Limiter) allGates() []*gate {
 	var list []*gate
 	for _, g := range l.gates {

@@ -1,5 +1,5 @@
-// Package admission decides whether a request may run now, must wait, or is refused. It is step [2] in the diagram in
-// gateway/doc.go. Connections are limited elsewhere, by pkg/entrance.
+// Package admission decides whether a request may run now, must wait, or is refused. Connections are limited
+// elsewhere, by pkg/entrance.
 //
 // A request needs seats to run. A gate is a fixed number of seats, with queues for the requests that wait for them.
 // Requests are divided into classes, such as lists and writes, and each class has its own gate.
@@ -32,8 +32,8 @@
 // own queues. Queues are bounded in length, bytes and time. A request that exceeds a bound gets etcd's error "too many
 // requests".
 //
-// While seats are free and nobody waits, a request takes its seats with one atomic operation for each limit. Otherwise
-// it waits in the queues with a [Ticket], which does not need a goroutine.
+// While seats are free and nobody waits, a request takes its seats without locking. Otherwise it waits in the queues
+// with a [Ticket], which does not need a goroutine.
 //
 // # Classes
 //
@@ -41,7 +41,7 @@
 // available when its owner needs it.
 //
 //	exempt     health checks, status, members, lease revokes  no limit
-//	leases     Lease objects and kube-apiserver's leases      1/4 of Config.MaxMutatingInflight
+//	leases     Kubernetes Lease objects, masterleases/        1/4 of Config.MaxMutatingInflight
 //	mutating   all other requests that may change keys        3/4 of Config.MaxMutatingInflight
 //	lists      ranges of more than one key                    1/2 of Config.MaxInflight
 //	readonly   reads of one key, lease queries, hashes        1/2 of Config.MaxInflight
@@ -69,7 +69,7 @@
 // more than one seat may use only half of the GOMAXPROCS threads ([Visit.AcquireProcessor]). They also yield
 // periodically.
 //
-// On a small machine, this would leave lists very few processors. So cmd/pebbledash/app doubles GOMAXPROCS there. For
+// On a small machine, half of the threads is too few for lists. So cmd/pebbledash/app doubles GOMAXPROCS there. For
 // example, two processors get four threads. Lists can use two of the threads, and two stay free for other requests.
 //
 // One idea did not help: giving writes fewer seats while many goroutines are runnable. It made writes a third slower,

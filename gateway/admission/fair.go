@@ -19,8 +19,8 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the assumed duration of a request before any has been measured.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the estimated duration of a request. A higher estimate makes a queue wait longer for its
-	// next turn, so one stall of the server must not inflate the estimate.
+	// maxDurationEstimate caps the expected duration of a request, which is an average of recent requests. The cap
+	// keeps one server stall from distorting the order in which queues are served.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 
@@ -49,8 +49,8 @@ type queue struct {
 	length      int
 	// number is the queue's index in fairQueues.all.
 	number int
-	// start decides the order of the queues: the queue with the lowest value is served next. The value grows by the
-	// cost (seats times duration) of each request that the queue runs.
+	// start is the queue's virtual start time. Each request that the queue runs advances it by seats * duration. The
+	// queue with the earliest time is served next.
 	start time.Duration
 	// executing is the number of running requests that came from this queue.
 	executing int64
@@ -69,12 +69,12 @@ type fairQueues struct {
 	all [numQueues]queue
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
-	// now is the virtual time: roughly, the total charge of the queue that was served last. When an empty queue gets a
-	// request, its total is raised to this value, so that a queue gains no advantage from being idle.
+	// now is the virtual time: roughly, the queue.start of the queue that was served last. An idle queue jumps forward
+	// to this time when it gets a request, so it cannot save up credit.
 	now time.Duration
-	// latest is the highest total charge that any queue has ever reached.
+	// latest is the highest virtual time that any queue has reached.
 	latest time.Duration
-	// guess is the moving average of the time for which requests hold their seats.
+	// guess is a moving average of how long a request holds its seats.
 	guess    time.Duration
 	arrivals uint64
 }
@@ -139,7 +139,7 @@ func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q.seats += w.seats
 	f.charge(q, w.turn.charged)
 	if f.busy == 0 {
-		// No request is waiting, so forget past usage.
+		// No request is waiting. Advance the virtual time, so that all queues start level again.
 		f.now = f.latest
 	}
 }
@@ -170,7 +170,7 @@ func (f *fairQueues) remove(w *waiter) {
 
 // settle replaces the estimated charge for a finished request with its actual cost.
 func (f *fairQueues) settle(t queueCharge, seats int64, now time.Time) {
-	const weight = 16 // f.guess is a moving average. Each new duration contributes 1/weight of it.
+	const weight = 16 // Each request moves the average duration, f.guess, by 1/16 of the difference.
 	took := now.Sub(t.began)
 	t.queue.executing--
 	t.queue.seats -= seats

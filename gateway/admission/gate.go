@@ -13,18 +13,18 @@ import (
 const (
 	// maxWaitingBytes bounds the total size of the requests that wait at one gate.
 	maxWaitingBytes = 64 << 20
-	// reservedBytes is the part of maxWaitingBytes that a request may use only if its queue is empty. So a client that
-	// floods its own queues always leaves room for other clients.
+	// reservedBytes is the part of maxWaitingBytes that is reserved for requests that join an empty queue. So a flood
+	// in a few queues cannot lock out the other queues.
 	reservedBytes = 16 << 20
 )
 
 // A gate limits how many requests run at once. It has a fixed number of seats. A request takes one or more seats, or
-// waits for them in a queue. These rules hold:
+// waits for them in one of the gate's queues. These rules hold:
 //
 //  1. If any request is waiting, new requests must queue as well.
-//  2. When a waiting request gets its seats, one atomic update changes both counts in gate.state.
-//  3. Free seats are offered to the queues whenever a request joins a queue or releases seats. So the next request in
-//     line runs as soon as there is room for it.
+//  2. A request stops counting as waiting and takes its seats in one atomic step.
+//  3. Free seats are handed out whenever a request joins a queue or releases seats. So the next request in line
+//     runs as soon as there is room for it.
 type gate struct {
 	name  string
 	limit int64

@@ -16,8 +16,8 @@ func (h *Handoff) add(w *waiter) {
 	h.last = w
 }
 
-// Notify resumes the requests in h, which have just received seats. A request may have to queue again for another
-// limit. Once a request has finished waiting, Notify tells its caller.
+// Notify resumes the requests in h, which were waiting for seats. It passes those that have finished waiting to the
+// callback given to [Ticket.Enqueue].
 func (h *Handoff) Notify() {
 	for h.first != nil {
 		w := h.first

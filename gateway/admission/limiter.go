@@ -31,7 +31,7 @@ const maxLimit = 1 << 20
 // Password checks may use at most 1/passwordShare of the processors.
 const passwordShare = 4
 
-// defaultMaxWait equals the longest time that requests wait in kube-apiserver's queues.
+// defaultMaxWait matches kube-apiserver's limit on the time that a request spends in a queue.
 const defaultMaxWait = 15 * time.Second
 
 // Config configures a Limiter.
@@ -132,8 +132,8 @@ func New(cfg Config) (*Limiter, error) {
 		l.gates[Leases] = newGate(Leases.String(), leases, l.clock)
 		l.gates[Mutating] = newGate(Mutating.String(), max(1, n-leases), l.clock)
 	}
-	// Find the number of usable processors. Either value alone can be too high: NumCPU ignores a container's CPU quota,
-	// and Pebbledash doubles GOMAXPROCS at startup on small machines.
+	// NumCPU ignores a container's CPU quota, and Pebbledash doubles GOMAXPROCS on small machines. Both can be too
+	// high, so take the smaller.
 	processors := min(runtime.GOMAXPROCS(0), runtime.NumCPU())
 	l.gates[Passwords] = newGate(Passwords.String(), max(1, processors/passwordShare), l.clock)
 	l.cpuSem = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))

@@ -22,7 +22,7 @@ type resource struct {
 	gate *gate
 	// whole estimates the size of a list of the whole resource.
 	whole estimate
-	// part estimates the size of a narrower list, such as that of one namespace.
+	// part estimates the size of a list of a subset of the resource, such as one namespace.
 	part estimate
 
 	counts [numClasses]counts
@@ -51,7 +51,8 @@ func (l *Limiter) resourceOf(key []byte) *resource {
 	return l.addResource(string(name), 0)
 }
 
-// addResource adds a resource. If limit is positive, the resource gets its own gate.
+// addResource starts tracking a resource. A positive limit caps the seats that the resource's requests may hold
+// together.
 func (l *Limiter) addResource(name string, limit int) *resource {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -68,18 +68,19 @@ func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	return err
 }
 
-// Ticket moves v into a new [Ticket], and zeroes v. The caller must call [Ticket.Enqueue] next.
+// Ticket returns a [Ticket] with which the request can wait for seats without blocking. It zeroes v. The caller must
+// call [Ticket.Enqueue] next.
 func (v *Visit) Ticket(caller any) *Ticket {
 	t := &Ticket{Caller: caller, visit: *v}
 	*v = Visit{}
 	return t
 }
 
-// Enqueue queues the request without blocking. It sets no timer, so the caller must call Cancel after
+// Enqueue queues the request without blocking. It sets no timer: the caller must call Cancel if the wait exceeds
 // [Limiter.MaxWait].
 //
-// The notify function is called when the request is admitted or refused, possibly before Enqueue returns. Pass the same
-// function for all tickets of a Limiter, because tickets that finish together are reported in a single call.
+// The callback runs when the request is admitted or refused, possibly before Enqueue returns. All tickets of a Limiter
+// must use the same callback, because one ticket's callback may receive other tickets as well.
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()

@@ -121,8 +121,8 @@ func (v *Visit) AcquireProcessor(ctx context.Context) error {
 // ReleaseProcessor frees the CPU slot that AcquireProcessor took, so that another list can use it.
 func (v *Visit) ReleaseProcessor() { <-v.limiter.cpuSem }
 
-// RecordListSize records the size of a list, to estimate later ones. It takes the number of keys in the whole range,
-// and the keys and bytes sent.
+// RecordListSize records the size of a list response, to improve future estimates. The first argument counts all keys
+// in the range, including those beyond the request's limit.
 func (v *Visit) RecordListSize(keys, sentKeys, sentBytes int64) {
 	if v.list != nil {
 		v.list.record(keys, sentKeys, sentBytes)

@@ -13,11 +13,11 @@ const (
 	seatBytes = 256 << 10
 	// A list that only counts keys takes one seat per seatKeys keys.
 	seatKeys = 10_000
-	// keyBytes is the assumed size of a key in an answer without values.
+	// keyBytes is the assumed size of each key in a keys-only response.
 	keyBytes = 128
 	// unknownSeats is the number of seats that a list takes if its size cannot be estimated.
 	unknownSeats = 8
-	// listShare caps the seats of a single list request, at a quarter of the seats that all lists share.
+	// One list request takes at most 1/listShare of all seats for lists.
 	listShare = 4
 )
 
@@ -30,7 +30,8 @@ type estimate struct {
 	bytes atomic.Int64
 }
 
-// record updates the size estimate from the answer to one list request. See Visit.RecordListSize for the arguments.
+// record updates the estimate after a list request. Its arguments are the number of keys in the range, the number of
+// keys returned, and the bytes returned.
 func (e *estimate) record(keys, sent, sentBytes int64) {
 	updateEstimate(&e.keys, max(keys, 1))
 	if sent > 0 {
@@ -46,7 +47,8 @@ func updateEstimate(value *atomic.Int64, observed int64) {
 	value.Store(observed)
 }
 
-// EstimatedBytes estimates the bytes of keys and values in a list's answer. It returns 0 if there is no estimate.
+// EstimatedBytes predicts the total size of the keys and values that r will return. It returns 0 if there is no
+// estimate.
 func (v *Visit) EstimatedBytes(r *pb.RangeRequest) int {
 	if v.list == nil || v.list.keys.Load() == 0 {
 		return 0
@@ -100,7 +102,8 @@ func (l *Limiter) widthOf(c *call, r *resource) int {
 	return max(1, min(width, l.maxWidth))
 }
 
-// txnWidth adds up the seats of the lists in a transaction, including nested ones. It examines at most maxDepth levels.
+// txnWidth returns the total seats needed by a transaction's range reads. maxDepth limits the recursion into nested
+// transactions.
 func (l *Limiter) txnWidth(r *pb.TxnRequest, maxDepth int) int {
 	if maxDepth == 0 {
 		return 0

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// maxTextBytes limits the length of each name in a recorded request.
+	// maxTextBytes limits the length of recorded strings, such as the user name or user agent.
 	maxTextBytes = 256
 	// maxGroups limits how many of the user's groups are recorded.
 	maxGroups = 32
@@ -79,10 +79,11 @@ func decodeBody[T any](body []byte) T {
 	return decoded
 }
 
-// requests returns the write requests that the event reports, one for each object where possible.
+// requests returns the writes that the event reports. A deletecollection event can yield several, one per deleted
+// object.
 func (e *event) requests(prefix route.Prefix) []*auditlog.Request {
 	path, rawQuery, _ := strings.Cut(e.RequestURI, "?")
-	query, _ := url.ParseQuery(rawQuery) // kube-apiserver also ignores malformed parameters.
+	query, _ := url.ParseQuery(rawQuery) // Ignore malformed parameters, as kube-apiserver does.
 	verb := e.verb()
 	if verb == "" || e.Stage != "ResponseComplete" || e.ResponseStatus.Code/100 != 2 || e.isDryRun(query) {
 		return nil
@@ -191,9 +192,8 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver ignores ?dryRun if a delete request has a body. This event shows no request body, but the audit
-	// policy may have left it out. If the event has a response body, the policy does record bodies, so the request
-	// really had none.
+	// kube-apiserver honours ?dryRun only if a delete request has no body. The event shows no request body, but that is
+	// reliable only if the audit policy records bodies. A recorded response proves that the policy records them.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 
@@ -208,8 +208,8 @@ func (e *event) collectionPrefix(prefix route.Prefix, urlPath string) (string, b
 		return "", false
 	}
 	folder := prefix.Join(path) + "/"
-	// Add the namespace to the prefix if the object is namespaced. Confirm this with the URL, because a client can put
-	// a namespace into the body of a cluster-scoped object, and the event then reports that namespace.
+	// Append the namespace only if it also appears in the URL. The event can wrongly report a namespace for a
+	// cluster-scoped object, if the client put one in the request body.
 	urlPath, _ = url.PathUnescape(urlPath) // This cannot fail: kube-apiserver refuses malformed paths.
 	if ref.Namespace != "" && !e.isNamespace() && strings.Contains(urlPath, "/namespaces/"+ref.Namespace+"/") {
 		folder += ref.Namespace + "/"

@@ -33,8 +33,8 @@ type Source interface {
 // Finder finds the Kubernetes users who may have made a change.
 type Finder struct{ Source Source }
 
-// Authors returns the users who may have made the change between two versions of a key. If needed parts of the audit
-// log are unreadable, it returns only users who certainly made the change. It implements historyclient.AuthorsFunc.
+// Authors returns the users who may have made the change between two versions of a key. If it cannot read all relevant
+// audit events, it returns only proven authors. It implements historyclient.AuthorsFunc.
 func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if after.Time == 0 {
 		return nil
@@ -45,8 +45,8 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if err != nil {
 		return nil
 	}
-	// Also find requests that name no single object, such as deletecollection. The error is checked further down,
-	// because it is harmless if one of the requests found above certainly made the change.
+	// Also find requests for the whole collection, such as deletecollection. If this lookup fails, carry on: the
+	// requests found above may be enough to prove the author.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil
@@ -76,8 +76,8 @@ const (
 	noMatch verdict = iota
 	// maybeMatch means that the request and the change agree in object, verb, field manager and time.
 	maybeMatch
-	// namedMatch means that the request very likely made the change: its response has the change's revision, or lists
-	// the object as deleted. This is not proof, because a later request that changed nothing can get the same response.
+	// namedMatch means that the response names the change's revision, or names the object as deleted. This is strong
+	// evidence but not proof, because a later no-op request can get the same response.
 	namedMatch
 	// certainMatch means that the response is proof that this request made the change.
 	certainMatch
@@ -184,9 +184,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// managedFields credits the change to a different field manager than r's, which normally rules out r. The
-		// exception is a change that only removes fields. kube-apiserver records no manager for such a change, so r's
-		// sender may have written a false name into managedFields.
+		// managedFields names a different field manager, so this request is normally not the author. But a client can
+		// forge managedFields in a write that only removes fields, because kube-apiserver adds no entry of its own for
+		// such a write.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
@@ -199,10 +199,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// managedFieldsConfirm reports whether the object's managedFields show that r wrote it.
+// managedFieldsConfirm reports whether the object's managedFields confirm that the request made this change.
 func (c *change) managedFieldsConfirm(r *auditlog.Request) bool {
-	// A write to the scale subresource leaves no timestamp in managedFields to check. So check only that scaling could
-	// have caused this change.
+	// Scaling leaves no timestamp in managedFields. So check only that scaling could have caused this change.
 	if r.Subresource == "scale" {
 		return c.prev != nil && c.cur != nil && c.allowsSubresource(r)
 	}
@@ -240,12 +239,12 @@ func (c *change) allowsSubresource(r *auditlog.Request) bool {
 	return true
 }
 
-// matchDeletionMark rates how likely it is that the delete request r caused c, which is an update of the object. A
-// delete request can update an object, for example by setting deletionTimestamp.
+// matchDeletionMark rates how likely it is that a delete request caused this update. In Kubernetes, a delete often just
+// sets deletionTimestamp, which is stored as an update.
 func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	switch {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
-		// Without both versions, we cannot tell whether this change set deletionTimestamp.
+		// The old or the new object is unavailable, so we cannot tell whether deletionTimestamp is new.
 		return min(c.matchRevision(r), maybeMatch)
 	case !c.isMarked:
 		// An eviction adds a condition to the pod's status before deleting the pod.
@@ -254,9 +253,8 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 		}
 		return noMatch
 	case r.Revision > c.Revision:
-		// r's response has a later revision than this change, but r may have written twice. With a grace period of 0, a
-		// delete first sets deletionTimestamp and then removes the pod. The response has the revision of the second
-		// write.
+		// A delete with a grace period of 0 writes twice: it sets deletionTimestamp, and then removes the pod. Its
+		// response has the revision of the second write, so this change may be the first write.
 		if grace := c.cur.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
 			return maybeMatch
 		}
@@ -267,13 +265,12 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// isListedBy reports whether r is a deletecollection request whose response lists c's object. It returns false if the
-// object was already being deleted before c.
+// isListedBy reports whether r is a deletecollection request whose response lists the changed object. It returns false
+// if the object was already terminating.
 //
-// REQUIRES: the caller has checked with [selects] that r refers to this object.
+// REQUIRES: the object matches r.UID and r.Selector.
 func (c *change) isListedBy(r *auditlog.Request) bool {
-	// An object from a deletecollection response is recognizable in the audit log: its record has a UID but no
-	// revision.
+	// A UID without a revision means that r was built from an item of a deletecollection response.
 	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarkedForDeletion()
 }
 
@@ -281,16 +278,15 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// Kubernetes removes a terminating object when its last finalizer is cleared. r is an update that left no
-		// finalizers. So if the previous version had some, r caused the removal.
+		// The request left a terminating object without finalizers. If the object had finalizers before, then clearing
+		// them caused the removal.
 		if hadFinalizers {
 			return certainMatch
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// r certainly removed the object if its response has the revision of the removal. Otherwise, two checks must
-		// have been possible: that r was no dry run (visible in the request body), and that r had this object's UID
-		// (visible in c.prev).
+		// A matching revision proves that the request removed the object. A matching UID is also proof, unless the
+		// request was a dry run. Earlier checks cover the UID if c.prev is known, and dry runs if r.HadBodies is set.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

@@ -6,11 +6,11 @@ import "io"
 // depth.
 const maxDepth = 100
 
-// shallowReader reads JSON from r, and replaces content that is nested too deeply with spaces.
+// shallowReader reads JSON, and blanks out content that is nested too deeply.
 //
-// This protects the decoder, because encoding/json fails beyond 10,000 levels. Any user can send kube-apiserver a patch
-// that is just within this limit. The audit event wraps the patch in a few more levels, so the whole batch of events
-// would fail to decode.
+// encoding/json fails beyond 10,000 levels. Any user can send kube-apiserver a patch just below this limit, and the
+// audit event adds a few more levels. Without shallowReader, such a patch would make a whole batch of events
+// unreadable.
 type shallowReader struct {
 	r                 io.Reader
 	depth             int

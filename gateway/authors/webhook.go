@@ -20,7 +20,7 @@ import (
 const Path = "/audit"
 
 const (
-	// maxEventBytes limits the size of one event, including its bodies. Batches are read one event at a time.
+	// maxEventBytes limits the size of one audit event, including the request and response that it contains.
 	maxEventBytes = 8 << 20
 	// maxBatches limits how many batches of audit events the webhook reads concurrently. Any additional batch waits for
 	// at most maxWait.

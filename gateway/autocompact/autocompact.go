@@ -19,7 +19,7 @@ const (
 	revisionInterval = 5 * time.Minute
 )
 
-// Config configures Run. Set either Period or Revisions, but not both, to choose which revisions a compaction keeps.
+// Config configures Run. The fields Period and Revisions say how much a compaction keeps. Set exactly one of them.
 type Config struct {
 	Period    time.Duration
 	Revisions int64
@@ -64,8 +64,8 @@ func newRunner(cfg Config) *runner {
 
 type runner struct {
 	Config
-	// samples holds the store's revision at each recent tick, oldest first. All samples except the first are younger
-	// than Config.Period.
+	// samples holds the store's revision at each recent tick, oldest first. It reaches back just far enough to find the
+	// revision of one Config.Period ago.
 	samples []sample
 	// lastTime is when this member last compacted. Initially it is the runner's start time.
 	lastTime time.Time

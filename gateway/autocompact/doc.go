@@ -2,5 +2,5 @@
 // --auto-compaction-retention. Only the leader starts a compaction, and storage/mvcc carries it out. The compaction
 // keeps either the revisions of a recent period, or a fixed number of revisions.
 //
-// Run calls the functions of its Config on its own goroutine, one at a time. Two calls of Run share no state.
+// The callbacks in Config are called one at a time, on the goroutine that called Run. Two calls of Run share no state.
 package autocompact

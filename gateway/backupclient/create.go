@@ -36,8 +36,8 @@ type Options struct {
 
 	// onBegin, if not nil, is called before the backup's data is transferred.
 	//
-	// NB: only a [Follower] may set this field, because Run uses it to recognize "backup follow". In that mode, Run
-	// refuses members that have no quorum or have a CORRUPT alarm.
+	// NB: setting this field also puts Run into "backup follow" mode, so only a [Follower] may set it. In that mode,
+	// Run refuses members that lack a quorum or have a CORRUPT alarm.
 	onBegin func(line string, mark backup.Mark)
 }
 
@@ -56,7 +56,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	// "backup create" may back up a member that has lost its quorum. "backup follow", which sets onBegin, must not.
+	// Only "backup follow" requires a quorum. A non-nil onBegin identifies that command.
 	cfg.AllowNoQuorum = c.onBegin == nil
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
@@ -83,8 +83,8 @@ type creator struct {
 	to *backup.Creation
 	// cancel ends all RPCs of the backup.
 	cancel context.CancelFunc
-	// tip identifies the newest backed-up revision: the end of the previous backup, or of the changes stored after it.
-	// It is zero if there is no earlier backup to continue.
+	// tip identifies the newest revision that is already backed up, including changes stored by "backup follow". It is
+	// zero if there is no earlier backup to continue.
 	tip backup.Mark
 	// acceptsSuspect allows a full backup of a member that has a CORRUPT alarm.
 	acceptsSuspect bool
@@ -106,8 +106,8 @@ func (c *creator) beginInTime(ctx context.Context, conn *grpc.ClientConn) error 
 // begin asks a member to start an incremental backup or, if that is not possible, a full backup.
 func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 	if !c.acceptsSuspect && slices.Contains(c.suspects, conn.Target()) {
-		// An earlier attempt found a CORRUPT alarm on this member. Fail early, to spare the member the work of
-		// preparing a backup that would be rejected again.
+		// An earlier attempt found a CORRUPT alarm on this member. Do not make it prepare another backup that we would
+		// discard.
 		return errSuspect
 	}
 	if !c.Full && c.to.CanExtend() && !isOfSuspect(c.to.Previous) {
@@ -123,11 +123,10 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 	return err
 }
 
-// isFatal reports whether an error from the Changes RPC must fail the backup.
+// isFatal reports whether to give up after an error from the Changes RPC, instead of falling back to a full backup.
 func (c *creator) isFatal(err error) bool {
-	// A non-fatal error makes the caller start over with a full backup. "backup create" does so after any error.
-	// "backup follow", which sets onBegin, does so only if the cluster was restored or replaced. Other errors may be
-	// temporary, so it fails and retries later.
+	// "backup create" (onBegin == nil) always falls back to a full backup. "backup follow" can retry later, so it falls
+	// back only if the cluster was restored or replaced.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -172,12 +171,12 @@ func isOfSuspect(m *backup.Manifest) bool {
 	})
 }
 
-// chooseLine returns the name of the line (unbroken sequence of revisions) to which the full backup m belongs. It asks
-// the member whether the cluster's history includes the newest backed-up revision. If so, m joins the previous backup's
-// line. Otherwise m starts a new line. If the member cannot tell, chooseLine also sets m.Unconfirmed.
+// chooseLine returns the name of the line (unbroken sequence of revisions) for the full backup m. The backup joins the
+// previous line if the member confirms that its data descends from that line. Otherwise the backup starts a new line.
+//
+// If the member gives no clear answer, chooseLine sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
-	// If a new line is needed, its name is derived from the IDs of the cluster and the previous backup. So two backups
-	// that run at the same time choose the same name.
+	// Derive the name of a new line deterministically, so that concurrent backups choose the same name.
 	seed := m.ClusterID
 	if p := c.to.Previous; p != nil {
 		if seed += p.ID; p.Line != "" {
@@ -189,8 +188,8 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// Try names until one is usable. A failed backup may already have stored changes under a name. Such a name is
-		// usable only if those changes are part of the cluster's current history.
+		// A failed backup may have left changes under this line name. Reuse the name only if the cluster's data
+		// descends from those changes. Otherwise try the next name.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

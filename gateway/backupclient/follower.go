@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is the minimum time from the start of a successful backup to an unscheduled one, in multiples of
-	// FollowConfig.Interval. An unscheduled backup is needed whenever the cluster compacts changes that were not copied
-	// yet, and that can happen very often.
+	// minSpacing limits the rate of extra backups. An extra backup is needed whenever a compaction discards changes
+	// that were not copied yet. It starts at least minSpacing * FollowConfig.Interval after the last successful backup
+	// began.
 	minSpacing = 5
 )
 
@@ -31,7 +31,7 @@ type FollowConfig struct {
 	Repository backup.Config
 	// Interval is how often new changes are stored in the repository, as a [backup.Segment].
 	Interval time.Duration
-	// IncrementalEvery is the time between two scheduled backups, whether they are incremental or full.
+	// IncrementalEvery is the time between scheduled backups. They are incremental unless a full backup is needed.
 	IncrementalEvery time.Duration
 	// FullEvery is the time between full backups.
 	FullEvery time.Duration
@@ -43,8 +43,8 @@ type FollowConfig struct {
 	Registerer prometheus.Registerer
 }
 
-// Follower keeps a repository within seconds of a cluster's current state. It takes periodic backups, and stores the
-// changes between them as segments. Segments have their own goroutine, so that a long backup does not delay them.
+// Follower backs up a cluster continuously. It takes periodic backups, and stores the newest changes as a segment every
+// few seconds. The two tasks run on separate goroutines, so a long backup does not delay the segments.
 type Follower struct {
 	cfg     FollowConfig
 	metrics *metrics
@@ -64,7 +64,7 @@ type Follower struct {
 	coveredAt time.Time
 	// backedUpAt is when the last backup began. It has a monotonic clock reading.
 	backedUpAt time.Time
-	// caughtUp is true once the repository has caught up with the cluster since this process started.
+	// caughtUp is set when this process first brings the repository up to date.
 	caughtUp bool
 }
 
@@ -121,7 +121,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.reportFailure(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// Keep the files of a failed backup for the next attempt, unless the disk is full.
+		// Prune after a success, or if the disk is full. After other failures, the next attempt can reuse the files.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
 		}
@@ -196,9 +196,9 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last one, p.Checkpoint(), is about FullEvery old. To be safe from clock jumps,
-		// compute its age as the time from that backup to p, plus one interval from p to now. Another half interval
-		// allows for jitter in the schedule.
+		// Take a full backup if the last full backup is about FullEvery old. The clock may jump, so compute the age
+		// from stored times, and assume that the previous backup ran one interval ago. Add half an interval to allow
+		// for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)
@@ -212,7 +212,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.restorable, f.baseID, f.backedUpAt = f.next != nil, m.ID, began
-	// An unconfirmed backup may be stale.
+	// Unconfirmed means that the backup may be stale, for example because the member had no quorum.
 	if !m.Unconfirmed {
 		f.markCaughtUpLocked(began)
 	}
@@ -220,8 +220,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	return nil
 }
 
-// onBackupBegin is called when a backup begins. It makes the Follower store the cluster's further changes in the same
-// line as that backup.
+// onBackupBegin is called when a backup begins. It makes the Follower store further changes as a continuation of that
+// backup.
 func (f *Follower) onBackupBegin(line string, mark backup.Mark) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -15,23 +15,23 @@ import (
 )
 
 const (
-	// idleInterval is the time between the empty segments that cover an idle period.
+	// idleInterval is how often an empty segment is stored while nothing changes, to show that the repository is up to
+	// date.
 	idleInterval = 10 * time.Second
 	// headLimit is how long a member may take to begin sending changes.
 	headLimit = 10 * time.Second
-	// lastSegmentLimit is the timeout for each attempt to store the last changes at shutdown.
+	// lastSegmentLimit is the timeout for each attempt to store the final segment at shutdown.
 	lastSegmentLimit = 5 * time.Second
-	// lastSegmentAttempts is how many times a stopping Follower tries to store the last changes. The first two attempts
-	// may both go to the same unresponsive member, so a third is needed to reach another member.
+	// lastSegmentAttempts limits the attempts to store the final segment at shutdown. One unresponsive member can use
+	// up two attempts: one on the existing connection, and one after reconnecting.
 	lastSegmentAttempts = 3
 	// logInterval is the minimum time between two log lines about failures to fetch or store a [backup.Segment].
 	logInterval = time.Minute
-	// stepsPerCheck is how often a Follower checks that its base backup has not been deleted: once in this many
-	// attempts to store a segment.
+	// Every stepsPerCheck ticks, a Follower checks that the backup on which its segments build still exists.
 	stepsPerCheck = 30
 )
 
-// A segmenter writes segments to the repository for a [Follower].
+// A segmenter is the part of "backup follow" that stores the cluster's newest changes every few seconds.
 type segmenter struct {
 	*Follower
 	repository *backup.Repository
@@ -39,7 +39,8 @@ type segmenter struct {
 	// conn is nil after a failure. token is the metadata that authenticates the calls on conn.
 	conn  *grpc.ClientConn
 	token metadata.MD
-	// firstEndpoint is the index of the endpoint to try first, modulo the number of endpoints.
+	// firstEndpoint selects the endpoint to try first. It grows without bound, so use it modulo the number of
+	// endpoints.
 	firstEndpoint int
 	// last is the header of the last stored [backup.Segment].
 	last backup.ChangesHead
@@ -89,7 +90,8 @@ func (s *segmenter) storeLast(ctx context.Context) {
 	}
 }
 
-// step stores one segment, and advances s.next. After an error, the next call tries the same segment again.
+// step copies the cluster's newest changes to the repository, and advances s.next. After an error, the next call starts
+// from the same position.
 func (s *segmenter) step(ctx context.Context) error {
 	s.mu.Lock()
 	from, end := s.next, s.end
@@ -140,8 +142,8 @@ func (s *segmenter) startOverLocked() {
 	}
 }
 
-// checkLine requests a new backup if another writer has pruned all backups of the current line. Segments alone cannot
-// be restored.
+// checkLine requests a new backup if another process has pruned all backups on which the current segments build.
+// Segments alone cannot be restored.
 func (s *segmenter) checkLine(ctx context.Context) {
 	s.mu.Lock()
 	from, baseID, restorable := s.next, s.baseID, s.restorable
@@ -182,7 +184,7 @@ func (s *segmenter) reportFailureThrottled(ctx context.Context, err error) {
 
 var errNoHead = errors.New("timed out waiting for the member to send changes")
 
-// add stores the changes after from.mark as one segment, and returns the mark at which they end.
+// add stores all changes since the given position as one segment, and returns where the segment ends.
 func (s *segmenter) add(ctx context.Context, from *position, previous backup.Point) (backup.Mark, error) {
 	if err := s.connect(ctx); err != nil {
 		return backup.Mark{}, err
@@ -199,8 +201,8 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	defer changes.close()
 	// Advance the new segment's timestamp if necessary, so that it sorts after the previous backup or segment.
 	head := changes.head.OrderedAfter(previous)
-	// Skip this segment if nothing has changed and the last segment is recent. Changes of keys and leases show in
-	// head.To. Changes of users, roles and alarms show in head.TablesSum.
+	// Skip this segment if nothing has changed and the last segment is recent. TablesSum detects changes to users,
+	// roles and alarms.
 	if head.To == head.After && head.To == s.last.To && head.TablesSum == s.last.TablesSum && s.cfg.Clock.Since(s.storedAt) < idleInterval {
 		return head.To, nil
 	}

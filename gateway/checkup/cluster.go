@@ -24,7 +24,7 @@ const (
 	maxOffset = time.Second
 	// maxBehind is the largest tolerated lag of a member, in revisions.
 	maxBehind = 1000
-	// fullPercent is the quota usage, in percent, that is reported as a problem.
+	// fullPercent is the threshold for reporting a quota as nearly full.
 	fullPercent = 80
 )
 

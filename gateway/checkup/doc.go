@@ -10,7 +10,7 @@
 //  1. A member that sends no report causes a finding. So an empty list of findings means that every member
 //     has reported and is healthy.
 //  2. Findings contain no keys and no values: every user may see them.
-//  3. However many callers there are, a member asks the other members at most once per freshFor.
+//  3. A member fetches the other members' reports at most once per second. All callers share the result.
 //
 // A Monitor may be used concurrently. Call Run once.
 package checkup

@@ -10,7 +10,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// These are the names of Prometheus metrics that the health checks read. Each [rule] names a further metric.
+// These are some of the Prometheus metrics that the health checks read.
 const (
 	syncMetric        = "etcd_disk_wal_fsync_duration_seconds"
 	waitMetric        = "pebbledash_flowcontrol_request_wait_duration_seconds"
@@ -19,10 +19,11 @@ const (
 )
 
 const (
-	// shortWindow and longWindow are the time windows that the monitoring alerts use.
+	// shortWindow and longWindow match the time windows of the Prometheus alerts in manifests/monitoring.
 	shortWindow = 5 * time.Minute
 	longWindow  = 15 * time.Minute
-	// slowSync and slowWait are thresholds, in seconds, for the 99th percentiles of log syncs and admission waits.
+	// slowSync is the threshold for a slow sync of the raft log. slowWait is the threshold for a long wait for seats.
+	// Both are in seconds, and apply to the 99th percentile.
 	slowSync = 0.512
 	slowWait = 1.0
 	// fewOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could determine the
@@ -169,9 +170,8 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 	to[math.Inf(1)] += float64(h.GetSampleCount())
 }
 
-// p99 returns the 99th percentile of the values that a histogram recorded between two readings, or 0 if there are none.
-// It discards the largest 1% of the values, or minOutliers values if that is more. It returns the upper bound of the
-// highest remaining bucket, but never +Inf.
+// p99 estimates the 99th percentile of the values that a histogram recorded between two readings. The result is a
+// finite bucket bound, or 0 if there are no values. minOutliers is how many of the largest values are always ignored.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]
 	if total == 0 {

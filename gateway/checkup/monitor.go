@@ -18,12 +18,12 @@ import (
 const (
 	// sampleInterval is how often the metrics are sampled.
 	sampleInterval = time.Minute
-	// readTimeout limits the linearizable read that a member performs to build its health report.
+	// readTimeout is the timeout of the linearizable read in a member's health check.
 	readTimeout = time.Second
 	// maxBackups is how many backups a member remembers.
 	maxBackups = 4
-	// minFetches is used to detect a running "backup follow". A member assumes that one runs if it gets this many
-	// Backup.Changes calls within five minutes. A single backup makes fewer calls.
+	// minFetches is how many Backup.Changes calls within five minutes indicate that "backup follow" is running. A
+	// single backup makes fewer calls.
 	minFetches = 5
 )
 
@@ -48,7 +48,7 @@ type Config struct {
 	// Space returns the free and the total bytes of the data directory's file system, or zeros if they are
 	// unknown.
 	Space func() (left, total uint64, err error)
-	// QuotaBytes is the quota for Source.Bytes. Zero or less means no quota.
+	// QuotaBytes is the storage quota of the whole store. Zero or less means no quota.
 	QuotaBytes int64
 	// GroupQuotaBytes holds the quotas of individual groups, by group name. It may be nil.
 	GroupQuotaBytes map[string]int64

@@ -28,7 +28,8 @@ const (
 	SecretKey  = "test-secret-key"
 )
 
-// patience is how long a test waits before it assumes a hang. It must outlast the repository lock of a killed command.
+// patience is how long a test waits before it assumes a hang. It must be long enough for a killed command's repository
+// lock to expire.
 const patience = 5 * time.Minute
 
 // Bucket is a running S3 server with an empty bucket.

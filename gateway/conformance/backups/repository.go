@@ -147,7 +147,8 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 		urls, err := server.FreeURLs(1)
 		require.NoError(tb, err)
 		said := r.Run(tb, "restore", "--at="+at, "--data-dir="+dir, "--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
-		// Read the keys at the restored revision, because leases can expire once the member runs.
+		// Find out which revision was restored. The member's current revision will not do, because expiring leases can
+		// advance it.
 		var restoredAt int64
 		_, err = fmt.Sscanf(said[strings.LastIndex(said, ", revision "):], ", revision %d", &restoredAt)
 		require.NoError(tb, err, said)
@@ -168,8 +169,8 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 	}
 }
 
-// lacksHistory reports whether key is kube-apiserver's compact_rev_key, whose old versions are never kept. The argument
-// is a string from [describe], which begins with the quoted key.
+// lacksHistory reports whether a string returned by describe() is about kube-apiserver's compact_rev_key. Old versions
+// of that key are never kept.
 func lacksHistory(key string) bool { return strings.HasPrefix(key, `"compact_rev_key" `) }
 
 func describe(key []byte, create, mod, version, lease int64, value []byte) string {

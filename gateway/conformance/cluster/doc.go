@@ -1,5 +1,5 @@
 // Package cluster tests clusters the way operators use them: members are added, removed, moved, lost and replaced.
-// It has only tests. The sessions are scripts in testdata. They consist mostly of command lines for the real
+// It has only tests. Most are scripts in testdata, which consist mainly of command lines for the real
 // etcdctl; TestScripts documents all commands.
 //
 //	script_test.go    runs the scripts

@@ -4,7 +4,7 @@
 //	main_test.go      the binary under test, the number of kills, and the seed
 //	session_test.go   the rounds: load, kill, start, verify
 //	cluster_test.go   a cluster that grows and shrinks between kills of all its members
-//	task_test.go      compactions, snapshots, backups and stops that a kill interrupts
+//	task_test.go      operations to interrupt: compaction, snapshot, backup, shutdown
 //	writer_test.go    the load: random requests of several clients
 //	client_test.go    sends one request and records the response
 //	op_test.go        requests and responses
@@ -35,8 +35,8 @@
 //     creates no revision.
 //  2. An unacknowledged write is applied once and completely, or not at all. If it is absent when the restarted server
 //     first answers, it never appears later.
-//  3. Revisions are consecutive and never used twice. After a kill, the server may skip revision numbers, but they must
-//     be higher than any revision that a client has seen.
+//  3. No revision is used twice. Only a kill may leave a gap in the revisions. The gap must lie above every revision
+//     that a client saw before the kill.
 //  4. A response is correct at the revision in its header. That revision is at least as new as
 //     any that a client had seen before the request was sent.
 //  5. A watcher gets every event of its keys exactly once, in order, in whole revisions. It

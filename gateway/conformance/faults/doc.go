@@ -1,7 +1,7 @@
 // Package faults runs a cluster of real processes on networks and disks that fail, while clients write, read and watch.
 // It then checks all responses. It runs unchanged on Pebbledash and on etcd, and has only tests.
 //
-//	main_test.go        flags, and one trial for each fault
+//	main_test.go        flags, and one test for each fault
 //	fault_test.go       the faults: how each begins, lasts and ends
 //	stage_test.go       rare operations: restores, membership changes, ...
 //	interruption_test.go  failures in the middle of those operations
@@ -61,8 +61,8 @@
 // A session is one run of a cluster under one kind of fault. Some sessions keep the raft logs very short, so that a
 // member needs a snapshot after a brief absence. With -short-logs, all sessions do.
 //
-// Some faults, such as the one named "in a restore", start a rare operation and then interrupt it. The code calls such
-// an operation a stage: a restore, start, stop, membership change, compaction, snapshot or backup. An interruption may
+// Some faults, such as the one named "in a restore", start a rare operation and then interrupt it. Such an operation
+// is a "stage": a restore, start, stop, membership change, compaction, snapshot or backup. An interruption may
 // come too late, so the test counts the "hits" that arrive while the operation is running. A session fails unless it
 // hits each of its stages at least once. The last table of the report shows the counts.
 //
@@ -72,6 +72,8 @@
 //
 // The risky case is a member that is killed when the membership change is in its raft log, but not yet in its database.
 // After the restart, this member relies on its saved commit index to apply the change again. A session fails if it
-// never produces this case, except on etcd or with -short-logs. The load is paused during most membership changes,
-// because every write saves the commit index and would hide an idle member's failure to save it.
+// never produces this case, except on etcd or with -short-logs.
+//
+// The load is paused during most membership changes. This tests that a member saves its commit index even when no
+// write follows.
 package faults

@@ -150,7 +150,7 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 		return nil, fmt.Errorf("the volume is being reclaimed (reclaim policy %s); to keep any remaining data, "+
 			"set the policy to Retain", policy)
 	case liveVolume != nil || named:
-		// If the user selected the volume by name, assume that its backing disk still exists.
+		// Either the volume exists, or the user asked for it by name. Trust that such a user has checked the disk.
 	case !isRetained(last):
 		return nil, fmt.Errorf("the volume was deleted with the reclaim policy %s: %w", policy, errDiskErased)
 	case last.GetAnnotations()["pv.kubernetes.io/provisioned-by"] != "":
@@ -159,8 +159,7 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 	return last, nil
 }
 
-// reserve reserves the step's volume for a claim by setting claimRef. Kubernetes binds the volume once the claim
-// exists.
+// reserve sets claimRef in the PersistentVolume s.After, so that Kubernetes binds the volume to the given claim.
 func (s *Step) reserve(claim Ref) {
 	if claim != (Ref{}) {
 		ref := map[string]string{"apiVersion": "v1", "kind": kindClaim, "namespace": claim.Namespace, "name": claim.Name}
