@@ -27,8 +27,8 @@
 //	enabling authentication without root ErrRootUserNotExist, ErrRootRoleNotExist
 //	demoting root while auth is enabled  ErrInvalidAuthMgmt
 //	granting an empty key range          ErrInvalidAuthMgmt
-//	a check without a user               ErrUserEmpty
-//	a check that fails                   ErrAuthOldRevision, ErrPermissionDenied
+//	a request without a user             ErrUserEmpty
+//	a failed permission check            ErrAuthOldRevision, ErrPermissionDenied
 //	CheckAdmin for a deleted user        ErrUserNotFound
 //
 // State and all implementations of Tokens are safe for concurrent use.

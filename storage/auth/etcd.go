@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// The buckets in which etcd keeps users and roles, for snapshots (storage/snapshot).
+// These are the names of the buckets and rows that hold auth data in etcd's snapshot files.
 const (
 	bucketAuth  = "auth"
 	bucketUsers = "authUsers"

@@ -30,7 +30,7 @@ type TokenConfig struct {
 	Clock clock.Clock
 }
 
-// TokensFactory returns the Tokens of the member with the given ID.
+// TokensFactory returns the token issuer for the member with the given ID.
 type TokensFactory func(member uint64, cluster Members) Tokens
 
 // NewTokensFactory returns the TokensFactory for a configuration.

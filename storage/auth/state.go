@@ -9,7 +9,7 @@ import (
 	"sync"
 )
 
-// Table names the table of users and roles. It is part of the file format.
+// Table is the name of the table of users and roles. The name is part of the file format.
 const Table = "auth"
 
 // Root is the name of both the root role and the root user. The root role has all permissions. The root user

@@ -50,15 +50,14 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 
 // simpleTokens implements --auth-token=simple. Tokens are signed instead of stored, so a login needs no write.
 //
-// A signature depends on two values: the issuing member's key, which that member sends to the others, and a secret in
-// the auth table. Disabling authentication deletes the secret, and so invalidates all tokens.
+// Each member signs with its own key, and shares that key with the other members. The signature also covers a secret
+// from the auth table. Disabling authentication deletes the secret, and so invalidates all tokens.
 //
-// As in etcd, a token expires one TTL after its last use, and a member refuses the tokens that it issued before a
-// restart. Each member tracks the last use separately, so a token can expire on one member while it is in use on
-// another. The client then logs in again.
+// While any member runs an older release, tokens are signed with the secret alone. This is weaker, because every backup
+// contains the secret.
 //
-// Older releases do not support per-member keys. Until all members are upgraded, tokens are signed with the secret
-// alone. This is weaker, because every backup contains the secret.
+// As in etcd, a token expires one TTL after its last use. Each member tracks this time separately. A restarted member
+// refuses the tokens that it issued before the restart.
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
@@ -76,7 +75,7 @@ type seenToken struct {
 	// secret is the auth table's secret at the time of verification.
 	secret string
 	user   string
-	// version is the token's format version: versionShared or versionOwn.
+	// version is the token's format version.
 	version byte
 	since   uint64
 	// lastUsed is the time of the last use, in Unix nanoseconds on this member's clock.
@@ -87,15 +86,15 @@ type seenToken struct {
 //
 //	version    uint8    versionShared or versionOwn
 //	member     uint64   the ID of the member that issued the token
-//	processID  uint64   a random number that this member chose at startup
+//	processID  uint64   a random number that the issuer chose at startup
 //	serial     uint64   counts the tokens issued since that startup
-//	issued     int64    the time of issue, in Unix seconds on that member's clock
+//	issued     int64    the time of issue, in Unix seconds on the issuer's clock
 //	since      uint64   the auth revision at which the user's password was set
 //	user       bytes    the user's name
 //	signature  32 bytes HMAC-SHA256 of the fields above
 //
 // With versionShared, the HMAC key is the cluster-wide secret in the auth table. With versionOwn, it is the issuing
-// member's own key, and the secret is appended to the signed data.
+// member's own key, and the secret is an extra input to the HMAC.
 const (
 	versionShared  = 1
 	versionOwn     = 2
@@ -154,12 +153,13 @@ func (t *simpleTokens) keys(secret string, b []byte) [][]byte {
 	return [][]byte{[]byte(secret)}
 }
 
-// sign returns the HMAC of the encoded token b, computed with the given key.
+// sign returns the HMAC signature of the encoded token b. The secret comes from the auth table.
 func sign(key []byte, secret string, b []byte) []byte {
 	mac := hmac.New(sha256.New, key)
 	mac.Write(b)
 	if b[0] == versionOwn {
-		// Mix in the secret, so that deleting it invalidates the token.
+		// Make the signature depend on the auth table's secret. Disabling authentication deletes that secret, and so
+		// invalidates all tokens.
 		mac.Write([]byte(secret))
 	}
 	return mac.Sum(nil)

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// Point is a revision and a time at which it was current. The time is from the member's clock.
+// Point is a position in a cluster's past, given as both a revision and a time. The time comes from the clock of the
+// member that was backed up.
 type Point struct {
 	Revision int64     `json:"revision"`
 	Time     time.Time `json:"time"`
@@ -153,7 +154,7 @@ func (l *Line) Spans() (spans []Span) {
 type Hole struct {
 	// From is the last restorable point before the missing revisions.
 	From Point
-	// To is the end of the last [Segment] that this hole makes unrestorable.
+	// To is the end of the unusable segments that follow the missing revisions.
 	To Point
 	// Next is the first [Segment] after the missing revisions.
 	Next Segment
@@ -162,7 +163,7 @@ type Hole struct {
 	Bridged bool
 }
 
-// HoleAfter returns the hole that follows span, or nil.
+// HoleAfter describes the revisions that are missing right after the given span. It returns nil if there is no [Hole].
 //
 // REQUIRES: span comes from l.Spans.
 func (l *Line) HoleAfter(span Span) *Hole {
@@ -171,8 +172,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Consider only the segments that end before the next backup's revision. The remaining segments can be restored
-		// from that backup, so a gap before them is harmless. Prune routinely leaves such gaps.
+		// Ignore the segments from the next backup onward. A restore applies them on top of that backup, so an earlier
+		// gap does not affect them.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

@@ -21,20 +21,17 @@ import (
 //
 //	kind  payload (numbers are varints; a string is its length and its bytes)
 //	'h'   ChangesHead, as JSON
-//	'l'   a lease: ID, TTL or RevokedTTL, remaining TTL
+//	'l'   a lease: ID, TTL, remaining TTL
 //	'n'   a table of cluster data, such as users or alarms: name, version
 //	'r'   a row of that table: key, value
 //	't'   the time of a revision: revision, milliseconds since 1970
 //	'k'   an old key version that a restore must keep: main revision, sub revision
 //	'v'   a new key version: main revision, sub revision, create revision, version,
-//	      lease, the lease's TTL or RevokedTTL, key; the rest is the value. A tombstone has version 0.
+//	      lease, the lease's TTL, key; the rest is the value. A tombstone has version 0.
 //	'e'   the end: CRC-32C of all earlier records
 //
-// RevokedTTL marks a lease that no longer exists. A main revision is stored as the difference from that of the previous
-// 'k' or 'v' record.
-//
-// 'k' records occur only if some changes were compacted before they were backed up. Deletions may then be lost. So the
-// set lists all surviving versions up to ChangesHead.After, and a restore deletes the other old versions.
+// The TTL of a revoked lease is stored as RevokedTTL. A main revision is stored as a delta from the previous 'k' or 'v'
+// record. 'k' records occur only if some changes were compacted before they were backed up (see [ChangesHead.Gap]).
 //
 // Records appear in the order in which their kinds are listed above. This layout is part of the file format and of the
 // protocol, and should not be changed.
@@ -58,11 +55,11 @@ type ChangesHead struct {
 	Time time.Time `json:"time"`
 	// Compacted is the member's compacted revision at Time.
 	Compacted int64 `json:"compacted"`
-	// Gap is set if the change set is incomplete, because some changes were compacted before they were backed up. Such
-	// a set can restore only its final revision.
+	// Gap is set if some changes are missing, because they were compacted before they were backed up. Such a change set
+	// can restore only its final revision.
 	//
-	// The lost changes may include deletions. To make up for them, the set lists every older key version that the
-	// member still has. A restore deletes the older versions that are not on this list.
+	// The missing changes may include deletions. So the change set lists the key versions from earlier backups that the
+	// member still has, and a restore deletes the rest.
 	Gap bool `json:"gap,omitempty"`
 	// AllLeases is set if State.Leases lists all leases, because the member does not know which ones changed.
 	AllLeases bool `json:"all_leases,omitempty"`
@@ -75,8 +72,8 @@ const RevokedTTL = -1
 
 // State holds a store's unversioned data: leases, users, roles and alarms.
 type State struct {
-	// Leases lists the changes to leases, in order. Each element is a lease as it was after one change, such as a grant
-	// or a revocation. If ChangesHead.AllLeases is set, the slice lists all existing leases instead.
+	// Leases lists the changes to leases, in order. A revocation appears as a lease whose TTL is RevokedTTL. If
+	// ChangesHead.AllLeases is set, the slice lists all existing leases instead.
 	Leases []mvcc.Lease
 	// Tables holds all users, roles and alarms.
 	Tables []mvcc.Table
@@ -140,8 +137,8 @@ func (w *ChangesWriter) state(s *State) {
 	}
 }
 
-// AddKept tells a restore to keep the key version written at rev, a revision from before this change set. It is used
-// for incomplete change sets, where a restore deletes all other old versions (see [ChangesHead.Gap]).
+// AddKept records that the member still has the old key version with revision rev, so a restore must keep that version.
+// See [ChangesHead.Gap] for when this is needed.
 //
 // REQUIRES: the calls are in revision order.
 func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {
@@ -151,7 +148,8 @@ func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {
 }
 
 // Version adds a version of a key, with the TTL of its lease.
-// REQUIRES: the calls are in revision order, and follow all calls of AddKept.
+//
+// REQUIRES: the calls are in revision order, and come after any calls of [ChangesWriter.AddKept].
 func (w *ChangesWriter) Version(v *mvcc.Version, leaseTTL int64) error {
 	w.revision(v.Rev)
 	w.numbers(v.Head.Create, v.Head.Version, v.Head.Lease, leaseTTL)

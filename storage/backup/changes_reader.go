@@ -22,7 +22,7 @@ type ChangesReader struct {
 	Moments []mvcc.Moment
 
 	in *bufio.Reader
-	// kind is the kind of the current record. rest is the unread part of its payload.
+	// These fields hold the current record's kind and the unread part of its payload.
 	kind    byte
 	rest    []byte
 	payload bytes.Buffer

@@ -31,8 +31,8 @@ type Creation struct {
 	lock Lock
 	// stored maps the name of each file under the repository's files/ directory to its size.
 	stored map[string]int64
-	// generations lets the new backup find and reuse the previous backup's files. It maps each file's checksum to the
-	// suffix of the file's stored name ([File.Generation]).
+	// generations maps the checksum of each file in the previous backup to its [File.Generation]. A stored file is
+	// named "<checksum>_<generation>", so both parts are needed to find and reuse the file.
 	generations map[Sum]string
 	// next is the manifest of the backup that is being created.
 	next Manifest
@@ -67,20 +67,20 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		// A generation is a file name suffix that protects new files from Prune when a lock expires. Locks in this
-		// store never expire, so omit the suffix. This also keeps the backup readable by older releases.
+		// This store's locks reliably keep Prune from running during a backup, so the file needs no other protection.
+		// Use a plain file name, which older releases can read.
 		return ""
 	case ok:
 		return generation
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// Label a new file with the ID of the newest finished backup. The label tells Prune that the file may belong to a
-	// backup in progress, and must be kept.
+	// The file is new, so no manifest lists it yet. Prune deletes unlisted files, unless their names end in the newest
+	// backup's ID. So use that ID.
 	return c.Previous.ID
 }
 
-// Close releases the lock.
+// Close unlocks the repository.
 func (c *Creation) Close() error { return c.lock.Close() }
 
 // Newest returns the newest backup whose manifest is intact, or nil. It returns an error if an S3 bucket lists a
@@ -88,9 +88,10 @@ func (c *Creation) Close() error { return c.lock.Close() }
 func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	ids, err := r.IDs(ctx)
 	for _, id := range slices.Backward(ids) {
-		// Skip a damaged or missing manifest, and try the next older backup. Exception: if the store's locks can
-		// expire, report a missing manifest as an error. In such a store a Prune may be deleting the older backups
-		// right now, so the caller must not reuse their files.
+		// If the manifest is damaged or missing, fall back to an older backup.
+		//
+		// In an S3 bucket, treat a missing manifest as an error instead. Locks can expire there, so Prune may be
+		// running right now. It could delete the older backup while our caller reuses that backup's files.
 		if m, err := r.Manifest(ctx, id); !isDamage(err) && (!errors.Is(err, fs.ErrNotExist) || r.store.LocksExpire()) {
 			return m, err
 		}
@@ -121,7 +122,7 @@ func (c *Creation) has(f File) bool {
 	return ok && size == f.Size
 }
 
-// Has reports whether the repository already contains f. If so, Has also adds f to the new backup.
+// Has tries to reuse a stored copy of f for the new backup. It returns false if the repository has no such copy.
 func (c *Creation) Has(ctx context.Context, f File) (bool, error) {
 	f.Generation = c.generationOf(f)
 	if err := f.check(); err != nil || !c.has(f) {
@@ -168,7 +169,7 @@ func (c *Creation) Write(ctx context.Context, f File, content io.Reader) error {
 	return nil
 }
 
-// summedWriter counts and hashes the content of an upload.
+// summedWriter writes to an upload, and tracks the size and checksum of the data.
 type summedWriter struct {
 	r    *Repository
 	to   Upload
@@ -245,9 +246,8 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	return c.checkAfterLockLoss(ctx, m)
 }
 
-// checkAfterLockLoss checks that the new backup m is safe after the repository lock expired while its manifest was
-// being written. Without the lock, a Prune may have started. The check returns an error if m's files have been deleted
-// or are at risk of deletion.
+// checkAfterLockLoss returns an error if Prune has deleted, or might delete, files of the new backup m. It is called if
+// the repository lock expired during the final write of the backup.
 func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	switch err := c.checkStored(ctx, m); {
 	case errors.Is(err, errRemoved):
@@ -255,8 +255,8 @@ func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// Fail if another process has added a backup since c.Previous. m reuses files of c.Previous, and those files are
-	// safe from a concurrent Prune only while c.Previous is the newest backup that the Prune sees.
+	// Fail if another process has added a backup in the meantime. Our backup shares files with c.Previous, which is
+	// then no longer the newest backup. So a running Prune could delete those files.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()

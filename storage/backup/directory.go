@@ -17,7 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// These names are used only if the repository is a directory, not a bucket. They are part of the file format.
+// These file names occur only in a repository that is a directory. They are part of the file format.
 const (
 	lockName       = "lock"
 	createLockName = "create.lock"
@@ -61,9 +61,9 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		}
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
-			// The file was listed, but Stat cannot find it. Either it was just deleted, or the file system is
-			// unreliable. To be safe, report manifests and the REPOSITORY file as present. If a manifest is overlooked,
-			// Prune deletes that backup's files. If REPOSITORY is overlooked, a writer overwrites it.
+			// The file was listed, but Stat cannot find it. The file system may be unreliable, so report manifests and
+			// the REPOSITORY file anyway. Otherwise Prune could delete a valid backup's files, or a writer could
+			// overwrite REPOSITORY.
 			if dir == backupsName || name == labelName {
 				err = fn(name, 0)
 			}

@@ -11,12 +11,11 @@
 //     change set, called an increment.
 //   - A segment is the change set of a few seconds. Segments cover the moments between backups.
 //   - A line is one unbroken sequence of a cluster's revisions. Restoring or replacing the cluster begins a new line.
-//     Backups and segments combine only within a line. A member checks a [Mark] to confirm that its revisions continue
-//     a line.
+//     Backups and segments combine only within a line.
+//   - An object is any file in a repository.
 //   - A manifest is the file that describes one backup and lists its files.
 //   - Pruning ([Repository.Prune]) deletes old backups, and the files that no manifest lists.
-//   - A generation is a suffix of a file's name in a bucket. It lets Prune recognize and keep the files of a backup in
-//     progress: see [File.Generation].
+//   - A generation is a file name suffix that shows which backup was the newest when the file was uploaded.
 //
 // A restore takes the newest backup before the moment, and applies the segments up to the moment.
 //
@@ -58,8 +57,8 @@
 //  2. A manifest exists only if all its files do. A backup writes its manifest last. Only Prune removes
 //     files, and it removes manifests first. A backup that has lost its lock removes its own manifest if
 //     files are missing.
-//  3. Prune never deletes the files of a backup in progress. A lock keeps the two from running at the same time. In a
-//     bucket, Prune's lock can expire, so generations protect these files as well.
+//  3. Prune never deletes the files of a backup in progress. A lock keeps Prune from running during a backup. Locks in
+//     a bucket can expire, so there Prune also spares every file that was uploaded after the newest backup.
 //  4. Segments need no lock. If two processes store the same changes, a restore skips the duplicates.
 //  5. A backup's age is measured against the newest backup, not the clock. So a clock jump cannot expire all backups.
 //  6. A repository cannot be created in a place that holds unrelated files, because they could be deleted as garbage.

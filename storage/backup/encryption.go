@@ -8,7 +8,7 @@ import (
 	"filippo.io/age"
 )
 
-// Key encrypts and decrypts the objects of a repository with age (https://age-encryption.org).
+// Key encrypts and decrypts the files of a repository. It uses the "age" format (https://age-encryption.org).
 type Key struct {
 	identities []age.Identity
 	recipient  age.Recipient

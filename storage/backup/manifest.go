@@ -45,27 +45,27 @@ type Manifest struct {
 	Routes string `json:"routes"`
 	// Alarms lists the active alarms, for information only. A restore reads the alarms from the backup's files.
 	Alarms []string `json:"alarms,omitempty"`
-	// BasedOn is the ID of the previous backup in the repository, or "".
+	// BasedOn is the ID of the previous backup, for information only. It is empty for a repository's first backup.
 	BasedOn string `json:"based_on,omitempty"`
 	// NewBytes counts the bytes that this backup has added.
 	NewBytes int64 `json:"new_bytes"`
 	// Files are the files of a Pebble checkpoint, sorted by name.
 	Files []File `json:"files"`
 
-	// Line is the name of the unbroken sequence of revisions to which the backup belongs. This field and the next two
-	// are empty in manifests written by older releases.
+	// Line is the name of the unbroken sequence of revisions to which the backup belongs. Older releases leave Line,
+	// Mark and MemberTime empty.
 	Line string `json:"line,omitempty"`
-	// Mark is the backup's revision together with a checksum. The number alone is ambiguous, because a restored cluster
+	// Mark identifies the backup's revision uniquely. A revision number is not enough, because a restored cluster
 	// reuses revision numbers.
 	Mark Mark `json:"mark,omitzero"`
-	// MemberTime is the time on the member's clock at the backup's revision.
+	// MemberTime is when the backup was taken, according to the member's clock.
 	MemberTime time.Time `json:"member_time,omitzero"`
 	// Unconfirmed is true if the backup's data may be stale, for example because the member had no quorum.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 	// Hash is the member's HashKV at Revision, or nil.
 	Hash *Hash `json:"hash,omitempty"`
-	// SteadyTime is when the backup was added, corrected for clock jumps and long pauses between backups. Retention
-	// rules use it to compute the backup's age.
+	// SteadyTime is the timestamp from which retention rules compute the backup's age. It advances by a limited amount
+	// per backup, so that a clock jump cannot make all backups expire.
 	SteadyTime time.Time `json:"steady_time,omitzero"`
 	// Interval is the time since the previous backup.
 	Interval time.Duration `json:"interval,omitempty"`
@@ -76,8 +76,8 @@ type Manifest struct {
 	Increments []File `json:"increments,omitempty"`
 }
 
-// Checkpoint describes the Pebble checkpoint in a backup's files. A restore drops the checkpoint's versions that are
-// newer than Mark.Revision.
+// Checkpoint describes the Pebble checkpoint in a backup's files. Writes continue during a backup, so the checkpoint
+// may contain changes newer than Mark.Revision. A restore drops those changes.
 type Checkpoint struct {
 	Mark       Mark      `json:"mark"`
 	Compacted  int64     `json:"compacted"`
@@ -118,7 +118,7 @@ func (m *Manifest) steadyTime() time.Time { return cmp.Or(m.SteadyTime, m.Time) 
 
 // Point returns the revision and time of the backup.
 func (m *Manifest) Point() Point {
-	// Truncate to milliseconds, because the times in the names of [Segment] files have that precision.
+	// This time is compared with the times of segments, so truncate it to their precision.
 	return Point{m.Revision, cmp.Or(m.MemberTime, m.Time).Truncate(time.Millisecond)}
 }
 
@@ -129,11 +129,13 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is a suffix of the file's stored name, which protects a backup in progress from [Repository.Prune]. It
-	// is the ID of the newest finished backup at the time of the upload, or firstGeneration if there was none. Prune
-	// keeps all files whose suffix is the newest backup's ID.
+	// Generation is a suffix of the file's stored name. It keeps [Repository.Prune] from deleting the files of an
+	// unfinished backup.
 	//
-	// Only S3 buckets need this protection, because their locks can expire. In a local directory, Generation is empty.
+	// For example, suppose that B is the newest finished backup. The next backup then uploads its files with B's ID as
+	// the suffix, and Prune spares all files with that suffix.
+	//
+	// Only S3 buckets need this protection, because their locks can expire. In a directory, Generation is empty.
 	Generation string `json:"generation,omitempty"`
 }
 

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Mark identifies a revision. The number alone is ambiguous, because a restored, rolled back or replaced cluster reuses
-// it. The JSON of a Mark is part of the file format.
+// Mark identifies a revision uniquely. A revision number is not enough, because a restored or replaced cluster reuses
+// revision numbers. The JSON of a Mark is part of the file format.
 type Mark struct {
 	Revision int64 `json:"revision"`
 	// Sum is the ChangeSum of the revision's first change, or 0 if the revision has no changes.

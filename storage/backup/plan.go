@@ -15,8 +15,7 @@ const Latest = "latest"
 
 // Plan lists the backup and the [Segment] files that restore a cluster to a given [Point].
 type Plan struct {
-	// Point is the revision and time to restore. Leases, users and roles are restored as the member saw them at
-	// Point.Time.
+	// Point is the revision and time to restore. Leases, users and roles are restored as they were at Point.Time.
 	Point
 	Line   string
 	Backup *Manifest
@@ -98,8 +97,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd finds the line with the most recent data, and returns that line's last point. It normally picks the line
-// that was backed up last. It skips a line whose backup was taken from a member with outdated data.
+// newestEnd returns the end of the [Line] that was backed up last. It ignores a line that holds stale data from a
+// lagging member.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -109,13 +108,12 @@ func newestEnd(lines []*Line) (newest lineEnd) {
 	return newest
 }
 
-// lineEnd is the newest point of a [Line].
+// lineEnd describes the newest backed-up revision of a [Line].
 type lineEnd struct {
 	Point
-	// plan is the [Plan] for the newest restorable revision of the [Line].
+	// plan restores as many revisions as possible.
 	plan *Plan
-	// hole describes the missing revisions that prevent a restore up to the line's newest point. It is nil if that
-	// point can be restored.
+	// hole is set if the newest revision cannot be restored because earlier revisions are missing.
 	hole *Hole
 }
 
@@ -129,21 +127,20 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether the receiver holds older data than the argument, despite being backed up later. This happens
-// when a backup is taken from a member that lags behind its cluster.
+// isBehind reports whether e holds older data than the other lineEnd. This happens when a backup is taken from a member
+// that lags behind its cluster.
 //
-// REQUIRES: the receiver's line was backed up more recently than the argument's line.
+// REQUIRES: of the two, e was backed up later.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// A lower revision alone does not prove that e is outdated: the cluster may have been restored to an earlier
-	// revision. So require a second sign. Either e has an earlier timestamp, or e's only data is a backup that is
-	// flagged as possibly stale.
+	// A later backup can have a lower revision for two reasons: the member was lagging, or the cluster was restored.
+	// Assume lag only if the backup is flagged as possibly stale, or if its timestamp is also lower.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
 }
 
-// At returns the plan that restores target.Revision or, if that is 0, target.Time. Times are accurate to about a
-// second. lineName may be empty if only one line covers the target.
+// At returns the plan that restores target.Revision. If the revision is 0, the plan restores target.Time, to within
+// about a second. lineName is needed only if more than one [Line] contains the target.
 func (c *Catalog) At(ctx context.Context, lineName string, target Point) (*Plan, error) {
 	lines, err := c.lines(lineName)
 	if err != nil {
@@ -185,8 +182,8 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 					found, before = &span, i
 				}
 			case s.Time.Equal(at.Time) || s.Time.Before(at.Time) && at.Time.Before(next.Time):
-				// The requested time lies in the interval from s.Time to next.Time. If the clock has jumped, several
-				// such intervals can match. Pick the shortest, because it is the most precise.
+				// The requested time lies between s.Time and next.Time. Clock jumps can make such intervals overlap.
+				// Pick the shortest matching interval, because it is the most precise.
 				if (found == nil || w.Abs() <= width) && !span.jumpsOver(i, at.Time) {
 					found, before, width = &span, i, w.Abs()
 				}
@@ -210,8 +207,8 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 // their timestamps are more than minJump apart.
 const minJump = time.Minute
 
-// jumpsOver reports whether the member's clock was set forward between span.steps[i] and the next step, and so skipped
-// the time t.
+// jumpsOver reports whether the member's clock jumped forward past time t. It examines the interval between the i-th
+// backup or segment of the span and the next one.
 func (span *Span) jumpsOver(i int, t time.Time) bool {
 	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
 	if from.Equal(t) || to.Sub(from) <= minJump {
@@ -245,8 +242,7 @@ func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time
 	return rev, err
 }
 
-// segmentAfter returns the segment with which a restore can continue from span.steps[i]: the first segment that
-// contains the next revision. It returns nil if there is none.
+// segmentAfter returns the first segment that contains the revision after span.steps[i].Revision, or nil.
 func (span *Span) segmentAfter(i int) *Segment {
 	rev := span.steps[i].Revision
 	for _, s := range span.steps[i+1:] {
@@ -259,8 +255,7 @@ func (span *Span) segmentAfter(i int) *Segment {
 
 // plan returns the [Plan] that restores revision rev.
 //
-// span.steps lists the backups and segments in revision order. The argument last is the index of the final element to
-// apply in full. rev must lie between the revisions of that element and the next, inclusive.
+// REQUIRES: rev is at least span.steps[last].Revision, and at most the revision of the next step.
 func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	first := last
 	for span.steps[first].backup == nil {
@@ -269,8 +264,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Use a segment only if it continues from the revision reached so far. Skipping a segment loses nothing: a
-		// longer segment, written by another backup process, covers the same revisions.
+		// Skip a segment that starts beyond the revision reached so far. A span has no gaps, so a later, overlapping
+		// segment must cover the skipped revisions.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}

@@ -26,15 +26,13 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || rule.Within < 0 || rule == (Retention{}) {
 		return p, errors.New("the --keep flags must not be negative, and at least one must be positive")
 	}
-	// If this process stalls, its lock can expire and another process can add a backup. Prune never deletes the files
-	// of that new backup:
+	// If this process stalls, its lock can expire, and another process can start a backup while Prune is deleting. To
+	// protect that concurrent backup, Prune follows three rules (see TestFrozenPrune):
 	//
-	//  1. Prune deletes only files that it listed before taking the lock. The new backup begins after that listing.
-	//  2. The new backup may reuse files of the newest existing backup. Prune always keeps that backup.
-	//  3. The new backup's other files have the newest existing backup's ID in their names ([File.Generation]).
-	//     Prune always keeps such files.
-	//
-	// See TestFrozenPrune.
+	//  1. List the files before taking the lock, and delete only listed files.
+	//  2. Keep the last finished backup, because the concurrent backup may reuse its files.
+	//  3. Keep all files uploaded since the last finished backup ([File.Generation]). They may be left over from an
+	//     interrupted backup, and the concurrent backup may reuse them.
 	c, unneeded, lock, err := r.listAndLock(ctx)
 	if err != nil {
 		return p, err
@@ -117,9 +115,9 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// Refuse to prune if the rule might keep a backup whose manifest we cannot read. That backup may be intact, for
-		// example if it uses a different encryption key or a newer format. Its age is unknown, so assume that every
-		// time-based rule keeps it.
+		// Refuse to prune if the retention rule might keep a backup whose manifest is unreadable. The backup could be
+		// valid, and merely need another encryption key or a newer release. Its age is unknown, so assume that it is
+		// within any time limit.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
@@ -138,11 +136,10 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the segments that Prune may remove. needsSegments[id] is true if the segments that follow
-// the backup with that ID must be kept.
+// unneededSegments returns the segments that Prune may remove. needsSegments is keyed by backup ID. A true value
+// protects all segments after that backup.
 func (c *Catalog) unneededSegments(needsSegments map[string]bool) []Segment {
-	// Start with the segments whose line has no backup left. They are useless, because a segment can be restored only
-	// on top of an earlier backup.
+	// Start with the segments that have no backup left. A restore can apply a segment only on top of a backup.
 	unneeded := slices.Clone(c.orphans)
 	for _, l := range c.Lines {
 		// Find the oldest backup that is marked in needsSegments. The segments before that backup can be removed.

@@ -68,8 +68,8 @@ const (
 	maxLabelBytes   = 64 << 10
 )
 
-// MismatchError means that the store is not a usable repository, or that Config.Key does not match. Retrying does not
-// help.
+// MismatchError means that the directory or bucket is not a usable repository, or that the encryption key is wrong.
+// Retrying does not help.
 type MismatchError struct{ error }
 
 // Open opens an existing repository.
@@ -126,7 +126,8 @@ func (r *Repository) writeError(err error) error {
 	return fmt.Errorf("cannot write to repository %s: %w", r, err)
 }
 
-// readLabel reads the REPOSITORY file, and checks that r's encryption key matches the file.
+// readLabel reads the REPOSITORY file. It fails if the repository has an unsupported format or needs a different
+// encryption key.
 func (r *Repository) readLabel(ctx context.Context) error {
 	content, err := r.plain().read(ctx, labelName, maxLabelBytes)
 	if err != nil {
@@ -181,12 +182,13 @@ func ownNamesPattern() *regexp.Regexp {
 		filesName + `/[0-9a-f]{2}/` + sum + generation,
 		filesName + `/increments/` + incrementPrefix + `[a-z2-7]{26}` + generation,
 		tempName + `/(` + segmentTemp + `)?` + random,
-		// Release c6eac26 gives its temporary files these names.
+		// An older release (commit c6eac26) uses these names for temporary files.
 		tempName + `/(` + labelName + `|` + manifest + `|\d+-` + sum + `)`,
 	}, `|`) + `)$`)
 }
 
-// initialize creates the repository by writing its REPOSITORY file. It fails if the store contains unrelated objects.
+// initialize creates the repository by writing its REPOSITORY file. It fails if the directory or bucket contains
+// unrelated files.
 func (r *Repository) initialize(ctx context.Context) error {
 	// Check that every existing file has a name that Pebbledash itself could have created. A user's own files must not
 	// end up inside a repository, because Clean and Prune could delete them as garbage.
@@ -195,7 +197,7 @@ func (r *Repository) initialize(ctx context.Context) error {
 	err := r.store.List(ctx, "", func(name string, _ int64) error {
 		hasLabel = hasLabel || name == labelName
 		if _, isSegment := parseSegment(name, 0); isSegment || ownNames.MatchString(name) {
-			return nil // Another writer is creating the repository, or was killed while doing so.
+			return nil // Another Pebbledash process wrote this file, so accept it.
 		}
 		return MismatchError{fmt.Errorf("the location is neither empty nor a backup repository (it contains %s): "+
 			"choose an empty directory or prefix", name)}

@@ -94,12 +94,12 @@ type Restore struct {
 
 	groups []mvcc.GroupID
 	replay *mvcc.Replay
-	// position identifies the revision that the restore has reached. Only its fields Revision and Sum are used.
+	// position identifies the revision that the restore has reached.
 	position Mark
 	leases   *leaseSet
 	// state holds the leases, users, roles and alarms of the last complete change set, or is nil.
 	state *State
-	// leasesSum is the checksum of the restored leases. Run sets it only if Plan.Segments is not empty.
+	// leasesSum is the checksum of the restored leases. It is needed, and set, only if the restore applies segments.
 	leasesSum uint32
 }
 
@@ -167,8 +167,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		// The fallback map holds spare copies of leases, in case a key's lease is missing at the end of the restore.
-		// Drop the copies collected so far, because this increment brings all keys and leases up to date.
+		// Forget the leases that were saved for the keys of the previous backup. This incremental backup brings all
+		// keys and leases up to date.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
@@ -222,9 +222,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.addFallback(l)
 	}
-	// Check that the change set belongs to the same history as the data restored so far. Revision numbers cannot prove
-	// this, because a restored or replaced cluster reuses them. So compare both sides' checksums of revision
-	// from.Revision.
+	// Check that the change set really continues the restored data: both must have the same checksum for the last
+	// restored revision. Equal revision numbers are not enough, because a restored or replaced cluster reuses them.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

@@ -12,9 +12,8 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback holds spare copies of the leases seen during the restore, including leases that were later revoked. A
-	// copy is used if a restored key refers to a lease that is missing from the map above. For example, this happens
-	// if the restore stops in the middle of the segment that grants the lease.
+	// fallback holds the leases seen during the restore, including revoked ones. It supplies a restored key's lease if
+	// leaseSet.live lacks that lease. This can happen when the restore stops partway through a change set.
 	fallback map[int64]mvcc.Lease
 }
 
@@ -33,7 +32,7 @@ func newLeaseSet(initial []mvcc.Lease) *leaseSet {
 	return s
 }
 
-// apply applies the lease changes of a complete change set. If allLeases is true, they replace all live leases.
+// apply updates the set with the given lease changes. If allLeases is true, the given leases replace all live leases.
 func (s *leaseSet) apply(changes []mvcc.Lease, allLeases bool) {
 	if allLeases {
 		maps.Copy(s.fallback, s.live)

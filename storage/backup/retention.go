@@ -8,34 +8,32 @@ import (
 // Retention selects the backups that Prune keeps. A backup is kept if any field selects it. Prune always keeps the
 // newest backup, and the backup that "restore latest" would use.
 type Retention struct {
-	// Last is the number of recent backups to keep. Every point since the oldest of them stays restorable.
+	// Last is the number of recent backups to keep. The segments that follow these backups are kept with them.
 	Last int
-	// Within keeps the backups and segments of a recent period. For example, 24h allows a restore to any time in the 24
-	// hours before the newest backup.
+	// Within is how long to keep backups and segments. For example, 24h allows a restore to any time in the 24 hours
+	// before the newest backup.
 	Within time.Duration
 	// Hourly keeps the last backup of each hour, for this many recent hours. Hours without a backup do not count. Daily
 	// and Weekly do the same for days and weeks.
 	Hourly, Daily, Weekly int
 }
 
-// minInterval applies to backups that follow no schedule. If two backups are at most this far apart, nextSteadyTime
-// trusts the clock. A longer gap may be treated as a clock jump.
+// minInterval is the lower bound for nextSteadyTime's estimate of the time between backups.
 const minInterval = time.Hour
 
-// nextSteadyTime returns the timestamp that retention rules will use for a new backup ([Manifest.SteadyTime]). It also
-// returns the time elapsed since the previous backup.
+// nextSteadyTime returns the [Manifest.SteadyTime] of a new backup, and the time elapsed since the previous backup.
 //
-// The timestamp is at most one backup interval later than the previous backup's. This cap keeps a clock jump or a long
-// pause from expiring all backups at once.
+// Retention rules measure the age of backups in steady time. Each backup advances steady time by at most
+// expectedInterval. So a clock jump or a long pause cannot make all earlier backups look old.
 //
-// expectedInterval is the scheduled backup interval. If it is 0, the interval is estimated from earlier backups.
+// If expectedInterval is 0, it is estimated from earlier backups.
 func nextSteadyTime(previous *Manifest, now time.Time, expectedInterval time.Duration) (time.Time, time.Duration) {
 	if previous == nil {
 		return now, 0
 	}
 	interval := max(now.Sub(previous.Time), 0)
 	if expectedInterval == 0 {
-		// There is no backup schedule, so expect the same interval as between the two previous backups.
+		// There is no backup schedule, so assume that the previous interval repeats.
 		expectedInterval = max(previous.Interval, minInterval)
 	}
 	return previous.steadyTime().Add(min(interval, expectedInterval)), interval
@@ -68,15 +66,15 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// Also keep the last backup of each line, because it may be the only copy of a cluster that no longer exists. Such
-	// a backup expires once it is older than every backup kept so far.
+	// Extend the kept set with the last backup of each [Line], unless that backup is older than the whole set. The
+	// backup may be the only copy of a cluster that no longer exists.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// Every moment since the backup windowStart must stay restorable, in all lines. If l has segments in that
-		// period, they need a backup to start from. So keep l's last backup from before windowStart.
+		// This line may have segments inside the retention period. A restore can apply them only on top of an earlier
+		// backup of the same line. So keep the line's last backup from before that period.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

@@ -32,7 +32,7 @@ type Restored struct {
 	routes  *route.Table
 }
 
-// WithRestored restores the plan p into a scratch directory, and calls fn with the restored state.
+// WithRestored runs the planned restore in a scratch directory, and calls fn with the restored state.
 func (r *Repository) WithRestored(ctx context.Context, p *Plan, s Scratch, fn func(*Restored) error) (err error) {
 	routes, err := route.Decode(p.Backup.Routes)
 	if err != nil {
@@ -86,8 +86,7 @@ func (r *Restored) stores() (stores []*mvcc.Store, err error) {
 // Compacted returns the compacted revision, or 0.
 func (r *Restored) Compacted() int64 { return r.restore.Compacted }
 
-// Hash returns etcd's HashKV at the restored revision, as if the store had been compacted at the given
-// revision.
+// Hash returns etcd's HashKV of the restored state, as if the state had been compacted at the given revision.
 func (r *Restored) Hash(ctx context.Context, compacted int64) (uint32, error) {
 	stores, err := r.stores()
 	if err != nil {

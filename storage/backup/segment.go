@@ -16,10 +16,10 @@ import (
 )
 
 // Segment is a file of changes that "backup follow" has stored between backups. It holds every change in its revision
-// range: [ChangesHead.Gap] is never set.
+// range, without gaps.
 type Segment struct {
 	Line string
-	// After, To and Time are copied from the segment's ChangesHead.
+	// The segment covers the revisions in (After, To]. Time is when the member produced the segment.
 	After, To int64
 	Time      time.Time
 	// Size is the size of the stored object.
@@ -53,7 +53,8 @@ func isLine(name string) bool {
 	return len(name) == lineLength && strings.Trim(name, "0123456789abcdef") == ""
 }
 
-// Segments lists the segments of a line, sorted by To and then by Time. An empty name selects all lines.
+// Segments lists the segments of the named [Line], or of all lines if the name is empty. The result is sorted by end
+// revision, and then by time.
 func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, err error) {
 	err = r.store.List(ctx, path.Join(changesName, line), func(name string, size int64) error {
 		if s, ok := parseSegment(name, size); ok {
@@ -70,8 +71,8 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the [Mark] of the newest revision that is backed up for the given line. It looks at the line's undamaged
-// segments, and at the backup m unless m is nil. If it finds nothing, it returns the zero Mark.
+// Tip returns the newest revision found in the backup m or in the undamaged segments of the named [Line]. The backup
+// may be nil. If there is no revision, Tip returns the zero Mark.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
 	if m != nil {
 		tip = m.Mark
@@ -93,7 +94,9 @@ func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mar
 	return tip, err
 }
 
-// AddSegment durably stores a change set as a segment, and returns its stored size. head.Gap must be false.
+// AddSegment durably stores a change set as a segment, and returns its stored size.
+//
+// REQUIRES: the change set has no missing changes (head.Gap is false).
 func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHead, changes io.Reader) (int64, error) {
 	s := Segment{Line: line, After: head.After.Revision, To: head.To.Revision, Time: head.Time}
 	w, err := r.putChanges(ctx, s.object(), changes)
@@ -146,7 +149,7 @@ func (r *Repository) putChanges(ctx context.Context, name string, changes io.Rea
 	return w, r.writeError(u.Commit())
 }
 
-// decodeChanges decompresses a stored file of changes, and calls fn with a reader for its change set.
+// decodeChanges decompresses a stored change set, and passes it to fn.
 func (r *Repository) decodeChanges(name string, stored io.Reader, fn func(*ChangesReader) error) (err error) {
 	z, ok := r.decoders.Get().(*zstd.Decoder)
 	if !ok {

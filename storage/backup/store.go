@@ -44,7 +44,7 @@ type Upload interface {
 // more rules: pruning also excludes readers, and only one backup can be created at a time.
 type LockPurpose string
 
-// These are the purposes for which a repository can be locked. Adding a [Segment] needs no lock.
+// These operations lock the repository. Other operations, such as adding a [Segment], need no lock.
 const (
 	ToRead   LockPurpose = "read"
 	ToCreate LockPurpose = "create"

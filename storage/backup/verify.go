@@ -19,7 +19,7 @@ type Verified struct {
 	Rows mvcc.Rows
 	// Hash is etcd's HashKV of the keys at Revision, without their older versions.
 	Hash uint32
-	// EqualsMember is true if the hash of the restored backup equals the hash that the member reported for the backup.
+	// EqualsMember is true if the restored data has the hash that the member reported at backup time.
 	EqualsMember bool
 	// EqualsChanges is true if this backup matches the segments that lead up to it. To check this, Verify restores the
 	// previous backup, applies the segments, and compares the result's hash with this backup's hash.
@@ -37,7 +37,7 @@ type Verified struct {
 // check stops at the next backup, or where revisions are missing.
 type Check struct {
 	Plan *Plan
-	// next is the following backup, if the segments of this check lead all the way to it. Otherwise it is nil.
+	// next is the backup at which this check stops, or nil if the segments do not reach another backup.
 	next *Manifest
 	// hole describes the missing revisions that make this check stop early. It is nil if none are missing.
 	hole *Hole
@@ -115,8 +115,8 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 	return nil
 }
 
-// wasPruned reports whether c's backup or one of its segments has been removed. This can happen in a bucket, where
-// readers take no lock.
+// wasPruned reports whether Prune has removed the backup or any segment that the check needs. Readers do not lock an S3
+// bucket, so Prune can run during a check.
 func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	now, err := r.Catalog(ctx)
 	if err != nil {
@@ -134,9 +134,10 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole records the missing revisions h as damage in v. One case is acceptable and is not recorded: the revisions
-// were compacted before they could be backed up, and a new backup was taken afterwards. checkHole returns an error if
-// it cannot read the segment that it needs to decide.
+// checkHole reports a range of missing revisions as damage, by adding it to v.Damage.
+//
+// A hole is tolerated if it was caused by a compaction and is followed by a new backup. checkHole returns an error if a
+// read failure keeps it from finding the cause.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

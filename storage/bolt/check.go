@@ -68,7 +68,7 @@ func (c *checker) readMeta(size int64) (root uint64, err error) {
 	return root, nil
 }
 
-// take marks a page and its overflow pages as seen, and returns their content. It may omit the unused tail.
+// take marks a page and its overflow pages as seen, and returns their content. The content may lack trailing padding.
 func (c *checker) take(id uint64) ([]byte, error) {
 	if id < 2 || id >= c.pages {
 		return nil, fmt.Errorf("page %d is out of range", id)

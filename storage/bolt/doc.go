@@ -23,13 +23,13 @@
 // # Two passes
 //
 // The meta pages come first in the file. But they hold the root and the page count, which are known only at the end. So
-// the caller supplies the rows twice: [Plan] counts the pages, and [Write] writes them. A tree is built from the leaves
-// up. A page is written as soon as it is full, after its children. At most one page per level of a tree is in memory.
+// the caller supplies all rows (key-value pairs) twice: [Plan] counts the pages, and [Write] writes them. A tree is
+// built from the leaves up, with at most one page per level in memory.
 //
 // To avoid producing the rows twice, the caller may give Plan only their number and size ([Writer.Reserve]). Plan then
-// reserves pages for the worst case, so Write has pages left over. bbolt requires every page to be either in a tree or
-// on the free list. The free list is at the start of the file, so it is too late to add them there. Instead, Write
-// attaches the leftover pages to the last bucket's root page, as overflow pages:
+// reserves pages for the worst case, so Write ends with leftover pages. bbolt requires every page to be in a tree or on
+// the free list, and the free list has already been written. So Write attaches the leftover pages to the last bucket's
+// root page, as overflow pages:
 //
 //	meta pages | free list | buckets | last bucket's root page + leftover pages | bucket names
 //

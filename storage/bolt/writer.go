@@ -58,7 +58,7 @@ func Plan(addRows func(*Writer) error) (Layout, error) {
 	return w.run(addRows)
 }
 
-// Write writes the file to out. addRows must produce the same rows as for Plan.
+// Write writes the file to out. The layout must come from [Plan], and addRows must produce the same rows in both calls.
 func Write(out io.Writer, l Layout, addRows func(*Writer) error) error {
 	w := &Writer{out: out, next: firstPage, planned: l.namesPage}
 	for i := range uint64(2) {
@@ -82,8 +82,8 @@ type Writer struct {
 	next uint64
 	err  error
 
-	// planned is the page number at which the list of buckets must start, as computed by [Plan]. If the buckets' data
-	// ends earlier, padding fills the gap. The field is 0 while Plan itself runs.
+	// planned is the page number at which the list of buckets must start. If the buckets' data ends earlier, padding
+	// fills the gap. The field is 0 during the dry run that computes the layout ([Plan]).
 	planned uint64
 	// names is the top-level tree, which lists the buckets.
 	names tree
@@ -113,7 +113,7 @@ func (w *Writer) Bucket(name string) error {
 	return w.err
 }
 
-// closeBucket finishes the current bucket. Any unused pages before endPage become overflow pages of the bucket's root.
+// closeBucket finishes the current bucket. If the bucket ends before page number endPage, padding fills the gap.
 func (w *Writer) closeBucket(endPage uint64) {
 	if !w.inBucket {
 		return
@@ -134,8 +134,8 @@ func (w *Writer) Set(key, value []byte) error {
 const maxReserveKey = 512
 
 // Reserve sets aside enough pages for the current bucket, given its number of rows and the total bytes of their keys
-// and values. Call it during [Plan] as a cheaper alternative to adding every row. At any other time it returns an
-// error.
+// and values. This is cheaper than adding every row. Reserve is allowed only during the dry run that computes the
+// layout ([Plan]).
 func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
@@ -144,10 +144,10 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 		return fmt.Errorf("bolt: cannot reserve pages: a key is too long: got %d bytes, want at most %d",
 			maxKey, maxReserveKey)
 	}
-	// Assume the worst case, in which every leaf page wastes as much space as is allowed.
+	// Assume the worst case, in which 1/maxWaste of every leaf page is unused.
 	const used = PageSize - PageSize/maxWaste - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
-	// Add one page to round up, and one because the last leaf may be almost empty.
+	// Add two pages: the division rounds down, and the last leaf may be almost empty.
 	leaves := total/used + 2
 	w.next += leaves
 	// Reserve the branch pages, level by level. Writer.push leaves one slot free in each branch page, so subtract 1
@@ -186,8 +186,8 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	if w.err != nil {
 		return
 	}
-	// If the row does not fit and the current leaf is nearly full, start a new leaf. A leaf with much free space is
-	// extended with overflow pages instead, so that the space is not wasted.
+	// If the row does not fit, either start a new leaf or extend this leaf with overflow pages. To avoid wasting space,
+	// start a new leaf only if this one is nearly full.
 	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
 	if l.count > 0 && grown > pages && (pages-l.size())*maxWaste <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))
@@ -267,8 +267,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	b.size += e.size()
 }
 
-// finish writes the tree's remaining pages, resets the tree, and returns its root page. If endPage is not 0, the root
-// is padded up to that page.
+// finish writes the tree's remaining pages, resets the tree, and returns the root's page number. If the tree ends
+// before page number endPage, empty overflow pages fill the gap.
 func (w *Writer) finish(t *tree, endPage uint64) uint64 {
 	upTo := func(level int) uint64 {
 		if level == len(t.branches) {
@@ -338,8 +338,8 @@ func (w *Writer) writeBranch(b *branch, endPage uint64) (page uint64) {
 	return page
 }
 
-// begin allocates enough pages for size bytes, and writes the first page's header to w.buf. A non-zero endPage extends
-// the allocation up to that page.
+// begin allocates pages for the given number of bytes, and writes the first page's header to w.buf. If endPage is not
+// 0, the allocation is padded to end just before that page.
 func (w *Writer) begin(kind uint16, count, size int, endPage uint64) (page uint64) {
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)

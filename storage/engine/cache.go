@@ -10,10 +10,10 @@ import (
 // [Cache.Fit] keeps the block cache small unless misses are frequent. A large cache would fill with blocks that are
 // read only once, and a miss is cheap because the operating system caches the files too.
 const (
-	// maxHoldGrowth is how many bytes the cache may grow during a full scan (see [Cache.LimitGrowth]). Some growth is
-	// allowed because the cache may be empty when the scan starts.
+	// maxHoldGrowth is how many bytes the cache may gain while [Cache.LimitGrowth] holds its size down. Some growth is
+	// allowed because the cache may start out empty.
 	maxHoldGrowth = 16 << 20
-	// evictionStep is the minimum number of bytes by which each step of shrinkLocked lowers the cache's size limit.
+	// evictionStep is the smallest step for shrinking the cache, in bytes.
 	evictionStep = 1 << 20
 	// busyMisses is the number of misses per second above which the cache may double. At that rate, misses cost about
 	// 1% of a CPU.
@@ -34,7 +34,7 @@ type Cache struct {
 	budget int64
 	// memTables is the number of bytes that Pebble typically reserves in the cache for memtables.
 	memTables int64
-	// holders is the number of LimitGrowth calls whose release function has not been called yet.
+	// holders counts the scans that currently limit the cache's growth (see [Cache.LimitGrowth]).
 	holders int
 	// sizeBeforeHold is the cache's size when LimitGrowth took effect.
 	sizeBeforeHold int64
@@ -52,7 +52,7 @@ func NewCache(bytes int64) *Cache {
 	return &Cache{blocks: pebble.NewCache(bytes), budget: bytes, unreserve: func() {}}
 }
 
-// Unref drops the creator's reference.
+// Unref releases the reference that NewCache returned. The cache is freed once no database uses it.
 func (c *Cache) Unref() { c.blocks.Unref() }
 
 // addDatabase accounts for the memtables of a database that uses the cache.
@@ -83,8 +83,7 @@ func (c *Cache) LimitGrowth() (release func()) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.holders--; c.holders == 0 {
-			// The last scan has finished, so return the cache to its earlier size. Otherwise each scan would leave the
-			// cache a little larger.
+			// The last scan has finished. Undo the growth that the scans caused, so that it does not add up over time.
 			c.shrinkLocked(c.sizeBeforeHold)
 			c.misses = c.blocks.Metrics().Misses
 		}
@@ -93,8 +92,8 @@ func (c *Cache) LimitGrowth() (release func()) {
 
 // shrinkLocked evicts blocks until the cache is no larger than size. The cache may then grow again, up to c.budget.
 func (c *Cache) shrinkLocked(size int64) {
-	// Force evictions by lowering Pebble's cache limit step by step. We cannot compute the right limit directly,
-	// because it includes the memtables, and we do not know their exact size.
+	// Force evictions by lowering Pebble's cache limit. Pebble counts memtables against this limit, and we do not know
+	// their exact size. So lower the limit in steps until the cache is small enough.
 	limit := c.blocks.Size() + c.memTables
 	for excess := c.blocks.Size() - size; excess > 0 && limit > size; excess = c.blocks.Size() - size {
 		limit = max(limit-max(excess, evictionStep), size)

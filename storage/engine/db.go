@@ -42,7 +42,7 @@ func (r *replacement) touches(lower, upper []byte) bool {
 	return r.done != nil && (upper == nil || Compare(r.lower, upper) < 0) && (lower == nil || Compare(lower, r.upper) < 0)
 }
 
-// replace calls fn, which replaces the rows in [lower, upper). New views of that range wait until fn returns.
+// replace calls fn, which replaces the rows in [lower, upper). New reads of that range wait until fn returns.
 func (d *DB) replace(lower, upper []byte, fn func() error) error {
 	d.replaceMu.Lock()
 	defer d.replaceMu.Unlock()
@@ -94,8 +94,7 @@ func (d *DB) Get(key []byte) (value []byte, closer io.Closer, err error) {
 	}
 }
 
-// The methods below simply forward to Pebble. They read no rows, so unlike reads they need not wait while [Replace]
-// swaps out a key range.
+// The methods below simply forward to Pebble. They read no rows, so they need not wait for a running [Replace].
 
 // NewBatch returns an empty, write-only batch.
 func (d *DB) NewBatch() *Batch { return d.pebble.NewBatch() }

@@ -62,9 +62,8 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 }
 
 const (
-	// unsortedBytes sets two thresholds:
-	//   - An LSM compaction starts after about unsortedBytes have been flushed.
-	//   - Writes stall while about unsortedBytes of memtables wait to be flushed.
+	// unsortedBytes is roughly how much flushed data piles up before an LSM compaction starts. Writes stall if the same
+	// amount is waiting in memtables.
 	unsortedBytes = 128 << 20
 	// minRuns and maxRuns bound the number of memtable flushes that pile up before an LSM compaction. A higher number
 	// slows down reads, because a read must search the output of each flush.

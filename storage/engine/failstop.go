@@ -16,12 +16,12 @@ const blobSuffix = ".blob"
 //
 //   - A failed write, sync or close of a blob file causes a nil dereference in sstable/blob.FileWriter.Close.
 //   - A failed sync of a directory causes a panic.
-//   - A failed write during Open makes Pebble free state that its background jobs are using.
+//   - A failed write during Open causes a use after free in Pebble's background jobs.
 //
 // failStop reports such an error to Config.Fatal, and then blocks the calling goroutine forever. The call cannot
 // return: an error would crash Pebble, and success would claim that the data is on disk.
 //
-// Always use a *failStop, because Pebble compares file systems with ==.
+// Pass failStop as a pointer. Pebble compares file systems with ==, which can panic for struct values.
 type failStop struct {
 	vfs.FS
 	// fatal receives the failures that occur after Open has returned.

@@ -55,5 +55,5 @@ func SplitVersion(key []byte) (prefix []byte, main, sub int64, err error) {
 	}
 }
 
-// Compare orders two engine keys: by prefix, and then from the newest version to the oldest.
+// Compare orders two engine keys. Versions of the same key sort from newest to oldest.
 func Compare(a, b []byte) int { return cockroachkvs.Compare(a, b) }

@@ -11,7 +11,7 @@ const logSuffix = ".log"
 
 // preallocFS is a file system that makes syncs of a write-ahead log faster, by extending the file in advance.
 //
-// preallocFS is used as a pointer, because Pebble compares FS values with ==.
+// Pass it to Pebble as a pointer. Pebble compares file systems with ==, which can panic for struct values.
 type preallocFS struct{ vfs.FS }
 
 // Create implements FS.

@@ -26,15 +26,15 @@ const (
 	tagNewTable       = 100 // LSM level, file number, size, first and last key, lowest and highest sequence number
 	tagNewTableFields = 103 // like tagNewTable, followed by optional attributes (the table* tags below)
 	tagNewBacking     = 105 // file number and size of a file that backs virtual tables
-	tagDeletedBacking = 106 // file number
-	tagNewBlob        = 107 // blob file ID, file number, size, size of the values, time
+	tagDeletedBacking = 106 // file number of a backing file that is no longer used
+	tagNewBlob        = 107 // blob file ID, file number, file size, total size of the values, creation time
 	tagDeletedBlob    = 108 // blob file ID, file number
 
 	tableEnd    = 1
-	tableMarked = 2  // whether the table is marked for compaction (a string)
+	tableMarked = 2  // tag of the "marked for LSM compaction" attribute
 	tableTime   = 6  // creation time of the table (a string)
 	tablePartOf = 66 // number of a virtual table's backing file
-	tableBlobs  = 69 // the blob files that the table uses: reference depth, count, and (ID, value size) pairs
+	tableBlobs  = 69 // tag of the list of blob files that the table uses
 	bottommost  = 6  // L6, the bottom level of Pebble's LSM tree
 )
 
@@ -63,10 +63,10 @@ type edit struct {
 type (
 	tableField struct {
 		level, number uint64
-		// isPart is set for a virtual table, which is a part of another SSTable file. The backing field then holds that
-		// file's number.
+		// backing is the number of the file that holds a virtual table's data.
 		backing uint64
-		isPart  bool
+		// isPart is set for a virtual table, which is a part of another SSTable file.
+		isPart bool
 		// field holds the raw bytes that describe this table in the manifest, including the leading tag.
 		field []byte
 	}
@@ -267,7 +267,7 @@ func (l *listing) encode() []byte {
 // fieldReader decodes the numbers and strings of a manifest record.
 type fieldReader struct {
 	rest []byte
-	// truncated is set once a read has run past the end of the manifest record. The remaining input is then dropped.
+	// truncated is set once a read has run past the end of the manifest record.
 	truncated bool
 }
 

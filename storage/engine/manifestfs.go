@@ -21,13 +21,13 @@ const (
 // shortManifestFS is a file system that reduces the memory needed to open a database. When Pebble reads a large
 // MANIFEST file, it gets an in-memory copy without the obsolete entries. The file on disk does not change.
 //
-// Always use a *shortManifestFS, because Pebble compares file systems with ==.
+// Pass this file system to Pebble as a pointer, so that Pebble can safely compare it with ==.
 type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
-	// opened is set once the database is open. From then on, reads return the manifest exactly as it is on disk,
-	// because Pebble's checkpoints must copy the original.
+	// opened is set once the database is open. Manifests are then no longer shortened, because Pebble's checkpoints
+	// must copy the original file.
 	opened atomic.Bool
 }
 
@@ -45,7 +45,7 @@ func (fs *shortManifestFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, 
 	if cerr := f.Close(); cerr != nil {
 		return nil, cerr
 	}
-	if err != nil { // Let Pebble read the full manifest. If it is damaged, Pebble's error is more precise.
+	if err != nil { // Shortening failed, so give Pebble the original manifest. Pebble will report any damage.
 		return fs.FS.Open(name, opts...)
 	}
 	return vfs.NewMemFile(short), nil

@@ -17,7 +17,7 @@ const markerPrefix = "marker."
 // in between, these steps can reach the disk in any order. After a power loss, the marker could name a missing
 // manifest. Or both markers could be gone, and Pebble would create an empty database.
 //
-// Always use a *markerFS, because Pebble compares file systems with ==.
+// Pass markerFS as a pointer. Pebble compares file systems with ==, which can panic for struct values.
 type markerFS struct{ vfs.FS }
 
 // maybeSyncDir syncs the parent directory if name is one of Pebble's marker files (see [markerPrefix]).

@@ -18,7 +18,7 @@ type Stalls struct {
 	mu sync.Mutex // guards the fields below
 	// ended is the total duration of the stalls that have ended.
 	ended time.Duration
-	// current returns the duration of the stall in progress. The field is nil if no stall is in progress.
+	// current is a function that measures the ongoing stall, or nil if there is no stall.
 	current func() time.Duration
 }
 

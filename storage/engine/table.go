@@ -17,8 +17,8 @@ func setTableOptions(opts *pebble.Options) {
 	opts.Comparer = &cockroachkvs.Comparer
 	opts.KeySchema = cockroachkvs.KeySchema.Name
 	opts.KeySchemas = sstable.MakeKeySchemas(&cockroachkvs.KeySchema)
-	// Use 32 MiB files to reduce disk writes. Pebble's default of 2 MiB scatters values over many small blob files,
-	// which Pebble then has to rewrite. That adds 20% to the disk writes.
+	// Use 32 MiB files. Pebble's default of 2 MiB causes 20% more disk writes, because it produces many small blob
+	// files that must be rewritten.
 	for i := range opts.TargetFileSizes {
 		opts.TargetFileSizes[i] = 32 << 20
 	}
@@ -37,14 +37,14 @@ func setTableOptions(opts *pebble.Options) {
 // decompresses a whole block.
 const packedBlockBytes = 128 << 10
 
-// pack sets the options for a database with Config.Packed. They select strong compression, and avoid LSM compactions.
+// pack implements Config.Packed: it selects strong compression, and avoids LSM compactions.
 func pack(opts *pebble.Options) {
 	for i := range opts.Levels {
 		opts.Levels[i].BlockSize = packedBlockBytes
-		// Zstandard would compress 30-fold instead of 20-fold, but would take four times as long.
+		// FastCompression shrinks the data 20-fold. Zstandard reaches 30-fold, but takes four times as long.
 		opts.Levels[i].Compression = func() *sstable.CompressionProfile { return sstable.FastCompression }
 	}
-	// Avoid LSM compactions, which would compress the data again, by setting very high thresholds.
+	// Set very high thresholds to avoid LSM compactions, which would compress the data again.
 	opts.L0CompactionThreshold = 1 << 10
 	opts.L0CompactionFileThreshold = 1 << 16
 	opts.L0StopWritesThreshold = 1 << 20

@@ -8,7 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// tableSuffix is the extension of tables.
+// tableSuffix is the file name extension of SSTables.
 const tableSuffix = ".sst"
 
 // writeBufferBytes is the size of the write buffer for tables and blob files. A larger buffer gains nothing.

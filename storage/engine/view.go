@@ -11,11 +11,12 @@ import (
 // Range is the key range [Lower, Upper).
 type Range struct{ Lower, Upper []byte }
 
-// flushWithin is how long NewFileIters waits before it forces a flush. Zero would mean forever.
+// flushWithin is how long NewFileIters waits for a memtable flush before forcing one. It must be positive, because
+// Pebble treats 0 as "wait forever".
 const flushWithin = time.Millisecond
 
-// NewFileIter returns an iterator over [lower, upper) that pins no memtables, so it may be kept for hours. NewFileIter
-// blocks until the rows have been flushed.
+// NewFileIter waits until the rows in [lower, upper) are flushed, and returns an iterator over them. The iterator pins
+// no memtables, so it may be kept for hours.
 func NewFileIter(ctx context.Context, db *DB, lower, upper []byte) (*Iterator, error) {
 	its, err := NewFileIters(ctx, db, []Range{{lower, upper}})
 	if err != nil {

@@ -5,8 +5,7 @@ import (
 	"errors"
 )
 
-// ErrAnswerTooLong means that the answer would exceed the limit of WithMaxAnswer. The request had
-// no effect.
+// ErrAnswerTooLong means that the answer would exceed the limit set by [WithMaxAnswer]. The request had no effect.
 var ErrAnswerTooLong = errors.New("evaluate: the response exceeds the size limit")
 
 type maxAnswerKey struct{}

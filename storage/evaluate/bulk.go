@@ -26,19 +26,18 @@ type UncountedError struct{ need []*keyCount }
 // Error implements error.
 func (*UncountedError) Error() string { return "evaluate: the keys to delete must be counted first" }
 
-// keyCount holds the number of keys that an [mvcc.Selection] matches in one group's store.
+// keyCount holds the number of keys that a bulk delete would remove from one group.
 type keyCount struct {
 	store *mvcc.Store
 	mvcc.Selection
 	// Selected holds the count and its revision. Selected.At is 0 until the keys have been counted.
 	mvcc.Selected
-	// attempts is the number of times that UncountedError.Count has counted these keys.
+	// attempts is how many times these keys have been counted.
 	attempts int
 }
 
-// recountLimit returns the maximum number of writes for which an outdated key count is adjusted. After more writes than
-// that, the keys must be counted again. The limit rises after several attempts, so that the delete of a busy range can
-// finish.
+// recountLimit returns how many writes may happen before the keys of a bulk delete must be counted again. The limit
+// rises with repeated recounts, so that a busy range is not recounted forever.
 func (c *keyCount) recountLimit() int {
 	const freeAttempts, maxDoublings = 4, 5
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
@@ -114,13 +113,13 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted is how many writes may happen between counting the keys of a bulk delete and evaluating the delete.
-	// After more writes, the keys are counted again. Repeated attempts raise this limit.
+	// maxRecounted is the initial limit on the writes between counting the keys of a bulk delete and evaluating the
+	// delete. If more writes happen, the keys are counted again.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits how long a delete scans for its keys before it switches to a bulk delete. The scan calls
-	// ctx.Err once per 1024 rows, including tombstones, and may make this many calls.
+	// maxScanChecks is how far a delete may scan for its keys, in units of 1024 rows. A delete that needs a longer scan
+	// becomes a bulk delete.
 	maxScanChecks = 16
 )
 
@@ -136,13 +135,14 @@ func (r *request) listAllowance() int {
 	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
 }
 
-// boundedContext is a context that aborts a scan with errMany after a fixed number of calls of Err.
+// boundedContext is a context that limits the length of a scan. A scan calls Err at regular intervals. After a fixed
+// number of calls, Err returns errMany.
 type boundedContext struct {
 	context.Context
 	steps int
 }
 
-// Err implements context.Context.
+// Err uses up one step, and returns errMany if no step was left.
 func (c *boundedContext) Err() error {
 	if c.steps--; c.steps < 0 {
 		return errMany
@@ -197,8 +197,8 @@ func (r *request) countFirst() error {
 	return nil
 }
 
-// areFew reports whether the keys in spans are few enough to delete one by one. The request's other ops count toward
-// the limit too.
+// areFew reports whether the spans hold few enough keys to delete one by one. Each of the request's other operations
+// counts as one extra key.
 func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	left := r.s.limits.Listed - (len(r.ops) - len(spans))
 	for _, span := range spans {
@@ -214,8 +214,8 @@ func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	return true, nil
 }
 
-// deleteBulk deletes the keys that match sel with a bulk delete, and returns how many there are. The keys must have
-// been counted in advance. Otherwise it returns an [*UncountedError].
+// deleteBulk deletes the keys that match sel with a bulk delete, and returns their number. It returns an
+// [*UncountedError] if the keys were not counted in advance.
 func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	need, found, err := r.lookUpCounts(sel)
 	if err != nil {
@@ -231,11 +231,10 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// lookUpCounts prepares a bulk delete of the keys that match sel, using the key counts that the caller has attached to
-// the request.
+// lookUpCounts prepares a BulkDelete for each group that has keys matching sel, in key order.
 //
-// The first result lists the stores whose keys must be counted before the delete can proceed. The second result holds a
-// BulkDelete for every other store with matching keys, in key order.
+// A BulkDelete needs the number of its keys, which comes from the request's context. If a group's count is missing or
+// too old, that group is listed in the first result instead.
 func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {
@@ -257,9 +256,8 @@ func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*m
 	return need, found, nil
 }
 
-// recount fills in c with the current number of keys to delete. It starts from the count that the caller has attached
-// to the request, and adjusts for the writes since then. It returns false if that count is missing or too old to
-// adjust.
+// recount fills in c with the current number of keys to delete. It takes an earlier count from the request's context,
+// and adjusts it for later writes. It returns false if the earlier count is missing or too old.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected
@@ -276,8 +274,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 			return false, ErrDrain
 		}
 	}
-	// Collect the keys that were written since the count was taken. A write is first in flight and then moves to the
-	// store. Look in the same order, so that a write that moves meanwhile is not missed.
+	// Collect the keys that were written after revision c.At. Check the writes in flight before checking the store, so
+	// that we cannot miss a write that is applied in between.
 	keys := map[string]struct{}{}
 	for _, k := range w.keysIn(c.Span) {
 		keys[k] = struct{}{}

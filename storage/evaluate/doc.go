@@ -23,7 +23,7 @@
 // Answers, revisions and events do not depend on the number of groups. TestGroups in storage/sim checks that a store
 // with four groups behaves like a model of etcd.
 //
-// storage/group orders, logs and applies the requests.
+// storage/group orders the requests, and logs and applies their effects.
 //
 // An Evaluator and a MultiGroup are not safe for concurrent use. Read, ReadTxn and Stream may be called from
 // any goroutine at any time.
@@ -39,7 +39,7 @@
 //	single_ops.go           single operations: puts, deletes, compactions, leases, records
 //	txn.go                  transactions and their comparisons
 //	range.go                range reads, whole or streamed
-//	answer_limit.go         the size limit of answers; a flag for repeated reads
+//	answer_limit.go         the size limit of answers
 //	overlay.go, keyruns.go  unapplied changes, layered over the applied state
 //	head_cache.go           a cache of the metadata of recently used keys
 //	bulk.go                 deletes of too many keys to list in an entry

@@ -39,8 +39,9 @@ type Config struct {
 	// Compacted returns the revision of the latest compaction. If the field is nil, the revision is read from the
 	// state.
 	//
-	// NB: Compacted must report a compaction as soon as core applies its log entry, without waiting for the other
-	// groups. The evaluator uses the result to refuse compactions at older revisions, which replicas cannot apply.
+	// NB: Compacted must report a compaction as soon as core applies it, without waiting for the other groups.
+	// Otherwise the evaluator could accept a second compaction at a lower revision, and replicas would fail to apply
+	// it.
 	Compacted func() int64
 	// Mirroring reports whether the applied state shows a running migration. If so, ordinary writes are refused.
 	Mirroring func() bool
@@ -67,8 +68,8 @@ type Limits struct {
 	// Bytes limits the size of the changes. A request that exceeds it fails with TooLarge.
 	Bytes    int
 	TooLarge error
-	// Listed limits how many deleted keys a request may list in its log entry. A larger delete becomes a bulk delete. 0
-	// means no limit.
+	// Listed is the maximum number of deleted keys that a request may list in its log entry, or 0 for no limit. A
+	// larger delete becomes a bulk delete.
 	Listed int
 }
 
@@ -79,7 +80,7 @@ type Evaluator struct {
 	group mvcc.GroupID
 	// effects holds the effects of the entry being built.
 	effects *mvcc.Effects
-	// main is the revision of the last change in the entry being built.
+	// main is the main revision of the last change in the entry being built.
 	main int64
 	// lastTime is the timestamp that this Evaluator last wrote into a log entry, in Unix milliseconds.
 	lastTime int64
@@ -211,8 +212,8 @@ func (e *Evaluator) recordTime() {
 // grow implements [scope]. It reserves space in the buffer of encoded effects.
 func (e *Evaluator) grow(bytes int) { e.effects.Grow(bytes) }
 
-// advanceRevision implements [scope]. It must never be called. Only migration requests skip revisions, and an Evaluator
-// does not handle such requests.
+// advanceRevision implements [scope], but must never be called. Only migration requests need this method, and a
+// [MultiGroup] evaluates those.
 func (e *Evaluator) advanceRevision(main int64) {
 	panic(fmt.Sprintf("evaluate: a single-group evaluator cannot jump to revision %d", main))
 }
@@ -220,8 +221,7 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements [scope].
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements [scope]. There is nothing to clean up for other groups, because an Evaluator revokes only leases
-// whose keys are all in core.
+// revoked implements [scope]. It does nothing, because an Evaluator revokes only leases that no other group uses.
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements [scope]. An Evaluator assumes that a group might hold keys of any lease.

@@ -9,8 +9,8 @@ const headsBytes = 16 << 20
 // headOverhead is the approximate size of a cache entry without its key, in bytes.
 const headOverhead = 96
 
-// heads caches the applied metadata of recently used keys. Most writes need only the metadata, and a lookup in the
-// store would dominate their cost.
+// heads is a cache of the stored metadata of recently used keys. Most writes need only the metadata, and a lookup in
+// the store would dominate their cost.
 //
 // After a write that bypasses the Evaluator, Evaluator.Reset must clear the cache.
 type heads struct {

@@ -31,7 +31,7 @@ func (k *keyRuns) reset() {
 	k.keys, k.starts = k.keys[:0], k.starts[:0]
 }
 
-// appendIn appends the keys that lie in span to dst.
+// appendIn finds the keys within the span, and appends them to dst.
 func (k *keyRuns) appendIn(dst []string, span mvcc.Span) []string {
 	if span.Empty() {
 		return dst

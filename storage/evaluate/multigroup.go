@@ -23,11 +23,11 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined maps a lease ID to the groups that use the lease. It holds only the lists that this batch has changed.
+	// joined maps a lease ID to the groups that use the lease. A lease appears only if this batch changed its groups.
 	joined map[int64][]mvcc.GroupID
 }
 
-// groupBuilder collects the effects of a batch of multi-group requests on one group.
+// groupBuilder collects one group's share of a batch's effects.
 type groupBuilder struct {
 	group     mvcc.GroupID
 	effects   *mvcc.Effects
@@ -59,8 +59,8 @@ func (m *MultiGroup) Begin() {
 	m.reset()
 	m.base = m.newest
 	if m.cfg.Present != nil {
-		// NB: answers must report only revisions that clients are allowed to see, so start at the newest such revision.
-		// The state can be slightly ahead of that revision, but only in groups that this batch does not touch.
+		// NB: start at the cluster's current revision, because answers must not reveal a later revision too early. Some
+		// groups may already have applied later revisions. That is harmless, because this batch does not touch them.
 		m.newest = m.cfg.Present()
 	}
 	m.begin()
@@ -136,7 +136,7 @@ func (m *MultiGroup) change(ch *change) {
 // grow implements [scope]. It does nothing, because it cannot tell which group's buffer needs the space.
 func (m *MultiGroup) grow(int) {}
 
-// setRevision sets the revision for the next effects that are added to p.
+// setRevision sets the revision for a group's subsequent effects.
 func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
 	// If this is the group's first revision in the batch, record the current time.
 	if len(p.revisions) == 0 && m.cfg.Time != nil {
@@ -168,7 +168,7 @@ func (m *MultiGroup) mayHoldLeaseKeys(id int64, g mvcc.GroupID) bool {
 	return g == mvcc.CoreGroup || slices.Contains(m.Groups(id), g)
 }
 
-// revoked implements [scope]. It records in the core group that no group has keys attached to the lease any more.
+// revoked implements [scope]. It clears core's list of the groups that use the lease.
 func (m *MultiGroup) revoked(id int64) {
 	for _, g := range slices.Sorted(slices.Values(m.Groups(id))) {
 		m.core().LeaseLeave(id, g)

@@ -94,7 +94,7 @@ type Compare struct {
 	Target   CompareTarget
 	Result   CompareResult
 	Key, End []byte
-	// Number is the operand for a version, revision or lease. Value is the operand for CompareValue.
+	// Number is compared with the key's version, revision or lease. Value is compared with the key's value.
 	Number int64
 	Value  []byte
 }

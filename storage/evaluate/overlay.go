@@ -106,19 +106,18 @@ type workingState struct {
 	heads heads
 	// overlay holds the changes of earlier requests that are evaluated but not yet applied.
 	overlay *overlay
-	// entries points to stage.entries.
+	// entries points to the list of log entries that are in flight or being built.
 	entries *[]entry
 	own     map[string]*version
 	// changed lists the keys that the request itself has changed.
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// tombstone is a shared deletion marker. Lookups return it for a key whose pending put is followed by a bulk
-	// delete.
+	// tombstone is the marker that lookups return when a bulk delete has removed a key's unapplied version.
 	tombstone *version
 }
 
-// note records that the request has changed key to version v, so that the request's later operations see the change.
+// note makes v the new version of the key, so that the request's later operations see the change.
 func (w *workingState) note(key string, v *version) {
 	w.own[key] = v
 	w.changed.add(key)
@@ -192,8 +191,8 @@ func (v *version) keyValue(key []byte) *mvccpb.KeyValue {
 }
 
 func (w *workingState) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
-	// Merge the keys that have unapplied changes with the keys in the store. A change that is applied between the two
-	// reads is not missed: it stays in the overlay until this goroutine removes it.
+	// Merge the keys that have unapplied changes with the keys in the store. A change that is applied concurrently
+	// cannot be missed, because it stays in the overlay until this goroutine removes it.
 	over := w.keysIn(span)
 	base, err := w.state.ScanLatest(ctx, span)
 	if err != nil {

@@ -50,8 +50,8 @@ func viewAt(state Reader, rev, head int64) (revisionView, error) {
 	return revisionView{state, rev}, nil
 }
 
-// Read answers a Range at r.Revision, which defaults to currentRev. The Result always reports currentRev as its
-// revision.
+// Read answers a Range. currentRev is the cluster's current revision. As in etcd, the result reports the current
+// revision, whichever revision was read.
 //
 // REQUIRES: currentRev is visible to clients, and every group that r touches has applied all changes up to currentRev.
 func Read(ctx context.Context, state Reader, currentRev int64, r *Range) (Result, error) {
@@ -64,19 +64,19 @@ func Read(ctx context.Context, state Reader, currentRev int64, r *Range) (Result
 	return res, err
 }
 
-// MaxExcess is the most by which Extent.Bytes can exceed the real size, in bytes per key. Keys-only ranges are an
-// exception: their estimate may include the values, which are not returned.
+// MaxExcess bounds the error of the estimate in Extent.Bytes: each key is overestimated by at most MaxExcess bytes. The
+// bound does not hold for keys-only ranges, because their estimate may include the values.
 const MaxExcess = 5
 
 // Extent is the size of a range's result.
 type Extent struct {
 	// Revision is the revision of the result.
 	Revision int64
-	// Keys is the number of keys that Walk.Take will receive.
+	// Keys is the number of keys in the result.
 	Keys int64
 	// Bytes is an upper bound on the size of the KeyValues, encoded as protobuf fields with one-byte tags.
 	Bytes int64
-	// Count is the number of keys in the whole range, regardless of the limit, like Result.Count.
+	// Count is the number of keys in the whole range, including those beyond the request's limit.
 	Count int64
 }
 
@@ -215,7 +215,7 @@ func runGet(src source, r *Range) (Result, error) {
 	return res, nil
 }
 
-// collect reads the keys of a range. maxBytes is the limit set by [WithMaxAnswer], or 0.
+// collect reads the keys of a range. maxBytes is the size limit of the answer (see [WithMaxAnswer]), or 0 for no limit.
 func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, maxBytes int) (Result, error) {
 	// If the sort target is not the key, etcd sorts even if no order is given.
 	sorted := r.SortTarget != SortByKey || r.SortOrder == SortDescend

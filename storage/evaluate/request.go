@@ -50,8 +50,8 @@ type request struct {
 	// beforeChanges holds functions that write effects to the log entry, ahead of the request's puts and deletes. A
 	// migration uses them to grant leases before keys are attached.
 	beforeChanges []func(*mvcc.Effects)
-	// afterChanges holds functions that write the effects that follow the request's puts and deletes, such as a
-	// compaction or the revocation of a lease.
+	// afterChanges holds functions that write effects to the log entry, after the request's puts and deletes.
+	// Compactions and lease revocations use them.
 	afterChanges []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool
@@ -76,9 +76,9 @@ func (r *request) forget() {
 // REQUIRES: the request can no longer fail. A failure would leave a gap in the revisions.
 func (r *request) takeRevision(res *Result) {
 	provisionalRev := r.main
-	// NB: if this member has just stopped being the sequencer, Next can return a stale revision. Take the maximum,
-	// because a revision that goes backwards causes a panic. The exact value does not matter then, since replicas will
-	// drop the entry.
+	// NB: never let the revision go backwards, because that causes a panic. Next can return a stale revision if this
+	// member has just stopped being the sequencer. In that case replicas drop the entry, so its exact revision does not
+	// matter.
 	r.main = max(r.s.cfg.Next(), provisionalRev)
 	if r.main != provisionalRev {
 		for i := range r.changes {
@@ -140,7 +140,7 @@ func renumber(kvs []*mvccpb.KeyValue, provisionalRev, finalRev int64) {
 type change struct {
 	main, sub int64
 	key       []byte
-	// name is change.key as a string, for use as a map key.
+	// name is a string copy of the key, for map lookups.
 	name        string
 	v           *version
 	leaseBefore int64
@@ -184,7 +184,7 @@ func (r *request) evaluate(op Op) (res Result, err error) {
 	return res, err
 }
 
-// tombstone returns the request's deletion marker. All keys that the request deletes share this one version.
+// tombstone returns the deletion marker that all of the request's deleted keys share.
 func (r *request) tombstone() *version {
 	if r.deleted == nil {
 		r.deleted = &version{deleted: true}
@@ -212,8 +212,8 @@ func (c yieldingContext) Err() error {
 	return c.Context.Err()
 }
 
-// commit writes the request's effects, and makes its changes visible to later requests. It cannot
-// fail: a panic here ends the process.
+// commit writes the request's effects, and makes its changes visible to later requests. These steps cannot be undone,
+// so a panic here ends the process.
 func (r *request) commit() {
 	s := r.s
 	in := &s.entries[len(s.entries)-1]
@@ -269,7 +269,8 @@ func (r *request) commitLeases(in *entry) {
 	}
 }
 
-// currentRevision returns the revision that an answer reports at this point of the request.
+// currentRevision returns the revision of the request's changes. If the request has changed nothing so far, it returns
+// the revision at which the request started.
 func (r *request) currentRevision() int64 {
 	if r.main != 0 {
 		return r.main

@@ -134,8 +134,8 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		// Scan for the keys only on the request's first attempt. If the context carries key counts, this is a retry of
-		// a request that is already known to delete too many keys.
+		// Scan for the keys only on the request's first attempt. countsOf is non-nil on a retry, when we already know
+		// that there are too many keys.
 		kvs, err := []*mvccpb.KeyValue(nil), errMany
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
@@ -202,14 +202,16 @@ func (r *request) delete(kv *mvccpb.KeyValue, prev bool, res *Result) {
 	}
 }
 
-// checkRange checks a Range as etcd does before it runs a transaction.
+// checkRange checks that a Range in a transaction asks for a readable revision.
 func (r *request) checkRange(g *Range) error {
 	if err := checkRange(g, r.head, r.compacted); err != nil {
 		return err
 	}
 	// A read at an explicit revision sees only applied changes. If changes up to that revision are in flight, return
 	// ErrDrain, so that the request is retried once they are applied.
-	// Checking this stage is enough, because a group's [Evaluator] and the [MultiGroup] take turns.
+	//
+	// All such changes come from this evaluator, because only one evaluator at a time has changes in flight for a
+	// group.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}
@@ -218,7 +220,7 @@ func (r *request) checkRange(g *Range) error {
 
 func checkRange(g *Range, head, compacted int64) error {
 	if compacted == 0 {
-		compacted = -1 // etcd's value before the first compaction
+		compacted = -1 // Use -1 for "never compacted", so that negative revisions behave as in etcd.
 	}
 	switch {
 	case g.Revision == 0:
@@ -249,8 +251,8 @@ func (r *request) readRange(g *Range, res *Result) error {
 	return nil
 }
 
-// deferredFilter holds a range read in a transaction, and its result. The result is filtered by revision (MinMod and so
-// on) later, once the revision of the transaction's own writes is known.
+// deferredFilter holds a transaction's Range and its result. Revision filters such as MinMod are applied to the result
+// later, once the transaction's own revision is known.
 type deferredFilter struct {
 	op  *Range
 	res *Result
@@ -342,7 +344,7 @@ func (r *request) someLeaseKeys(id int64) ([][]byte, error) {
 	case most < 0:
 		return r.leaseKeys(r.scanContext(), id, most)
 	case countsOf(r.ctx) != nil:
-		return nil, errMany // An earlier attempt of this request found too many keys to delete one by one.
+		return nil, errMany // The context has counts only if an earlier attempt found too many keys.
 	default:
 		return r.leaseKeys(&boundedContext{r.scanContext(), maxScanChecks}, id, most)
 	}
@@ -396,7 +398,8 @@ func (r *request) checkpoint(g *LeaseCheckpoint, res *Result) error {
 	return nil
 }
 
-// ErrRecordsChanged means that the table has changed since the writer read it. The writer should read it again.
+// ErrRecordsChanged means that a [Records] request is based on an outdated version of its table. The caller should read
+// the table again.
 var ErrRecordsChanged = errors.New("evaluate: cluster data (such as users or alarms) was modified concurrently")
 
 func (r *request) records(c *Records, res *Result) error {

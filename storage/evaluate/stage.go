@@ -20,7 +20,7 @@ type Reader interface {
 	Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error)
 	// KnownCount returns the cached number of keys in span. With the cache, a paginated list counts its keys only once.
 	KnownCount(span mvcc.Span, rev int64) (int64, bool)
-	// NoteCount records that span has n keys at revision rev, in the cache that KnownCount reads.
+	// NoteCount caches n as the number of keys in span at revision rev.
 	NoteCount(span mvcc.Span, rev, n int64)
 	Compacted() int64
 }
@@ -34,7 +34,7 @@ type State interface {
 	Head(key []byte) (mvcc.Head, bool, error)
 	Latest(key []byte) (*mvccpb.KeyValue, error)
 	ScanLatest(ctx context.Context, span mvcc.Span) (*mvcc.Scanner, error)
-	// AttachedKeys returns up to limit keys of a lease, in order. A limit of 0 means no limit.
+	// AttachedKeys returns the keys of a lease, in order. A non-zero limit caps their number.
 	AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte, error)
 	// StoresOf returns the stores that hold the keys of a span, in key order.
 	StoresOf(span mvcc.Span) []mvcc.Segment
@@ -70,19 +70,19 @@ type stage struct {
 	// recordsVersion returns the version of a table of records, such as the users. The field is nil in a [MultiGroup],
 	// because multi-group requests never change records.
 	recordsVersion func(table string) (int64, error)
-	// steps counts the keys processed since the last call of Config.Meanwhile.
+	// steps counts the keys processed since the evaluation last paused to let raft run.
 	steps int
-	// yieldInterval is the number of keys between two calls of Config.Meanwhile.
+	// yieldInterval is how many keys an evaluation processes before it pauses to let raft run.
 	yieldInterval int
 	// yielding is set while stage.yield runs the caller's hook, Config.Meanwhile.
 	yielding bool
 	scope    scope
-	// limits bounds how much one request may change. It is refreshed from Config.Limits for each new log entry.
+	// limits is the result of Config.Limits. It is refreshed for each new log entry.
 	limits Limits
 
 	overlay overlay
 	w       workingState
-	// newest is the revision of the last evaluated change. Before the first change, it is the current revision.
+	// newest is the revision of the last evaluated change. It is initialized to the store's current revision.
 	newest int64
 	// base is the highest revision that any group had applied when the current batch began. New revisions must be above
 	// it. Only a [MultiGroup] sets this field.
@@ -100,7 +100,7 @@ type stage struct {
 // entry describes the changes that one log entry has added to the [overlay].
 type entry struct {
 	number uint64
-	// first is the entry's lowest revision, or 0.
+	// first is the entry's lowest revision, or 0 if the entry creates no revision.
 	first  int64
 	keys   keyRuns
 	leases []int64
@@ -139,17 +139,17 @@ func (s *stage) begin() {
 	}
 }
 
-// maxReusedChanges is the capacity limit for reusing the buffer stage.changes. A larger buffer is dropped.
+// maxReusedChanges is the capacity above which a slice of changes is dropped instead of reused.
 const maxReusedChanges = 128
 
 // defaultYieldInterval is how many keys an evaluation processes, by default, before it pauses to let raft run.
 // Processing that many keys takes less than a millisecond.
 const defaultYieldInterval = 256
 
-// SetYieldInterval sets how many keys are processed between two calls of Config.Meanwhile.
+// SetYieldInterval sets how many keys an evaluation processes before it pauses to let raft run.
 func (s *stage) SetYieldInterval(n int) { s.yieldInterval = n }
 
-// step is called for each key of a long operation. Once every s.yieldInterval keys, it calls Config.Meanwhile.
+// step is called for each key of a long operation. It periodically pauses the operation to let raft run.
 func (s *stage) step() {
 	if s.steps++; s.steps >= s.yieldInterval {
 		s.steps = 0

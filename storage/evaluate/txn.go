@@ -17,7 +17,7 @@ import (
 //  2. Check every op of the chosen branches, so that nothing can fail halfway.
 //  3. Run the ops in order. Each op sees the changes of the earlier ones.
 
-// branches records which branch a transaction takes.
+// branches is the outcome of a transaction's comparisons.
 type branches struct {
 	succeeded bool
 	// nested has one element for each nested transaction in the chosen branch, in order.

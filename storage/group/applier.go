@@ -37,13 +37,13 @@ type applier struct {
 	stopped chan struct{}
 }
 
-// task is a raft message to apply, or a snapshot to restore.
+// task holds committed entries to apply, or a snapshot to restore.
 type task struct {
 	m        *raftpb.Message
 	snapshot *Incoming
 }
 
-// appliedEntry identifies a log entry that took effect (see [applier.add]).
+// appliedEntry identifies a log entry whose effects were applied to the state.
 type appliedEntry struct{ epoch, number, piece, index uint64 }
 
 func (a *applier) init(g *Group) {
@@ -141,7 +141,7 @@ func (a *applier) doLocked(t task) {
 	}
 }
 
-// do restores a snapshot, or applies the entries of a message. The entries may take several batches.
+// do runs one task: it restores a snapshot or applies committed entries.
 func (a *applier) do(t task) error {
 	if t.snapshot != nil {
 		return a.restore(t.m, t.snapshot)
@@ -203,8 +203,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Answer the requests now that their effects are readable. This order ensures that a client's next read sees
-	// everything that its answer showed.
+	// Answer the requests only after their effects are readable, so that a client can always read its own writes.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {
@@ -236,7 +235,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	return n, nil
 }
 
-// isLong reports whether an entry is so large that it must start a new batch.
+// isLong reports whether data is a very large entry, or the last piece of one. Such an entry must start a new batch.
 func (a *applier) isLong(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }

@@ -49,7 +49,7 @@ func replicasOf(c *raftpb.ConfState) Replicas {
 	return Replicas{sorted(c.GetVoters()), sorted(c.GetLearners())}
 }
 
-// ConfChange is one step of a configuration change.
+// ConfChange is the kind of a change to a group's raft configuration.
 type ConfChange int
 
 // The kinds of configuration change.
@@ -67,8 +67,8 @@ var confChangeTypes = map[ConfChange]raftpb.ConfChangeType{
 	RemoveReplica: raftpb.ConfChangeRemoveNode, UpdateMember: raftpb.ConfChangeUpdateNode,
 }
 
-// ProposeConfChange proposes one change to the configuration oldConf. memberRow describes the member, and is stored
-// only in core.
+// ProposeConfChange proposes one configuration change. oldConf is the expected current configuration. memberRow
+// describes the member, and is stored only in core.
 //
 // The change is silently lost if raft drops it, or if the configuration or the epoch changes first. The caller must
 // check the result (Observer.Configured) and retry.
@@ -156,7 +156,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	// that member's row in the member table as it is.
 	keepRow := forced && cc.GetType() != raftpb.ConfChangeRemoveNode
 	if a.g.cfg.ID == mvcc.CoreGroup && cc.GetNodeId() != 0 && !keepRow {
-		// NB: a removed member keeps its row in the member table, but the row becomes empty.
+		// NB: an empty row marks a member as removed.
 		if cc.GetType() == raftpb.ConfChangeRemoveNode {
 			row = nil
 		}
@@ -209,10 +209,11 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	g.setConf(conf)
 }
 
-// isLastVoter reports whether this replica has been removed from the group, and member id is the only voter left.
+// isLastVoter reports whether this replica has been removed from the group, and the given member is the only voter
+// left.
 //
-// If so, this replica must vote for that member, because no one else can become the leader. The member might be unaware
-// of the removal, and then needs both votes to win (testdata/last-voter.txt).
+// If so, this replica must vote for that member. For example, suppose that A is removed from the group {A, B}. Until B
+// learns of the removal, B needs A's vote to become the leader (testdata/last-voter.txt).
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {

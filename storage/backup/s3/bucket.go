@@ -64,7 +64,7 @@ type Bucket struct {
 // New returns the Bucket that cfg describes. It sends no request.
 func New(cfg Config) (*Bucket, error) {
 	name, prefix, _ := strings.Cut(strings.TrimPrefix(cfg.Location, Scheme), "/")
-	// The URLs may contain a password, so the errors do not quote them.
+	// cfg.Location and cfg.Endpoint may contain a password, so the errors do not quote them.
 	if s3utils.CheckValidBucketName(name) != nil || strings.ContainsAny(name, ":@") || strings.Contains(prefix, "@") {
 		return nil, errors.New("--repository must be s3://bucket or s3://bucket/prefix, without credentials")
 	}
@@ -126,7 +126,7 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 			}
 		}
 	}
-	return context.Cause(ctx) // If the context is canceled, minio-go ends the listing without an error.
+	return context.Cause(ctx) // Report a cancellation here, because minio-go just ends the listing silently.
 }
 
 var errSilent = errors.New("the bucket has stopped responding")
@@ -169,7 +169,7 @@ func isMissing(err error) bool { return minio.ToErrorResponse(err).Code == minio
 func (b *Bucket) Clean(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestLimit)
 	defer cancel()
-	// List only the first page of uploads. Later calls of Clean handle the rest.
+	// List only the first page of uploads, and leave the rest for later calls.
 	page, err := b.client.ListMultipartUploads(ctx, b.name, b.prefix, "", "", "", 1000)
 	if status := minio.ToErrorResponse(err).StatusCode; status == http.StatusForbidden || status == http.StatusNotImplemented || status == http.StatusNotFound {
 		return nil

@@ -23,7 +23,7 @@ import (
 // tolerate this.
 const (
 	locksName = backup.LocksName
-	// lockRefresh is the interval between two writes of a lock.
+	// lockRefresh is how often the holder renews its lock.
 	lockRefresh = 15 * time.Second
 	// lockTrust is how long the holder considers its lock valid after writing it.
 	lockTrust = time.Minute
@@ -40,7 +40,7 @@ type lock struct {
 	done sync.WaitGroup
 
 	mu sync.Mutex // guards the fields below
-	// written is when the last successful write began.
+	// written is the start time of the last successful upload of the lock object.
 	written time.Time
 	lost    bool
 }
@@ -86,7 +86,7 @@ func (b *Bucket) Lock(ctx context.Context, use backup.LockPurpose) (backup.Lock,
 
 func (l *lock) write(ctx context.Context) error {
 	began := l.b.clock.Now()
-	// Do not rewrite an expired lock. It would look valid to other processes, and block them needlessly.
+	// Do not renew an expired lock, because that would block other processes needlessly.
 	if err := l.Err(); err != nil {
 		return err
 	}
@@ -129,10 +129,8 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// Another process's lock has expired if its timestamp is more than lockLife away from the current time. A
-		// timestamp in the future counts too, because the bucket's clock may have been set back.
-		//
-		// But a lock that was written since firstListing has a live holder, so it is always treated as valid.
+		// Another process's lock has expired if it is unchanged between our two listings and is older than lockLife.
+		// Use the absolute age, because the bucket's clock may have been set back.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

@@ -52,7 +52,7 @@ func grow[T any](list []T, n int) []T {
 	return list
 }
 
-// decoder reads an encoding. After the first error it returns zero values.
+// decoder reads the fields of an encoded request or result. After the first error it returns zero values.
 type decoder struct {
 	b   []byte
 	err error

@@ -19,10 +19,11 @@
 //	  lease revoke  id
 //	  checkpoint    list of (id, seconds)
 //	  records       table, version, list of (flags (set), key, value)
-//	  mirror        after, list of (lease, ttl), list of revisions,
+//	  mirror        preceding revision, list of (lease, ttl), list of change groups,
 //	                list of revoked leases, compacted revision
-//	    revision    revision, list of (flags (deleted), sub, key and,
-//	                unless deleted, value, create, version, lease)
+//	change group    revision, list of changes
+//	change          flags (deleted), sub revision, key, [value, create revision, version, lease]
+//	                (a deletion ends after the key)
 //	compare         target and result: a byte each, key, end, number, value
 //	result          flags (more, succeeded, which optional fields follow),
 //	                revision, [kvs], [count], [previous kvs], [deleted],

@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// version is the first byte of every encoding.
+// version is the format version. It is the first byte of every encoded request or result.
 const version = 1
 
 // The kinds of ops. They are part of the protocol, and should not be changed.
@@ -50,7 +50,8 @@ const (
 	deleteFlags  = 1<<iota - 1
 )
 
-// Flags of each write in an evaluate.Records request. The flag recordSet means that the write's value is not nil.
+// Flags of a write to a table of records. With recordSet, the write sets the row. Without it, the write deletes the
+// row.
 const (
 	recordSet   = 1 << iota
 	recordFlags = 1<<iota - 1
@@ -276,7 +277,8 @@ func (d *decoder) txn(depth int) *evaluate.Txn {
 	return op
 }
 
-// branch decodes a branch of a transaction, which may contain only ranges, puts, deletes and transactions.
+// branch decodes a transaction's success or failure branch. It accepts only ranges, puts, deletes and nested
+// transactions.
 func (d *decoder) branch(depth int) []evaluate.Op {
 	var ops []evaluate.Op
 	n := d.count(minBranchOp)
