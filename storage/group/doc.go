@@ -18,8 +18,8 @@
 // in progress. It also applies small batches itself. Under light load, this is faster than handing
 // over to another goroutine.
 //
-// If the sequencer leads the group, it writes one entry at a time. Requests that arrive during a sync go into the next
-// entry. So batches grow with the load, and an idle member answers after one sync.
+// If the sequencer leads the group, it waits for each entry to be synced before it builds the next. Requests that
+// arrive meanwhile share the next entry. So batches grow with the load, and an idle member answers after one sync.
 //
 // If another member leads the group, the sequencer forwards its entries to that member. Up to four entries may be in
 // flight.
@@ -49,7 +49,7 @@
 // # Invariants
 //
 // An epoch is one member's time as the sequencer. The first entry of an epoch in each group is called the fence
-// (docs/protocol.md, 3).
+// (docs/protocol.md, section 3).
 //
 //  1. An entry's effects are applied to the state that they were evaluated against. Only the sequencer
 //     evaluates requests, and only after it has applied its fence in this group. It numbers its entries
@@ -60,7 +60,7 @@
 //  3. Entries are applied only when they are stable in this replica's log. The log is truncated
 //     only up to the last entry that is durable in the state.
 //
-// If there are other voters, the loop never waits for a disk write. The log writer and the applier do.
+// If there are other voters, the loop leaves all disk writes to the log writer and the applier.
 //
 // All methods of a Group may be called concurrently, but Start must be called once, and before
 // Stop. The methods of a Log and a LogWriter may be called concurrently too, except for those that

@@ -12,6 +12,7 @@ import (
 // An entry's data begins with two bytes: entryFormat and the entry's kind. The table shows the fields that follow for
 // each kind. Integers are varints. This layout is part of the log's format, and should not be changed:
 //
+//	kind        fields
 //	fence       epoch
 //	effects     epoch | number | effects
 //	decision    epoch | number | length of effects | effects | effects on the other groups
@@ -19,8 +20,7 @@ import (
 //	piece       epoch | number | count of earlier pieces | compressed chunk
 //	end         epoch | number | count of earlier pieces | last compressed chunk
 //
-// "number" is the entry's sequence number within its group and epoch (docs/protocol.md, 1). "effects" is an encoded
-// mvcc.Effects.
+// "number" is the entry's sequence number within its group and epoch. The field "effects" is an encoded mvcc.Effects.
 //
 // A compressed entry is the byte compressedFormat, followed by the whole entry compressed with S2. Kubernetes objects
 // shrink to about half their size. A very large entry is instead split into chunks, which are compressed separately
@@ -122,8 +122,8 @@ func looksRandom(data []byte) bool {
 	return sum < expected+expected/4
 }
 
-// decompress decodes S2 data. There is deliberately no size limit: a member that rejected a committed entry would fail
-// again at every restart.
+// decompress decodes S2 data. It must accept valid data of any size, because a member that rejected a committed entry
+// would fail at every restart.
 func decompress(data []byte) ([]byte, error) {
 	n, err := s2.DecodedLen(data)
 	if err == nil && n/maxExpansion > len(data) {

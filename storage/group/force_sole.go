@@ -17,7 +17,7 @@ import (
 // ErrNoReplica means that a member has no replica of a group.
 var ErrNoReplica = errors.New("group: this member has no replica of the group")
 
-// forcedGuard is a [confGuard] that always passes. [Log.MakeSole] uses it.
+// forcedGuard marks a configuration change as forced, so the change is applied without the usual precondition.
 var forcedGuard = confGuard{epoch: ^uint64(0)}
 
 // OtherReplicas returns all members that might have a replica of the group, except the given member. It takes unapplied

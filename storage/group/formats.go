@@ -21,10 +21,9 @@ const (
 	// FirstFormats is the initial level. It includes entry formats 1 and 2 (entry.go), and all entry kinds up to
 	// KindCompletion.
 	FirstFormats Formats = 1
-	// TokenKeyFormats gives each member its own key for signing tokens. Members announce their keys to each other and
-	// do not store them (storage/auth, token.go).
+	// TokenKeyFormats gives each member its own key for signing auth tokens (storage/auth/token.go).
 	TokenKeyFormats Formats = 2
-	// PieceFormats adds KindPiece, KindEnd, and the rows that store pieces (storage/mvcc, staged.go).
+	// PieceFormats allows a very large entry to be split into several raft entries (pieces.go).
 	PieceFormats Formats = 3
 	// TimeFormats adds the times of revisions to entries and to the state (storage/mvcc, times.go).
 	TimeFormats Formats = 4

@@ -127,9 +127,9 @@ type Config struct {
 	ApplySeconds prometheus.Observer
 	// Traced is set if the contexts of requests may carry a tracing.Request.
 	Traced bool
-	// Formats returns the current format level. If it is nil, the level is NewestFormats.
+	// Formats, if set, returns the current format level. The default level is NewestFormats.
 	Formats func() Formats
-	// Behind, if set, reports whether this member lags in other groups. A lagging member lets others campaign first.
+	// Behind, if set, reports whether this member lags in another group. If so, this replica delays campaigning.
 	Behind func() bool
 	// Fatal is called on an unrecoverable error.
 	Fatal func(error)
@@ -183,7 +183,7 @@ type Group struct {
 	queue   []*Proposal
 	// cutting holds the requests of the entry that Group.cut is splitting, so that failAll can find them.
 	cutting []*Proposal
-	// lenAfterScan is the length of queue after dropAbandoned last scanned it. Each tick resets it.
+	// lenAfterScan is the queue's length after the last scan for cancelled requests. Each tick sets this field to 0.
 	lenAfterScan int
 	// unconfirmed holds the requests that changed nothing and are waiting for Core.ConfirmLeadership. If the loop ends
 	// first, Group.failAll fails them.
@@ -270,7 +270,7 @@ func Open(cfg Config) (*Group, error) {
 		MaxInflightBytes:         maxInflightBytes,
 		CheckQuorum:              true,
 		PreVote:                  true,
-		// Without this option, a leader that has been removed from the voters would keep confirming that it leads.
+		// A removed leader must step down, or it could serve stale reads.
 		StepDownOnRemoval: true,
 		Logger:            raftLogger{cfg.Logger},
 	})
@@ -384,10 +384,9 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Allow a new scan of the queue for cancelled requests. Between ticks, the queue is scanned only when its length
-	// has doubled, which never happens once it is nearly full.
+	// Reset the throttle of dropAbandoned, so that cancelled requests are soon removed from the queue.
 	//
-	// NB: do not run the scan here, because tick can be called in the middle of an iteration over the queue.
+	// NB: do not call dropAbandoned here, because tick can run during an iteration over the queue.
 	g.lenAfterScan = 0
 	if g.seq.epoch == 0 {
 		return
@@ -402,8 +401,7 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Handle box.applied before box.calls. A call can rely on the loop knowing which entries were applied before the
-	// call was queued.
+	// Note the applied entries first, because the calls below rely on that information being up to date.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}
@@ -445,9 +443,9 @@ func (g *Group) step(m *raftpb.Message) {
 		// Refuse to lead core: the sequencer needs an up-to-date replica of every group.
 		return
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
-		// This replica has been removed, and the only remaining voter asks for its vote. Make raft grant the vote by
-		// pretending that the candidate's log is newer. This is safe: with two voters, every commit needed both, so the
-		// candidate has all committed entries.
+		// The group had two voters: the candidate and us. We have been removed, but the candidate may be unaware of
+		// that and need our vote. Pretend that its log is newer, so that raft grants the vote. This is safe, because
+		// every commit needed both voters, so the candidate has all committed entries.
 		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {
@@ -550,9 +548,8 @@ func (g *Group) apply(m *raftpb.Message) {
 
 // log passes m to the log writer. If only the commit index has changed, the write is deferred to save a sync.
 func (g *Group) log(m *raftpb.Message) {
-	// If m has no entries and no new term or vote, keep its commit index in memory until the next append. A crash can
-	// lose that index, but the index stored with the previous append is recent enough for safe elections
-	// (docs/protocol.md, 8).
+	// If m changes only the commit index, keep the index in memory until the next append. Losing it in a crash is safe
+	// (docs/protocol.md, section 8).
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
 			g.unwritten = hardStateOf(m)
@@ -573,7 +570,7 @@ func (g *Group) log(m *raftpb.Message) {
 	// group has no other work to do until the write is done.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
-		// Count the write as in progress. If it succeeds, its callback (g.written) decrements the count.
+		// Increment the count first, because writeNow calls g.written, which decrements it.
 		g.writing++
 		if g.cfg.Writer.writeNow(appendRequest{log: g.cfg.Log, msg: m, done: g.written}) {
 			return
@@ -649,7 +646,8 @@ func (g *Group) noteApplied(a appliedNote) {
 		}
 		g.cfg.Observer.Fenced(a.fence, a.completed)
 	}
-	// Once an entry of the current term is applied, all entries of earlier terms are applied too.
+	// Announce our leadership once an entry of our own term is applied. By then, we have applied everything that
+	// earlier leaders committed.
 	if term := g.rn.BasicStatus().GetTerm(); g.role == raft.StateLeader && g.ledTerm != term && a.term == term {
 		g.setLeads(term)
 	}

@@ -33,9 +33,9 @@ type appliedNote struct {
 	// response is the message that tells raft that its committed entries have been applied. If the entries took several
 	// batches, it is set only for the last batch.
 	response *raftpb.Message
-	// epoch is the epoch of the batch's entries that this member proposed, if there are any.
+	// epoch is the epoch in which this member proposed the entries, or 0 if it proposed none of them.
 	epoch uint64
-	// own is the number of entries in the batch that this member proposed and was waiting for.
+	// own counts how many of the applied entries were in flight on this member.
 	own int
 	// evaluated is the number of entries in the batch that the group's evaluator built on this member. An entry that
 	// was split into pieces is counted once, with its last piece.
@@ -45,7 +45,7 @@ type appliedNote struct {
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0.
 	fence uint64
-	// completed identifies the last multi-group change that the group applied before the batch's last fence.
+	// completed is the ID of the group's latest multi-group change, as of the fence above.
 	completed uint64
 	// term is the raft term of the last entry in the applied batch.
 	term uint64
@@ -59,7 +59,7 @@ type appliedCall struct {
 // inbox passes inputs from other goroutines to the loop.
 type inbox struct {
 	wake chan struct{}
-	// queued counts the requests that await evaluation, including those that the loop has taken.
+	// queued counts the requests that await evaluation, either in the inbox or in Group.queue.
 	queued atomic.Int64
 	// reading counts the reads that await confirmation of leadership, including those that the loop has taken.
 	reading atomic.Int64
@@ -67,7 +67,8 @@ type inbox struct {
 	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held
 	box    inputs
 	closed bool
-	// awaitsAppend is set while the loop waits for a log append. New requests need not wake it then.
+	// awaitsAppend is set while the loop waits for a log append. New requests do not wake the loop during that time,
+	// because their evaluation must wait for the append anyway.
 	awaitsAppend bool
 }
 
@@ -121,8 +122,8 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// Wake the loop at once if it now has work to do: begin an epoch, run a callback, or propose the next piece of a
-	// split entry. The three conditions test for these cases, in that order.
+	// Wake the loop at once if it may have work to do. It can begin an epoch after a fence, run callbacks, or propose
+	// the next piece of a split entry. (Intermediate pieces count in a.own, but not in a.evaluated.)
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }

@@ -2,7 +2,7 @@ package group
 
 import "sync"
 
-// inflightQueue holds this member's entries in flight in the current epoch, and the requests that wait for them.
+// inflightQueue holds the entries that the sequencer has built but not yet applied, along with their requests.
 type inflightQueue struct {
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	entries []inflightEntry

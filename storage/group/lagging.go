@@ -9,11 +9,11 @@ import (
 // catches up.
 const MaxLeadLag = 1000
 
-// yieldTimeouts is how many election timeouts a lagging member waits before it campaigns. It cannot wait forever,
-// because it may be the only one that can win.
+// yieldTimeouts is how many election timeouts a member waits before it campaigns, if it lags in another group. The wait
+// is limited, because in this group it may be the only member whose log is recent enough to win.
 const yieldTimeouts = 5
 
-// isNearlyCaughtUp reports whether a replica has nearly caught up with this leader's log, and so could take over soon.
+// isNearlyCaughtUp reports whether the given follower lags little enough to take over the leadership from us.
 func (g *Group) isNearlyCaughtUp(id uint64) bool {
 	pr, ok := g.rn.Status().Progress[id]
 	if !ok || pr.State == tracker.StateSnapshot {
@@ -36,8 +36,7 @@ func (g *Group) yieldsElection() bool {
 }
 
 // maybeCampaignInstead starts an election if this replica has just refused to vote for a candidate with an outdated
-// log. That candidate may well lose, so campaigning now saves waiting for an election timeout. Such candidates arise
-// when an election skips the pre-vote.
+// log. That candidate may well lose, so campaigning now saves waiting for an election timeout.
 func (g *Group) maybeCampaignInstead(term uint64) {
 	s := g.rn.BasicStatus()
 	if s.RaftState != raft.StateFollower || s.GetTerm() != term || s.Lead != raft.None || s.GetVote() != raft.None {

@@ -17,10 +17,10 @@ import (
 // entries stay cached even beyond the limit.
 const tailBytes = 4 << 20
 
-// sizeStep is how often a Log samples its total size (see Log.sizes): about once per this many appended bytes.
+// sizeStep is the approximate number of bytes appended between two samples of a log's size (see Log.sizes).
 const sizeStep = 1 << 20
 
-// Logs stores the logs of a member's groups on disk. raftlog.Files and RowLogs implement it. Its
+// Logs is the disk storage for all raft logs of a member. It is implemented by [raftlog.Files] and [RowLogs]. Its
 // methods may be called concurrently.
 type Logs interface {
 	// Load calls fn for each entry of a group's log, in order. It also reports whether the log was ever written.
@@ -34,8 +34,8 @@ type Logs interface {
 	PinnedBytes(g mvcc.GroupID, index uint64) int64
 }
 
-// Log is one group's raft log on this member. It implements raft.Storage on top of Logs, and caches the newest entries.
-// Its methods may be called concurrently.
+// Log is one group's raft log on this member. It implements raft.Storage, and caches the newest entries. Its methods
+// may be called concurrently.
 type Log struct {
 	logs  Logs
 	group mvcc.GroupID
@@ -90,13 +90,13 @@ type Log struct {
 // termRun is a run of entries with the same term, starting at index.
 type termRun struct{ index, term uint64 }
 
-// sizeMark records the value that Log.bytes had at a given log index.
+// sizeMark records the total bytes appended to a log up to an index.
 type sizeMark struct {
 	index uint64
 	bytes int64
 }
 
-// OpenLog opens the log of a group. A log that was never written is empty and not Bootstrapped.
+// OpenLog opens the log of a group. If nothing was ever written, it returns an empty log.
 func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 	l := &Log{logs: logs, group: group, hard: &raftpb.HardState{}, conf: &raftpb.ConfState{}}
 	var entries []raftlog.Position
@@ -186,8 +186,11 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted corrects a stored commit index, which can be too low if an older release wrote it. It returns the
-// index of the last configuration change that is provably committed, or the given index if that is higher.
+// knownCommitted advances a commit index to the last configuration change that is provably committed. It never lowers
+// the index.
+//
+// Older releases could store a commit index that was too low. Starting from such an index, raft could hold an election
+// with an outdated list of voters.
 //
 // REQUIRES: the entry at index is committed.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
@@ -430,11 +433,10 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	return out, nil
 }
 
-// tailEntries reads the entries in [lo, hi) from the cache. It passes each entry to shouldStop, until a call returns
-// true.
+// tailEntries passes the entries in [lo, hi) from the cache to the callback, until the callback returns true.
 //
-// It returns the first index in the range that is cached, or hi if there is none. If that index is above lo,
-// tailEntries reads nothing, and the caller must first read the earlier entries from disk.
+// It returns lo if the whole range is cached. Otherwise it reads nothing and returns a higher index. The caller must
+// first read the entries below that index from disk.
 func (l *Log) tailEntries(lo, hi uint64, shouldStop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -19,8 +19,7 @@ import (
 // Step 2 loses no committed data. Raft restores a snapshot only if the log ends before the snapshot or conflicts with
 // it. So each dropped entry is either part of the snapshot, or was never committed.
 //
-// After a crash between the steps, finishRestore carries out step 2. It recognizes such a crash because the state's
-// applied index equals the saved index of the snapshot.
+// After a crash between the steps, finishRestore carries out step 2.
 
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
 // does nothing if the log is already bootstrapped.
@@ -92,7 +91,7 @@ func (l *Log) restartLocked(index, term uint64) {
 	l.terms = []termRun{{index, term}}
 	l.tail, l.tailSize = nil, 0
 	l.sizes = []sizeMark{{index, l.bytes}}
-	// Raft will not ask for entries from before the snapshot.
+	// The entries up to index are part of the snapshot, so count them as applied.
 	l.applied, l.raftApplied = max(l.applied, index), max(l.raftApplied, index)
 	l.restarting = false
 }

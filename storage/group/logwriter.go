@@ -39,7 +39,7 @@ type LogWriter struct {
 type appendRequest struct {
 	log *Log
 	msg *raftpb.Message
-	// done is called when the message's writes are durable.
+	// done is called once the entries and the hard state in msg are durable.
 	done func(*raftpb.Message)
 }
 
@@ -75,7 +75,7 @@ func (w *LogWriter) signal() {
 	}
 }
 
-// submit queues r. Requests for the same log are written, and their callbacks run, in order.
+// submit queues r. Requests for the same log are written in order, and their callbacks run in that order.
 func (w *LogWriter) submit(r appendRequest) {
 	w.mu.Lock()
 	w.queue = append(w.queue, r)

@@ -15,7 +15,7 @@ type counts struct {
 	// lost counts the requests that were in flight when this member's epoch as sequencer ended. Their outcome is
 	// unknown.
 	lost atomic.Int64
-	// refused counts the entries that raft dropped.
+	// refused counts the proposals that raft rejected.
 	refused atomic.Int64
 	// abandoned counts the requests whose callers stopped waiting.
 	abandoned             atomic.Int64
@@ -155,7 +155,7 @@ func (c *Collector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-// size returns the first index, the number of stored entries, and the size of the entries in memory.
+// size returns the log's first index, its number of entries, and the size of its cache in bytes.
 func (l *Log) size() (first, entries uint64, tailBytes int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

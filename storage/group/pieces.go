@@ -82,7 +82,8 @@ func (c *compressor) encodePiece(kind Kind, epoch, number, before uint64, bytes 
 	return e.encode()
 }
 
-// joinPieces reassembles an entry from its pieces. Like [decompress], it deliberately has no size limit.
+// joinPieces reassembles an entry from its pieces. It must accept a valid entry of any size, because the entry is
+// already committed.
 func joinPieces(pieces [][]byte) (entry, error) {
 	length := 0
 	for _, p := range pieces {

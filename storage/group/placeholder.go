@@ -22,10 +22,10 @@ const (
 // proposeToRaft proposes an entry.
 func (g *Group) proposeToRaft(data []byte) error {
 	// Raft copies each proposal. To avoid copying a large entry, propose a short placeholder, and swap the data back in
-	// before the entry is logged or sent.
+	// before the entry is logged or sent. Only a leader can do this, because a follower would forward the placeholder.
 	//
-	// Only a leader can do this, because a follower would forward the bare placeholder. Also, the data to swap in must
-	// fit in maxMessageBytes, because raft may put all the placeholders into one message.
+	// Raft may pack several placeholders into one message. Limit the total size of their data, so that the message does
+	// not become too large after the swap.
 	if len(data) < g.placeholderFrom || len(g.realData) > 0 && g.realDataSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
@@ -52,8 +52,7 @@ func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 		return
 	}
 	g.resolvePlaceholdersIn(rd.Entries)
-	// Check the outgoing messages as well. They can hold an entry that is missing from rd.Entries, if a new leader has
-	// just overwritten that entry.
+	// Check the outgoing messages as well, because after a leader change they can hold entries that rd.Entries lacks.
 	for _, m := range rd.Messages {
 		if m.GetType() == raftpb.MsgApp {
 			g.resolvePlaceholdersIn(m.GetEntries())

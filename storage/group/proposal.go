@@ -68,7 +68,7 @@ func (p *Proposal) Context() context.Context { return p.ctx }
 // Size returns the approximate size of the request.
 func (p *Proposal) Size() int { return p.size }
 
-// Outcome returns the request's result and error, with the same meaning as in [Group.Do].
+// Outcome returns the request's result and error.
 //
 // REQUIRES: p has been passed to Listener.Finished.
 func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
@@ -92,7 +92,7 @@ func (p *Proposal) fail(err error) {
 }
 
 // Do evaluates, logs and applies a request, and returns its answer. If evaluation fails, the request has no effect. If
-// ctx ends, its outcome is unknown.
+// ctx ends first, the request's outcome is unknown.
 func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	p := &Proposal{Executor: g}
 	p.Set(ctx, op, nil)

@@ -9,19 +9,19 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// seqState holds the state that the loop needs while this member is the sequencer (docs/protocol.md, 3).
+// seqState holds the state that a group needs while this member is the sequencer (docs/protocol.md, section 3).
 type seqState struct {
 	// epoch is 0 while this member is not the sequencer.
 	epoch uint64
 	// fenced is set once the group has applied the fence, the log entry that starts the epoch.
 	fenced bool
-	// begun is set by [Group.Begin]. Only then may the group evaluate requests in this epoch.
+	// begun is set once [Group.Begin] has allowed the group to evaluate requests in this epoch.
 	begun bool
 	// number identifies the last proposed entry. The sequencer numbers a group's entries consecutively within an epoch.
 	number uint64
 	// hold is the callback that was passed to [Group.Hold]. The loop calls it once no log entries are in flight.
 	hold func()
-	// held is set while [Group.Hold] has paused evaluation.
+	// held is set while evaluation is paused by [Group.Hold].
 	held bool
 	// queueFirst is set if the group's own queued requests get a turn before the group pauses for the next multi-group
 	// request. This keeps multi-group requests from starving them.
@@ -132,8 +132,8 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex makes a quorum write the commit index to disk. After a crash, those members will thus know that the
-// entries applied so far are committed. The loop calls onApplied when this is done, unless the epoch ends first.
+// SpreadCommitIndex makes a majority of the voters write the current commit index to disk, so that the index survives a
+// crash. The group's loop then calls onApplied, unless the epoch has ended.
 //
 // SpreadCommitIndex does nothing if [Group.Begin] has not been called in this epoch.
 func (g *Group) SpreadCommitIndex(onApplied func()) {
@@ -146,8 +146,8 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		// Members write the commit index to disk when they append an entry. Propose an empty entry to force that write.
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Try again if the term has changed. A new leader's commit index can be too low until it commits an entry
-			// of its own term.
+			// Try again if the term has changed, because a new leader may have sent an outdated commit index along with
+			// the entry.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -227,7 +227,7 @@ const (
 	maxFlightBytes = 64 << 20
 )
 
-// canEvaluate reports whether another entry may be evaluated now.
+// canEvaluate reports whether the group may evaluate another batch of requests now.
 func (g *Group) canEvaluate() bool {
 	n, bytes := g.applier.flight.size()
 	if n >= maxFlight || bytes >= maxFlightBytes || g.applier.flight.hasUnproposed() {
@@ -280,8 +280,7 @@ func (g *Group) evaluate() {
 	}
 }
 
-// largeRequest is a size in bytes. For a single request of this size or more, the log entry's buffer is not
-// preallocated, because zeroing it would waste time.
+// largeRequest is the request size, in bytes, at which preallocating a buffer for the request stops paying off.
 const largeRequest = 32 << 10
 
 // evaluateEntry evaluates queued requests into one entry and proposes it.
@@ -377,8 +376,9 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	epoch := g.seq.epoch
 	u := &unconfirmed{ps}
 	g.unconfirmed[u] = struct{}{}
-	// Confirm that this member is still the sequencer. If another member has taken over and accepted writes, the
-	// answers could be stale. A commit of our entries in flight is no proof, because they can commit after a takeover.
+	// Confirm that this member is still the sequencer, because otherwise the answers could be stale.
+	//
+	// NB: do not replace this check by waiting for our entries to commit. They can commit under a new sequencer.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)
@@ -412,8 +412,8 @@ func (g *Group) answerApplied(ps []*Proposal) {
 	Finish(ps...)
 }
 
-// resumeIfDrained does nothing while entries are in flight. Once all are applied, it resumes the work that was waiting
-// for them: a paused evaluation, or the callback of [Group.Hold].
+// resumeIfDrained checks whether all entries in flight have been applied. If so, it resumes the work that was waiting
+// for them.
 func (g *Group) resumeIfDrained() {
 	if n, _ := g.applier.flight.size(); n > 0 || g.eval.InFlight() > 0 {
 		return

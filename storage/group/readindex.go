@@ -44,7 +44,7 @@ func (q *readQueue) serve(g *Group) {
 		q.fail(g, ErrNotSequencer)
 		return
 	}
-	// A repeated request keeps its number, so that a late answer to the first attempt still counts.
+	// Take a new number only for a new request. A retry reuses the number, so that a late answer is accepted.
 	if len(q.asked) == 0 {
 		q.number++
 		q.asked, q.waiting = q.waiting, nil

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/raftlog"
 )
 
-// The rows of a group's log. A key consists of the group (2 bytes), the table (1 byte) and, for an entry, its index (8
-// bytes). This layout is part of the file format, and should not be changed.
+// A group's log is stored in three tables. A key consists of the group (2 bytes), the table (1 byte) and, for an entry,
+// its index (8 bytes). This layout is part of the file format, and should not be changed.
 //
 //	'e' index   term and type as varints, then the entry's data
 //	'h'         raft's HardState, as protobuf
@@ -24,8 +24,8 @@ const (
 	tableTruncated = 't'
 )
 
-// RowLogs stores raft logs as rows in Pebble. Older data directories use it until every member supports log files
-// ([LogFileFormats]).
+// RowLogs stores raft logs in their old format, as rows in Pebble. An upgraded cluster uses this format until all
+// members support [LogFileFormats].
 type RowLogs struct{ db *engine.DB }
 
 // NewRowLogs returns the logs stored in db.

@@ -76,7 +76,8 @@ func (g *Group) restore(m *raftpb.Message) {
 			g.incoming = append(g.incoming[:i], g.incoming[i+1:]...)
 			g.setConf(m.GetSnapshot().GetMetadata().GetConfState())
 			if g.restoring++; g.restoring > 1 {
-				// Queue the message, so that it stays in order with the other log writes.
+				// An earlier snapshot is being restored. This snapshot will also reset the log, so it must queue behind
+				// the log writes that are already waiting.
 				g.deferredAppends = append(g.deferredAppends, m)
 			}
 			g.counts.restoring.Add(1)
@@ -220,8 +221,8 @@ func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 		// This makes the raft leader send the member only one message at a time.
 		g.rn.ReportUnreachable(member)
 		if g.rn.BasicStatus().LeadTransferee == member {
-			// Abort the leadership transfer, because raft drops proposals during a transfer. A leader aborts a transfer
-			// by transferring leadership to itself.
+			// We were transferring leadership to the member that is down. Raft drops proposals meanwhile, so cancel the
+			// transfer by naming ourselves as the target.
 			g.rn.TransferLeader(g.cfg.Replica)
 		}
 		if s := g.rn.BasicStatus(); s.Lead != member && s.Lead != raft.None {
@@ -250,7 +251,8 @@ type Progress struct {
 	Active bool
 }
 
-// Progress calls fn on the loop with each replica's progress. The map is empty unless this replica is the leader.
+// Progress passes fn a map of all replicas' progress. The map is empty unless this replica is the leader. The call to
+// fn runs on the group's loop.
 func (g *Group) Progress(fn func(map[uint64]Progress)) error {
 	return g.inbox.call(func() {
 		out := map[uint64]Progress{}

@@ -74,7 +74,7 @@ func readIntervals(db *engine.DB) (intervals, error) {
 	return all, err
 }
 
-// cover merges newInterval into the sorted intervals of group g. It returns the result and writes the changes to batch.
+// cover merges newInterval into the sorted intervals of group g. It returns the merged list, and stores it using batch.
 func cover(batch *engine.Batch, g mvcc.GroupID, existing []Interval, newInterval Interval) ([]Interval, error) {
 	var out []Interval
 	add := true

@@ -28,14 +28,13 @@ func cutTarget(maxBytes int64) int64 { return maxBytes - maxBytes/4 }
 // cut is a plan to free space by deleting the oldest versions from one ten-minute period of the history.
 type cut struct {
 	slot slot
-	// class selects the keys to delete from. It is the index of a set of keys that share retention limits, or -1 for
-	// all keys.
+	// class restricts the cut to the keys of one [class], given as an index into classes.all. It is -1 for all keys.
 	class int
 	// keep is the target size: the cut shrinks the selected data to roughly this many bytes on disk.
 	keep int64
 }
 
-// bounds returns the ranges of Pebble keys that c applies to.
+// bounds returns the ranges of Pebble keys from which c will delete old versions.
 func (c *cut) bounds(st *Store) (all []engine.Range) {
 	for at, p := range st.classes.ranges {
 		if c.class >= 0 && p.class != c.class {
@@ -76,7 +75,7 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	// The deletion needs free disk space, because it rewrites the remaining versions before it frees anything.
+	// Check for free disk space first, because Pebble must rewrite the sstables to remove the deleted versions.
 	if !st.hasSpace(uint64(disk)) {
 		return false, nil
 	}
@@ -107,10 +106,9 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that the history before revTime is incomplete, because the versions replaced up to revision rev are
-// about to be deleted. It must be called before the deletion starts.
+// noteCut records that the history is incomplete before revTime. It must be called before c deletes any versions.
 //
-// REQUIRES: revision rev was written at or before revTime.
+// REQUIRES: c deletes nothing newer than revision rev, and rev was written at or before revTime.
 func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
 		st.writeMu.Lock()
@@ -161,7 +159,7 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64)
 	return errors.Join(err, deleteAll())
 }
 
-// replacedRow is a stored version and the revision that replaced it.
+// replacedRow describes an old version of a key in the history.
 type replacedRow struct {
 	key  []byte // the engine key
 	size int64
@@ -202,8 +200,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// Do not move this call into the st.do callback above, which can be left running in the background after a
-		// failure. findReplacing reads the member's state, and the state may be closed once this function returns.
+		// NB: keep this call outside st.do, because it reads the member's state. After a failure, st.do can leave its
+		// callback running, so the call could read the state after it has been closed.
 		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -223,7 +221,9 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 }
 
 // rows reads up to rowsPerRead versions from [lower, upper). If more remain, it also returns the key at which to
-// continue. The caller must then call findReplacing to fill in each row's replacedBy field.
+// continue.
+//
+// The caller must complete the returned rows with findReplacing.
 func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -270,8 +270,8 @@ func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 			// A key's versions are sorted newest first, so the previous row replaced this one.
 			row.replacedBy = prev.rev.Main
 		default:
-			// This is the key's newest row here, so look in the member's state for the version that replaced it. The
-			// lookup may find a later version than the direct successor. That is harmless: the row is just kept longer.
+			// The scanned rows hold no newer version of this key, so look for one in the member's state. The resulting
+			// replacedBy can be too high, which only delays the row's deletion.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		prev, before = row, key
@@ -299,8 +299,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// Check the timestamps of the revisions shortly before rev as well. If the clock was set back, an earlier
-		// revision can have a later timestamp.
+		// Start the search for the latest timestamp a little before rev. If the clock was set back, an earlier revision
+		// can have a later timestamp.
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
@@ -340,7 +340,7 @@ const maxBuckets = 1 << 14
 func (s *sizes) add(rev, size int64) {
 	s.total += size
 	if rev == math.MaxInt64 {
-		return // The revision that replaced this version is unknown, so leave the version out of the histogram.
+		return // The revision is unknown, so count the size only in the total.
 	}
 	s.maxRev = max(s.maxRev, rev)
 	if s.of[rev>>s.shift] += size; len(s.of) <= maxBuckets {
@@ -354,8 +354,8 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// cutRevision returns the revision up to which old versions must be deleted to free at least the given fraction of
-// s.total. It returns 0 if that much cannot be freed, or only by deleting everything.
+// cutRevision returns the revision up to which old versions must be deleted to free the given fraction of s.total. It
+// returns 0 if there is no such revision, or if all versions would be deleted.
 func (s *sizes) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

@@ -34,7 +34,7 @@
 //
 // A class is a set of keys with the same age and size limits.
 //
-// In the table, (n) is a length in bytes, and @a.b is the engine's key suffix, which holds two numbers. The layout is
+// In the table, lengths in bytes are in parentheses, and @ introduces a key suffix of two numbers. The layout is
 // part of the file format, and should not be changed.
 //
 //	key                                     value
@@ -51,11 +51,11 @@
 //
 //  1. A version is durable in the history before a scrub deletes it, unless the history is off for its key. If the
 //     copy fails, the loss shows as a gap in the revision intervals that [Store.Covered] returns.
-//  2. Apart from such gaps, nothing is missing from the time that [Store.Since] returns onwards. Every version that
-//     was current then or later is in the history or in the state.
+//  2. Apart from such gaps, the history is complete after its start time (see [Store.Since]). Every version that
+//     was current at that time or later is in the history or in the state.
 //  3. If scrubs pass the same version to the history twice, it may be stored in two slots. A read may thus return
 //     it twice.
-//  4. Only scrubs wait for the history, and only while the history writes or trims.
+//  4. Writing or trimming the history can delay a scrub, but never an etcd request.
 //
 // A Store may be used concurrently. Each group has its own [mvcc.Keeper], which only that group's scrubs may use.
 package history

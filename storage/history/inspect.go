@@ -38,7 +38,7 @@ type Verified struct {
 	Oldest time.Time
 }
 
-// Verify reads all rows, and calls report for each violation of the layout. It returns an error if a read fails.
+// Verify reads all rows, and reports any damage to the callback. It returns an error if a read fails.
 func (st *Store) Verify(ctx context.Context, report func(damage string)) (v Verified, err error) {
 	err = st.do(func() error {
 		if err := engine.CheckLevels(st.db); err != nil {

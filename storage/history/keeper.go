@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Keep makes a group's store copy each compacted version to the history before deleting it.
+// Keep connects a group's store to the history. The store will then save compacted versions there before deleting them.
 //
 // REQUIRES: store.Scrub has not run yet.
 func (st *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
@@ -26,7 +26,7 @@ type keeper struct {
 	// from and to are revisions. The scrub is now working on the versions that were overwritten or deleted in (from,
 	// to].
 	from, to int64
-	// covered is the result of [Store.Covered] at the start of the round.
+	// covered lists the revision intervals that have already been copied to the history.
 	covered []Interval
 	// err is the first error since BeginRound. Once it is set, the keeper copies no more versions to the history.
 	err error
@@ -34,10 +34,9 @@ type keeper struct {
 	lastMissing int64
 	// slot is the ten-minute period under which the current batch of versions is stored.
 	slot slot
-	// minNextSlot is the earliest ten-minute period under which the next batch may be stored. It keeps the batches in
-	// time order.
+	// minNextSlot is a lower bound for the next batch's slot, so that the batches stay in time order.
 	minNextSlot slot
-	// nowSlot is the ten-minute period that contains the current time, as of the last call of BeginRound.
+	// nowSlot is the ten-minute period in which BeginRound was last called.
 	nowSlot slot
 	run     runWriter
 	// rangeHint speeds up the lookup of a key's retention limits. It remembers where the previous lookup found its
@@ -65,11 +64,11 @@ func (k *keeper) BeginRound(from, to int64) {
 // maxScrubBytes limits the bytes that one round of a scrub copies to the history.
 const maxScrubBytes = 256 << 20
 
-// MaxRoundBytes implements mvcc.Keeper. It limits how much a scrub copies to the history in one round. The copies
-// cannot be deleted until the round ends, so a large round could push the history far over its size limit.
+// MaxRoundBytes implements mvcc.Keeper. It limits how much a scrub copies to the history at a time, so that the history
+// cannot grow far beyond its size limit before it is trimmed.
 func (k *keeper) MaxRoundBytes() int64 { return min(k.history.MaxBytes()/4, maxScrubBytes) }
 
-// momentsPerRead is how many revision timestamps ([mvcc.Moment]) BatchEnd reads at once.
+// momentsPerRead is the number of revision timestamps to read at once.
 const momentsPerRead = 1 << 10
 
 // BatchEnd implements mvcc.Keeper. It returns the last revision that was written in the same ten-minute period as rev.
@@ -82,8 +81,8 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The group has no timestamps yet, for example after a restore. So store the versions under the current
-			// time. That is later than their real time, but ReadSince finds them because it reads up to the present.
+			// The history sorts versions by time, but this group has no timestamps yet, for example after a restore.
+			// Use the current time instead. ReadSince will find the versions, because it reads up to the present.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.history.checkHasTimes()
 			break
 		}
@@ -106,9 +105,10 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 // slotOf returns the ten-minute [slot] that contains m.Time. For a time in the future, it returns the current slot.
 func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.nowSlot) }
 
-// Wants implements mvcc.Keeper.
+// Wants implements mvcc.Keeper. It reports whether to copy a version of key to the history. The second argument is the
+// revision at which a compaction frees that version.
 func (k *keeper) Wants(key []byte, by int64) bool {
-	// Skip versions that the history already has. After a crash, the scrub may visit such versions a second time.
+	// After a crash, the scrub may offer a version again. The check of k.covered skips such duplicates.
 	return k.err == nil && k.history.classes.keeps(k.history.classes.classOf(key, &k.rangeHint), key) && !contains(k.covered, by)
 }
 

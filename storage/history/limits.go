@@ -105,7 +105,8 @@ func (c *classes) resource(key []byte) []byte {
 	return name
 }
 
-// classOf returns the index of key's [class]. *hint remembers the previous key's range, to save a search.
+// classOf returns the index in c.all of the limits that apply to key. Reuse hint between calls to speed up the lookup
+// of neighbouring keys.
 func (c *classes) classOf(key []byte, hint *int) int {
 	if string(key) < c.ranges[*hint].start || *hint+1 < len(c.ranges) && string(key) >= c.ranges[*hint+1].start {
 		*hint = c.rangeOf(key)
@@ -113,7 +114,7 @@ func (c *classes) classOf(key []byte, hint *int) int {
 	return c.ranges[*hint].class
 }
 
-// keeps reports whether the history keeps the versions of key, which belongs to the given [class].
+// keeps reports whether the history is turned on for key. The first argument must be the result of classOf for key.
 func (c *classes) keeps(class int, key []byte) bool {
 	return c.all[class].keeps() && string(key) != compactor
 }

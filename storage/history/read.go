@@ -35,7 +35,7 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		if forgotten.IsZero() {
 			return
 		}
-		// Versions can be missing because they were trimmed, or because they are older than l.Retention.
+		// The history begins at the later of two times: the end of the deleted data, and the retention cutoff.
 		for _, t := range []time.Time{forgotten, now.Add(-l.Retention)} {
 			if t.After(since) {
 				since = t

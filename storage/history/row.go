@@ -10,7 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The bytes that identify the tables; see doc.go. They are part of the file format, and should not be changed.
+// The first byte of a Pebble key gives the kind of row (see doc.go). These values are part of the file format, and
+// should not be changed.
 const (
 	tableCoverage  = 'c'
 	tableForgotten = 'd'
@@ -42,7 +43,7 @@ func (s slot) bounds() (lower, upper []byte) {
 	return engine.AppendPrefix(s.table(nil, tableVersions)), engine.AppendPrefix((s + 1).table(nil, tableVersions))
 }
 
-// versionsKey returns the Pebble key to seek to in order to read key's versions from the ten-minute period s.
+// versionsKey returns the position in Pebble at which the versions of key begin, within the ten-minute period s.
 func (s slot) versionsKey(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
 }

@@ -26,7 +26,7 @@ type runWriter struct {
 	table *engine.TableWriter // the sstable being written, or nil
 	// class identifies the retention limits that all keys in the current sstable share.
 	class int
-	// rangeHint caches where the previous key's retention limits were found, to speed up the lookup for the next key.
+	// rangeHint is the previous key's index in classes.ranges. It speeds up the lookup of the next key.
 	rangeHint int
 	// resource is the Kubernetes resource of the last added key.
 	resource []byte
@@ -62,10 +62,10 @@ func (w *runWriter) next() (err error) {
 	return err
 }
 
-// checkEvery is the number of bytes between two checks of the disk space.
+// checkEvery is the number of bytes written between two checks of the free disk space.
 const checkEvery = 32 << 20
 
-// add adds a version. Versions must be added in order: by time [slot], then by key, then from newest to oldest.
+// add writes a version. Versions must arrive sorted by ten-minute period, then by key, then from newest to oldest.
 func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) error {
 	if w.unchecked += len(key) + len(record); w.unchecked >= checkEvery {
 		w.unchecked = 0
@@ -97,7 +97,7 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 	return w.table.Set(w.key, record)
 }
 
-// drop deletes the sstables of a run that will not be ingested.
+// drop deletes r's sstables without ingesting them.
 func (st *Store) drop(r *run) {
 	for _, path := range r.paths {
 		_ = st.cfg.FS.Remove(path) // If this fails, the next Open removes the file.

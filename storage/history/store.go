@@ -202,7 +202,7 @@ var errBehind = errors.New("history: cannot delete old versions until the member
 // behindRetryDelay is how long Run waits to retry after Trim has returned [errBehind].
 const behindRetryDelay = 100 * time.Millisecond
 
-// tryTrim calls Trim. It returns false if the caller must try again later ([errBehind]).
+// tryTrim calls Trim. It returns false if the caller must retry because the member has yet to replay its raft log.
 func (st *Store) tryTrim(ctx context.Context) bool {
 	err := st.Trim(ctx)
 	if errors.Is(err, errBehind) {

@@ -12,8 +12,8 @@ import (
 )
 
 // tableForgotten records how far back the history reaches. It has one row for each resource with its own limits, and
-// one row for all other keys. A row holds the time before which versions may be missing: 0 if none are missing, or
-// [Latest] if the history is turned off.
+// one row for all other keys. A row holds the time before which versions may be missing, or 0 if none are missing. If
+// the history is turned off, that time is in the far future.
 //
 // A resource keeps its row when it returns to the default limits, because its deleted versions remain missing.
 
@@ -44,16 +44,15 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// updateForgotten updates the stored start time of each resource's history to match the configuration. For example, if
-// the history of pods has just been turned on, it starts now.
+// updateForgotten adjusts st.forgotten, the start time of each resource's history, to the configuration. For example,
+// if the history of pods has just been turned on, it starts now.
 func (st *Store) updateForgotten() error {
 	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
 		t, known := st.forgotten[class]
 		if !known {
-			// This resource had the default limits until now. So its history starts at the default start time, which is
-			// stored under "".
+			// This resource has just been given its own limits. Until now it shared the catch-all entry "".
 			t = st.forgotten[""]
 		}
 		if !does {
@@ -115,8 +114,9 @@ func (st *Store) Trim(ctx context.Context) error {
 
 // trim enforces the age and size limits by deleting the oldest versions, one ten-minute period at a time.
 //
-// If a period holds too much data to be deleted whole, trim stops and returns a partial deletion for the caller to
-// carry out. If that fails, the caller calls trim again with skipCut set, to delete the whole period.
+// If deleting a whole period would lose too much history, trim stops and returns a plan to delete only a part of it.
+// The caller carries out the plan. If that fails, the caller retries with skipCut set, which sacrifices the whole
+// period.
 func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := st.slots()
 	if err != nil || len(slots) == 0 {
@@ -126,7 +126,7 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	// For each set of retention limits, find the oldest ten-minute period to keep.
 	firstKept := make([]slot, len(st.classes.all))
 	for i, c := range st.classes.all {
-		// If the history is off for these keys, all their versions must go. So start past the newest period.
+		// Keep no period at all, unless the history is turned on for these keys.
 		firstKept[i] = slots[len(slots)-1] + 1
 		if c.keeps() {
 			firstKept[i] = min(firstKept[i], slotOf(now.Add(-c.Retention-retentionMargin)))
@@ -149,7 +149,7 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	return st.trimAll(ctx, slots, firstKept, skipCut)
 }
 
-// refreshSlots rereads which ten-minute periods have versions in the database, and caches the list in st.present.
+// refreshSlots reloads st.present, the cached list of ten-minute periods that contain versions.
 func (st *Store) refreshSlots() error {
 	slots, err := st.slots()
 	if err != nil {
@@ -177,9 +177,10 @@ func (st *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten plans which old versions to delete so that one resource's history fits in maxBytes. class is the resource's
-// index. shorten sets firstKept[class] to the oldest ten-minute period to keep. If only a part of that period can stay,
-// it also returns a plan for deleting the rest.
+// shorten plans how to fit one resource's history into maxBytes. The resource is st.classes.all[class].
+//
+// It sets firstKept[class] to the oldest ten-minute period to keep. If only a part of that period fits, it also returns
+// a plan for deleting the excess.
 func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
@@ -218,14 +219,14 @@ func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// forget deletes old versions from the given ten-minute periods. firstKept holds the oldest period to keep for each set
-// of retention limits.
+// forget deletes old versions from the given ten-minute periods. For the keys in st.classes.all[i], it deletes the
+// periods before firstKept[i].
 func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		// Delete the expired key ranges of this time slot. Merge adjacent ranges into one deletion.
+		// Find the key ranges for which period s is too old to keep. Delete adjacent ranges in one step.
 		for from := 0; from < len(st.classes.ranges); from++ {
 			to := from
 			for to < len(st.classes.ranges) && s < firstKept[st.classes.ranges[to].class] {
@@ -266,9 +267,9 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	return err
 }
 
-// noteMissing updates the bookkeeping for a deletion of versions from the ten-minute period s. The match function
-// selects the affected resources. noteMissing records that their history is incomplete before the given time. It also
-// deletes their size statistics for s, up to revision rev.
+// noteMissing records that the history is incomplete before the given time, for the resources that match selects.
+//
+// It also drops the size statistics of the versions being deleted, which are those in period s up to revision rev.
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -277,7 +278,7 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	noted := map[string]time.Time{}
 	st.mu.Lock()
 	for name, t := range st.forgotten {
-		// If name is no longer configured, the lookup returns 0, the index of the default limits.
+		// For a resource that no longer has its own limits, byName yields 0, which stands for the default limits.
 		if match(st.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}
@@ -332,7 +333,8 @@ func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) 
 	return errors.Join(err, it.Error(), it.Close())
 }
 
-// trimAll is like [Store.trim], but enforces the total size limit and keeps leastSpace bytes free on the disk.
+// trimAll deletes the oldest versions until the history fits its total size limit and the disk has enough free space.
+// See [Store.trim] for skipCut and the result.
 func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := st.MaxBytes()
 	for _, s := range slots {
@@ -353,7 +355,7 @@ func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut b
 				return &cut{s, -1, keep}, nil
 			}
 		}
-		// Delete the whole ten-minute period s. For the following periods, allow partial deletion again.
+		// Delete the whole ten-minute period s. Clear skipCut, because it applies to one period only.
 		skipCut = false
 		for i := range firstKept {
 			firstKept[i] = max(firstKept[i], s+1)

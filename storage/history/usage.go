@@ -24,8 +24,8 @@ func (u *Usage) add(more Usage) {
 	u.Bytes += more.Bytes
 }
 
-// usageKey identifies the size statistics of one resource in one ten-minute period. The database has a separate row for
-// each batch of added versions, so readers must sum the rows.
+// usageKey identifies the size statistics of one resource in one ten-minute period. These statistics can be spread over
+// several database rows, which readers must sum.
 type usageKey struct {
 	slot     slot
 	resource string
@@ -37,7 +37,7 @@ func (k usageKey) encode(to int64, g mvcc.GroupID) []byte {
 
 func (u Usage) encode() []byte {
 	row := binary.AppendUvarint(nil, uint64(u.Versions))
-	row = binary.AppendUvarint(row, 0) // This counter is obsolete.
+	row = binary.AppendUvarint(row, 0) // The row format has an unused field here.
 	return binary.AppendUvarint(row, uint64(u.Bytes))
 }
 
@@ -61,8 +61,8 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }
 
-// addWritten adds the counts already stored at key to u, so that the caller can overwrite the row without losing them.
-// Such a row exists only in rare cases, after a raft snapshot.
+// addWritten increases u by any counts already stored under key, so that the caller can overwrite the row without
+// losing them. This matters only after a raft snapshot.
 func (st *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := st.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {

@@ -37,11 +37,11 @@ type Config struct {
 	Dir string
 	// FS defaults to the operating system's file system.
 	FS engine.FS
-	// HistoryBytes limits the total size of the values that Dir.History holds at once. It defaults to 128 MiB.
+	// HistoryBytes limits the memory that the History method uses for values. It defaults to 128 MiB.
 	HistoryBytes int
 }
 
-// Dir is a data directory that is open for inspection. It must be closed.
+// Dir is a data directory that is open for inspection. Call Close when done.
 type Dir struct {
 	path   string
 	dir    *member.DataDir
@@ -55,11 +55,11 @@ type Dir struct {
 	// history is nil if the directory has no history, or if historyErr is set.
 	history    *history.Store
 	historyErr error
-	// historyBytes is Config.HistoryBytes.
+	// historyBytes limits the memory that the History method uses for values.
 	historyBytes int
 }
 
-// Open opens a data directory. It returns member.ErrLocked if a member runs in it.
+// Open opens a data directory. It returns member.ErrLocked if a running member is using the directory.
 func Open(cfg Config) (*Dir, error) {
 	if cfg.FS == nil {
 		cfg.FS = engine.OSFS()
@@ -96,7 +96,7 @@ func (d *Dir) open(from engine.FS, path string) (*engine.DB, error) {
 	})
 }
 
-// guard calls fn, and converts Pebble's panics on damage to errors.
+// guard calls fn. If Pebble panics because data is damaged, guard returns an error instead.
 func (d *Dir) guard(fn func() error) error { return d.guarded.Do(fn) }
 
 // Close closes the databases and unlocks the directory.
@@ -131,7 +131,7 @@ type Group struct {
 	Revision, Compacted int64
 	// Begun is set if anything was ever written to the group's raft log.
 	Begun bool
-	// First and Last are the indexes of the raft log's first and last entries. The log may have no entries.
+	// First and Last are the indexes of the raft log's first and last entries, if it has any.
 	First, Last uint64
 	// LastTerm is the term of the log's last entry.
 	LastTerm uint64
@@ -139,7 +139,7 @@ type Group struct {
 	Term, Vote, Commit uint64
 	// Bytes is the total size of the stored versions of keys.
 	Bytes int64
-	// Disk is the size of all rows on disk.
+	// Disk is the disk space that the group's whole state takes.
 	Disk uint64
 	// Replicas is raft's configuration.
 	Replicas group.Replicas

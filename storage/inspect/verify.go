@@ -98,7 +98,7 @@ func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v 
 }
 
 func (d *Dir) verifyGroup(ctx context.Context, g route.Group, v *Verified, reportf func(string, ...any)) error {
-	// The log and the state may be damaged independently.
+	// Continue despite infoErr, because the state may be readable when the log is damaged.
 	info, infoErr := d.group(g)
 	v.Group = info
 	v.ID, v.Name = g.ID, g.Name

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// versionWindow collects the key versions that follow a given revision. It keeps the oldest ones that fit in its memory
-// limit.
+// versionWindow collects versions that are newer than a given revision. If they exceed its memory limit, it keeps the
+// oldest.
 type versionWindow struct {
 	after mvcc.Revision
 	// limit bounds the total size of the values in the window. A window with only one version may exceed it.

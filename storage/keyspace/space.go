@@ -32,7 +32,7 @@ type Space struct {
 	stores [maxGroups]*mvcc.Store
 	all    []*mvcc.Store // the non-nil elements of stores, in ID order
 
-	// compacted is the compacted revision of all groups (invariant 2 in doc.go).
+	// compacted is the revision below which reads are refused. All groups share this one value.
 	compacted atomic.Int64
 	counts    mvcc.Counts
 }
@@ -78,8 +78,7 @@ func (s *Space) Revision() int64 {
 	return rev
 }
 
-// Compacted returns the revision below which reads are refused, or 0 if there is none. Both SetCompacted and RaiseFloor
-// raise it.
+// Compacted returns the revision below which reads are refused, or 0 if there is none.
 func (s *Space) Compacted() int64 { return s.compacted.Load() }
 
 // SetCompacted raises the compacted revision of all groups to rev.

@@ -23,16 +23,16 @@ var (
 	ErrExists = errors.New("lease already exists")
 	// ErrTTLTooLarge means that the requested TTL exceeds MaxTTL.
 	ErrTTLTooLarge = errors.New("too large lease TTL")
-	// ErrNotPrimary means that this member does not lead core. The request had no effect, and may be sent to the
-	// primary.
+	// ErrNotPrimary means that this member is not the sequencer. The request had no effect, and may be retried at the
+	// sequencer.
 	ErrNotPrimary = errors.New("not a primary lessor")
 )
 
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// defaultMaxExpiriesPerSecond limits the rate at which existing leases expire after a leader change. The value is
-	// the same as in etcd.
+	// defaultMaxExpiriesPerSecond keeps too many leases from expiring at once after a leader change. The value is the
+	// same as in etcd.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the lease checkpoints that [Lessor.Promote] schedules after a leader
 	// change.
@@ -42,19 +42,19 @@ const (
 	checkpointGrain = time.Second
 )
 
-// forever is the expiry of every lease while this member is not the primary.
+// forever is a time that never comes. Members other than the sequencer use it as the expiry time of every lease.
 const forever = time.Duration(math.MaxInt64)
 
 // Config configures a Lessor. Every field has a usable zero value.
 type Config struct {
 	// Clock defaults to the system clock.
 	Clock clock.Clock
-	// CheckpointInterval is the time between two checkpoints of a lease. A lease that expires within this interval
-	// needs no checkpoint.
+	// CheckpointInterval is how often a lease's remaining time is saved in the raft log. Leases that expire within this
+	// interval are skipped.
 	CheckpointInterval time.Duration
 	// RetryInterval is the delay before a failed revocation or checkpoint is retried.
 	RetryInterval time.Duration
-	// MaxExpiriesPerSecond bounds how many leases Promote schedules to expire within any one second.
+	// MaxExpiriesPerSecond limits the rate at which leases are scheduled to expire after a leader change.
 	MaxExpiriesPerSecond int
 	// Registerer, if set, registers the metrics.
 	Registerer prometheus.Registerer
@@ -94,7 +94,7 @@ type Lessor struct {
 	revoking int
 	// waiting holds, by lease ID, the channels on which Renew waits for a revocation or checkpoint.
 	waiting map[int64]chan struct{}
-	// armed is the time at which the timer in [Lessor.Wait] fires, as an offset from Lessor.base.
+	// armed holds the deadline of the timer in [Lessor.Wait], measured from the Lessor's creation.
 	armed time.Duration
 }
 
@@ -111,7 +111,8 @@ type lease struct {
 	// Invariant: pos[q] < 0, or queues[q].items[pos[q]] is the lease.
 	pos [numQueues]int32
 	// revoking is set once [Lessor.Expired] has returned the lease.
-	// Invariant: if it is set, this member is the primary and the lease is not in the byCheckpoint queue.
+	//
+	// Invariant: if it is set, this member is the sequencer, and no checkpoint is scheduled for the lease.
 	revoking bool
 	// checkpointing is set while a checkpoint of the lease's remaining time is in flight, from DueCheckpoints until
 	// CheckpointDone.
@@ -160,7 +161,8 @@ func (le *Lessor) Granted(id, ttl int64) {
 	le.Load(id, ttl, 0)
 }
 
-// Load adds a lease from the store. remaining is the time left at its last checkpoint, or 0 if it has none.
+// Load adds a lease from the store. The last argument is the time left at the lease's last checkpoint, or 0 if there is
+// no checkpoint.
 func (le *Lessor) Load(id, ttl, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -179,7 +181,7 @@ func (le *Lessor) Load(id, ttl, remaining int64) {
 	}
 }
 
-// Revoked applies a revocation from the log. Waiting renewals get ErrNotFound.
+// Revoked removes a lease whose revocation has been committed. Any blocked Renew calls for it return ErrNotFound.
 func (le *Lessor) Revoked(id int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -196,7 +198,7 @@ func (le *Lessor) Revoked(id int64) {
 }
 
 // Checkpointed records how many seconds a lease has left, according to a checkpoint in the log. A value of 0 clears the
-// checkpoint. The value is saved for later, such as a leader change; the current expiry time is unaffected.
+// checkpoint. The lease's current expiry time does not change.
 func (le *Lessor) Checkpointed(id, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -222,7 +224,7 @@ func (le *Lessor) Promote(extension time.Duration) {
 }
 
 // Pause suspends (on is true) or resumes the expiry of all leases. It may be called on any member. Resuming restarts
-// the leases' countdowns, as after a leader change, but does not save leases that are already being revoked.
+// the leases' countdowns, as after a leader change. Revocations in progress are not cancelled.
 func (le *Lessor) Pause(on bool, extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -235,8 +237,8 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 	}
 }
 
-// restartLocked gives each lease a new expiry time and checkpoint time. It leaves revocations and checkpoints in
-// progress alone, because raft may yet commit them.
+// restartLocked gives each lease a new expiry time and checkpoint time. It does not cancel revocations or checkpoints
+// in progress, because raft may yet commit them.
 func (le *Lessor) restartLocked(extension time.Duration) {
 	now := le.now()
 	all := make([]entry, 0, len(le.leases))

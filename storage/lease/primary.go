@@ -8,11 +8,11 @@ import (
 // Remaining is the checkpoint of one lease: its ID, and the number of seconds that it has left.
 type Remaining struct{ ID, Seconds int64 }
 
-// Renew gives a lease its full TTL again, and returns that TTL. This happens only in memory. So that the renewal
-// survives a leader change, the caller must do one more thing before it answers the client:
+// Renew gives a lease its full TTL again, and returns that TTL. The renewal happens only in memory. Before answering
+// the client, the caller must make sure that the renewal survives a leader change:
 //
-//   - If reset is true, an outdated remaining time may be stored. Clear it by applying a checkpoint of 0.
-//   - Otherwise, confirm that this member still leads core. Only heartbeats sent after Renew returns count.
+//   - If Renew returns reset == true, apply a checkpoint of 0. This clears any remaining time that was saved earlier.
+//   - Otherwise, have a quorum confirm that this member still leads core. Start that check after Renew has returned.
 //
 // If the lease is already being revoked, Renew waits for the revocation and returns ErrNotFound. It returns
 // ErrNotPrimary if this member loses the leadership meanwhile.
@@ -152,8 +152,8 @@ func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
 		case left <= 0:
 			// Do nothing: the lease is about to be revoked. If a renewal saves it, le.renew schedules a checkpoint.
 		case left >= l.effectiveTTL():
-			// A checkpoint serves to reduce the time that the lease gets after a leader change. There is nothing to
-			// reduce yet, so try again later.
+			// The lease has at least as much time left as is stored on disk. Checkpoints only lower the stored time, so
+			// try again later.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

@@ -2,7 +2,7 @@ package lease
 
 import "time"
 
-// The primary's two priority queues of leases.
+// The sequencer keeps two priority queues of leases.
 const (
 	byExpiry     = iota // leases to revoke
 	byCheckpoint        // leases to checkpoint
@@ -23,7 +23,8 @@ func (q *queue) less(a, b *lease) bool {
 	return a.id < b.id
 }
 
-// first returns the lease that is due first, and its due time. If the queue is empty, it returns (nil, forever).
+// first returns the lease at the head of the queue, and its deadline. An empty queue yields nil and the maximum
+// duration.
 func (q *queue) first() (*lease, time.Duration) {
 	if len(q.items) == 0 {
 		return nil, forever
@@ -31,7 +32,7 @@ func (q *queue) first() (*lease, time.Duration) {
 	return q.items[0], q.items[0].due[q.by]
 }
 
-// set inserts or moves l, so that it is due at the given time.
+// set schedules l for the given time, adding it to the queue if necessary.
 func (q *queue) set(l *lease, at time.Duration) {
 	l.due[q.by] = at
 	if l.pos[q.by] < 0 {

@@ -13,9 +13,8 @@ import (
 // amnesiaGuard keeps a member that has lost its data out of raft. Such a member could help to elect a leader that lacks
 // acknowledged writes.
 //
-// A member that bootstraps with an empty log cannot tell whether it is new or its disk was wiped. So it drops all raft
-// messages until its peers confirm that it has never served clients. A check at startup is not enough, because all
-// peers may be down at that time.
+// A member with an empty log cannot tell whether it is new or its disk was wiped. So it drops all raft messages until
+// its peers confirm that it is new. If the peers are down, it keeps asking.
 type amnesiaGuard struct {
 	*env
 	backend *backend
@@ -23,7 +22,7 @@ type amnesiaGuard struct {
 
 	// unconfirmed is set until enough peers confirm that this member is new.
 	unconfirmed atomic.Bool
-	// warnedOf holds the IDs of the peers whose mismatched routes have been logged.
+	// warnedOf holds the IDs of the peers that we have already logged a warning about.
 	warnedOf sync.Map
 
 	mu sync.Mutex // guards confirmedBy; no other lock is taken while it is held
@@ -31,7 +30,7 @@ type amnesiaGuard struct {
 	confirmedBy map[uint64]bool
 }
 
-// looksNew reports whether this member is one of several initial members, and its raft log is unused.
+// looksNew reports whether this member appears to be bootstrapping a multi-member cluster for the first time.
 func (g *amnesiaGuard) looksNew() bool {
 	return !g.id.Joined && len(g.id.Voters) > 1 && g.backend.core.log.IsUnused()
 }
@@ -43,8 +42,7 @@ func (g *amnesiaGuard) looksNew() bool {
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 
 // awaitUsedLog waits until a newly bootstrapped member has written to its raft log. Call it before publishing the
-// client URLs, because peers take those URLs as proof that the member has data. A later restart with an empty log is
-// then treated as data loss.
+// client URLs, because a member with published URLs and an empty log is assumed to have lost its data.
 func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
 		err = g.await(ctx, nil, g.cfg.TickInterval)
@@ -84,8 +82,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer says that we are new, but its own disk may have been wiped. If it knows that some member has served
-		// clients, it evidently has its data, so trust it. Otherwise wait until a quorum agrees, counting ourselves.
+		// The peer says that we are new, but the peer's own disk may have been wiped. Trust the peer if it remembers
+		// any member serving clients, which rules out a wipe. Otherwise wait until a quorum agrees, counting ourselves.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil

@@ -15,7 +15,7 @@ const (
 	auditName = "audit"
 	// auditCatchUp is how long a member can be down and still fetch the audit events that it has missed.
 	auditCatchUp = time.Hour
-	// The audit log may use 1/auditShare of the history's size limit.
+	// auditShare limits the audit log to a quarter of the history's size limit.
 	auditShare = 4
 )
 

@@ -45,14 +45,14 @@ type replica struct {
 	name  string
 	log   *group.Log
 	store *mvcc.Store
-	// laggards tracks the followers that are catching up from a snapshot, so that the leader retains their entries.
+	// laggards tracks the followers that are catching up from a snapshot, so that the leader keeps the log entries that
+	// they will need next.
 	laggards laggards
 	// receiving counts the snapshots being received.
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
-	// completed is the ID of the last multi-group transaction that this group has applied. It is updated only at the
-	// start of each epoch.
+	// completed is the ID of the last multi-group transaction that this group applied before the current epoch.
 	completed atomic.Uint64
 }
 
@@ -76,8 +76,8 @@ func (be *backend) openDatabases() error {
 		return err
 	}
 	be.logs = logs
-	// Pebble counts memtables against the cache. Allow for two memtables, and keep at least half of Config.CacheBytes
-	// for blocks.
+	// Pebble counts memtables against the cache. Enlarge the cache if necessary, so that two memtables leave at least
+	// half of CacheBytes for blocks.
 	be.cache = engine.NewCache(max(be.cfg.CacheBytes, be.cfg.CacheBytes/2+2*int64(be.cfg.MemTableBytes)))
 	defer be.cache.Unref()
 	be.state, err = engine.Open(engine.Config{
@@ -136,7 +136,7 @@ func (be *backend) stores() []*mvcc.Store {
 
 // maxCompacted returns the revision below which versions may be missing on this member.
 func (be *backend) maxCompacted() int64 {
-	// The key space's compacted revision can exceed that of its stores while a raft snapshot is being installed.
+	// Check both the key space and its stores, because they can disagree while a raft snapshot is being installed.
 	compacted := be.space.Compacted()
 	for _, s := range be.stores() {
 		compacted = max(compacted, s.Compacted())
@@ -144,7 +144,7 @@ func (be *backend) maxCompacted() int64 {
 	return compacted
 }
 
-// noBulkDeleteAfter reports whether every bulk delete that the groups have applied is at or below rev.
+// noBulkDeleteAfter returns true if no group has applied a bulk delete after revision rev.
 func (be *backend) noBulkDeleteAfter(rev int64) bool {
 	return !slices.ContainsFunc(be.stores(), func(s *mvcc.Store) bool { return s.LastBulk() > rev })
 }

@@ -16,8 +16,8 @@ const (
 	smallShare = 16
 )
 
-// withCopy calls fn with a read-only copy of the current state, so that a full scan does not evict hot blocks from the
-// cache. If the state is small or cannot be copied, fn gets the live state.
+// withCopy calls fn with a read-only copy of the current state. The copy has its own block cache, so scanning it does
+// not evict blocks that clients need. If the state is small or cannot be copied, fn gets the live state.
 //
 // REQUIRES: the caller has called [env.hold].
 func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {

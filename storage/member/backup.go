@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// maxCheckpoints bounds the number of open checkpoints, because each can keep obsolete state files on disk.
+// maxCheckpoints bounds the number of open checkpoints, because they pin old sstables and so use up disk space.
 const maxCheckpoints = 2
 
 // ErrTooManyBackups means that too many backups of this member are in progress.
@@ -53,7 +53,8 @@ type Checkpoint struct {
 
 	ClusterID, MemberID uint64
 	Name, Routes        string
-	// Revision is the backup's revision. The files contain every change up to it, and some later ones.
+	// Revision is the revision that the backup restores. Writes continue during a backup, so the files may also contain
+	// later changes.
 	Revision int64
 	// Unconfirmed is true if newer revisions may exist, because the member had no quorum or could not catch up.
 	Unconfirmed bool
@@ -95,7 +96,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	defer context.AfterFunc(bk.stopCtx, cancel)()
 	for tries := 1; ; tries++ {
 		leases := bk.leases.journal.cursor()
-		// Writes are not paused, so the files may also contain changes after this revision. A restore drops them.
+		// Choose the backup's revision. Later writes may also end up in the checkpoint, but a restore drops them.
 		if c.Revision, c.Unconfirmed, err = bk.revision(ctx); err != nil {
 			return nil, err
 		}
@@ -112,8 +113,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		if c.dir, err = bk.backend.linkState(); err != nil {
 			return nil, err
 		}
-		// A compaction may run while the files are being linked. Read the compacted revision afterwards, so that it
-		// accounts for all versions missing from the files.
+		// Read the compacted revision after linking the files, because a compaction may have run in the meantime.
 		c.Compacted = bk.backend.maxCompacted()
 		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.IngestCount(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
@@ -126,9 +126,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	}
 }
 
-// maxBulkTries limits the attempts to take a backup checkpoint with no bulk delete in progress. After that, the
-// checkpoint is used anyway. This release restores such a checkpoint correctly, but older releases may delete too many
-// keys.
+// maxBulkTries limits how often a checkpoint is retaken because it may contain an unfinished bulk delete. The last
+// attempt is used regardless. This release restores it correctly, but older releases may delete too many keys.
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrDiverged means that a backup cannot be continued from this cluster. Either their revisions differ, for example
-// after a restore, or the backup is too old to check.
+// ErrDiverged means that a backup cannot be continued, because it does not match this cluster's past revisions. For
+// example, the cluster was restored to an earlier state, or it no longer remembers the backup's revision.
 var ErrDiverged = errors.New("pebbledash: the cluster's revisions have diverged from those in the backup")
 
 // lineage identifies the cluster, and the sequence of revisions, that a backup was taken from. Its JSON is stored in
@@ -26,18 +26,18 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment holds the backup's newest revision that has a timestamp, and that timestamp in Unix milliseconds. If the
-	// cluster is rolled back and reuses the revision number, the timestamps differ and reveal the rollback.
+	// Moment holds a recent revision in the backup, and its time in Unix milliseconds. If the cluster later reports a
+	// different time for this revision, the cluster has been rolled back.
 	Moment [2]int64 `json:"moment"`
-	// Voters lists the cluster's voters at the time of the backup. If most of them are removed later, the cluster was
-	// probably restarted with --force-new-cluster.
+	// Voters lists the cluster's voters at the time of the backup. It is used to detect a later --force-new-cluster,
+	// which removes all voters but one.
 	Voters []uint64 `json:"voters,omitempty"`
 	// Leases records how far the backup has read the journal of lease changes. The next change set continues there.
 	Leases leaseCursor `json:"leases"`
 }
 
-// mark returns the fingerprint by which a backup identifies revision rev. If rev is compacted, the fingerprint lacks
-// its checksum, and the error is mvcc.ErrCompacted.
+// mark returns the [backup.Mark] that identifies revision rev. If rev is compacted, it returns mvcc.ErrCompacted along
+// with a Mark whose Sum is unset.
 //
 // journalPos is where the next backup starts reading lease changes. The caller must get it before choosing rev, so that
 // no lease change is skipped.
@@ -98,8 +98,8 @@ func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, currentRev
 		bk.backend.origin.admit(string(b.Origin)) != nil {
 		return ErrDiverged
 	}
-	// A restart with --force-new-cluster can lose writes that are already in the backup. Assume such a restart if most
-	// voters have been removed since the backup was taken.
+	// Detect a restart with --force-new-cluster, which can lose writes that are already in the backup. The flag removes
+	// all voters but one, so check whether most of the backup's voters are gone.
 	if left := slices.DeleteFunc(slices.Clone(b.Voters), bk.membership.isRemoved); 2*len(left) < len(b.Voters) {
 		return ErrDiverged
 	}
@@ -132,8 +132,9 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 // WriteChanges writes an incremental backup to out. It covers all changes after the given mark, including every write
 // acknowledged before the call.
 //
-// If some of these changes are compacted, it returns mvcc.ErrCompacted. With allowGap, it instead writes the remaining
-// versions and sets [backup.ChangesHead.Gap]. On mvcc.ErrCompacted or ErrDiverged, nothing has been written.
+// It returns ErrDiverged if the mark does not match this cluster, and mvcc.ErrCompacted if some changes are compacted.
+// In both cases it writes nothing. If allowGap is set, it skips compacted changes instead of failing, and sets
+// [backup.ChangesHead.Gap].
 func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
 		leases := m.backups.leases.journal.cursor()
@@ -206,7 +207,7 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	return w.Finish()
 }
 
-// moments returns the known times of the revisions [from, to], in order.
+// moments returns the timestamps recorded in the revision range [from, to], sorted by revision.
 func (bk *backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 	for _, s := range bk.backend.stores() {
 		some, err := s.Moments(from, math.MaxInt)

@@ -16,15 +16,15 @@ const maxJournaledLeases = 1 << 17
 // have changed. The store cannot find those leases, because leases have no revisions.
 type leaseJournal struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
-	// id is a random name for this journal. It serves to detect a position that came from another member, or from
-	// before a restart. It is "" until the first backup turns the journal on.
+	// id is a random name for this journal, used to reject a [leaseCursor] from another member or an earlier run. It is
+	// "" until the first backup turns the journal on.
 	id string
-	// first is the position of changes[0] in the journal: the number of older changes that have been dropped.
+	// first counts the changes that have been dropped from the front of the journal.
 	first   int
 	changes []mvcc.Lease
 }
 
-// leaseCursor is a position in a leaseJournal. Its JSON is part of the file format.
+// leaseCursor is a position in a leaseJournal. Its JSON is part of the file format of backups.
 type leaseCursor struct {
 	Journal  string `json:"journal"`
 	Position int    `json:"position"`
@@ -92,7 +92,7 @@ func (l *leases) grantedTTL(id int64) int64 {
 	return backup.RevokedTTL
 }
 
-// changedSince returns the lease changes after c, or all leases if the journal lacks some of those changes.
+// changedSince returns the lease changes since the given cursor. If they are no longer known, it returns all leases.
 func (l *leases) changedSince(c leaseCursor) (changes []mvcc.Lease, isFullList bool, err error) {
 	if changes, ok := l.journal.since(c); ok {
 		return changes, false, nil

@@ -96,7 +96,7 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	defer cancel()
 	answer, err := askFirst(asking, cfg, others, knownMembers, nil)
 	if err != nil {
-		// No member answered, so assume that the cluster is new, unless ctx was cancelled.
+		// No member answered, so assume that the cluster is new. Fail only if ctx has ended.
 		return ctx.Err()
 	}
 	for _, m := range answer.Members {
@@ -125,8 +125,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			// An established member of the running cluster has our peer URL. So the operator is probably replacing that
-			// cluster with a new one at the same addresses. Allow the start.
+			// Our peer URL belongs to an established member, so we are not a newly added member that should join. The
+			// operator is probably rebuilding the cluster at the same addresses. Allow the start.
 			return nil
 		}
 		for _, u := range m.PeerURLs {

@@ -9,10 +9,10 @@ import (
 )
 
 const (
-	// The block cache's size limit never falls below the sum of:
+	// The block cache's minimum capacity is the sum of:
 	//   - leastCacheBytes
 	//   - the size of two memtables
-	//   - 1/cachedShare of the store's size, for indexes and filters
+	//   - the store's size divided by cachedShare, for indexes and filters
 	leastCacheBytes = 16 << 20
 	cachedShare     = 16
 

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// clocks tracks how far the other members' clocks differ from ours. This is needed because an auth token expires by the
-// clock of the member that issued it. The clocks are monotonic, so setting the system time has no effect.
+// clocks tracks how far the other members' clocks differ from ours. To check whether an auth token has expired, we need
+// the current time on the member that issued the token.
 type clocks struct {
 	*env
 	network *network

@@ -23,7 +23,7 @@ type compactions struct {
 	decided atomic.Int64
 	// next is a copy of pending.First() that can be read without mu.
 	next atomic.Int64
-	// effective is notified when the compacted revision has grown.
+	// effective wakes its waiters each time a compaction takes effect.
 	effective notifier
 	// scrubDue wakes the [scrubber], which deletes compacted versions.
 	scrubDue chan struct{}

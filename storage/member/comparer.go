@@ -60,8 +60,8 @@ func (cp *comparer) compare(ctx context.Context) (Comparison, error) {
 	return cp.compareLive(ctx, c, slices.Concat(again.otherCompaction, again.compactedPast), again.limit)
 }
 
-// CompareSelf checks this member's data against the other members' checksums. It returns as soon as a majority agrees
-// with this member. It tries to catch up first; if that fails, it compares at this member's closed revision.
+// CompareSelf tries to catch up with the cluster, and then compares this member's checksum with those of the other
+// members. It returns as soon as a majority agrees with this member.
 func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
@@ -89,7 +89,7 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	}
 }
 
-// compareSelfAt compares the members' data at rev. It stops waiting for answers once a majority agrees.
+// compareSelfAt compares this member's data at rev with that of the others. It returns as soon as a majority agrees.
 func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, recheck, error) {
 	members := cp.membership.list()
 	for minAgreeing := len(members)/2 + 1; ; minAgreeing = len(members) {
@@ -98,8 +98,10 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 			return c, again, err
 		}
 		// Some members have compacted at a different revision, so their checksums cannot be compared with ours. For
-		// them, compare only the keys that exist at rev. If that yields no agreeing majority, start over and wait for
-		// every member's answer.
+		// them, compare only the keys that exist at rev.
+		//
+		// The first pass of this loop waits only for a majority of the members. If they do not all agree, a second pass
+		// waits for everyone.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, again, err
@@ -145,8 +147,8 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Allow the other members to hash half as fast as we did. They started when we did, so the timer needs to run for
-	// only one more hashing time, plus the request timeout.
+	// Give the other members twice our hashing time, plus the request timeout. They started when we did, so the timer
+	// excludes the time that has already passed.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
@@ -209,7 +211,7 @@ func (cp *comparer) hashOf(ctx context.Context, id uint64, rev int64) (HashResul
 	return res, json.Unmarshal(reply, &res)
 }
 
-// serveHash handles the requests that hashOf and askLive send.
+// serveHash answers another member's request for a checksum of our data.
 func (cp *comparer) serveHash(ctx context.Context, payload []byte) ([]byte, error) {
 	var rev int64
 	var live liveHashRequest

@@ -52,8 +52,7 @@ func (cp *comparer) compareLive(
 		return c, nil
 	}
 	agreeing := c.Compared
-	// If the first comparison found no majority, ask its members again along with the skipped ones. All members then
-	// vote with the same kind of checksum, which may break the tie.
+	// If comparison c ended in a tie, compare all members afresh, because the additional votes may break the tie.
 	if c.IsTie() {
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
@@ -90,8 +89,8 @@ func (cp *comparer) compareLive(
 	return c, nil
 }
 
-// askLive asks the given members for their checksums of the keys that exist at rev. It omits those that fail or time
-// out.
+// askLive asks the given members for their checksums of the keys that exist at rev. The result omits members that fail
+// or time out.
 func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, limit time.Duration) (map[uint64]HashResult, error) {
 	payload, err := json.Marshal(liveHashRequest{rev})
 	if err != nil {

@@ -27,7 +27,7 @@ import (
 //	<dir>/LOCK.pid      the process that has the lock, for error messages
 //	<dir>/PEERS         the peer URLs of the cluster that this member has joined (peersfile.go)
 //	<dir>/ORIGIN        identifies the data that the cluster started from (origin.go)
-//	<dir>/STARTED       empty; shows that state/ has held data, to detect its loss (started.go)
+//	<dir>/STARTED       empty; if it exists, an empty state/ means data loss (started.go)
 //	<dir>/raft/         the raft logs (storage/raftlog); named raft.tmp/ during conversion from log/
 //	<dir>/log/          the raft logs in their old format, a Pebble database
 //	<dir>/state/        the state, in Pebble
@@ -101,7 +101,7 @@ type DataDir struct {
 	newest group.Formats
 	// version is the content of VERSION. It is nil in a new directory.
 	version *versionFile
-	// others lists the foreign files in a new data directory, that is, the files not created by Pebbledash.
+	// others lists any unrelated files that were in the directory before its initialization.
 	others []string
 }
 
@@ -116,8 +116,8 @@ func HoldsMember(dir string) (bool, error) {
 	return false, err
 }
 
-// OpenDataDir locks a data directory, creating it if necessary. It cleans up after an interrupted creation. A directory
-// with any other defect is refused and left untouched.
+// OpenDataDir locks a data directory, creating it if necessary. It cleans up after an interrupted creation. A damaged
+// or foreign directory is refused and left untouched.
 func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 	d := &DataDir{fs: cfg.FS, dir: cfg.Dir, newest: cmp.Or(cfg.Formats, group.NewestFormats)}
 	if d.fs == nil {
@@ -212,11 +212,11 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		return Identity{}, false, fmt.Errorf("cannot initialize data directory %s: %w", d.dir, err)
 	}
 	if want.Joined {
-		want.Voters = nil // decodeVersion returns nil for an empty list, so use nil here too.
+		want.Voters = nil // Normalize an empty list to nil, so that the identity is the same after a restart.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// Start at the newer format level only in a new cluster. A joining member gets its level from the cluster later, so
-	// that it can be downgraded to the release that the other members run.
+	// The members of a new cluster start at LogFileFormats. A joining member starts at the lowest level, so that an
+	// operator can downgrade the member to the release that its peers run.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -272,16 +272,16 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	if err != nil || len(files) > 0 {
 		return dir, err == nil, err
 	}
-	// The directory for log files exists but is empty, perhaps because it is a fresh mount point. So check whether the
-	// logs are still in the old Pebble database.
+	// The directory for log files is empty, perhaps because it is a fresh mount point. Older releases kept the raft
+	// logs in a Pebble database, so check whether the logs are there.
 	rows, err := d.listContents(logName)
 	return dir, err == nil && len(rows) == 0, err
 }
 
-// StateDir returns the directory of the state. The directory exists once Bind has returned.
+// StateDir returns the directory of the state. It exists once the data directory has been initialized.
 func (d *DataDir) StateDir() string { return d.path(stateName) }
 
-// HistoryDir returns the directory of the history, which might not exist.
+// HistoryDir returns the directory of the history. The directory might not exist.
 func (d *DataDir) HistoryDir() string { return d.path(historyName) }
 
 // checkpointsDir returns the directory for checkpoints. The directory might not exist.
@@ -336,8 +336,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Find out whether the raft logs are in their old location, log/. They are if log/ has files. A member that is
-		// just joining has no data yet, so also accept an empty log/ together with an empty state/.
+		// Check whether the raft logs use their old location, log/. An empty log/ counts only if state/ is also empty,
+		// as on a member that is just joining.
 		hasPebbleLog := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {
@@ -355,8 +355,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 	return nil, d.inspectNew(names)
 }
 
-// checkLinks returns an error if state/ or raft/ is a broken symbolic link. A starting member would otherwise treat the
-// logs as missing and replace the link.
+// checkLinks returns an error if state/ or raft/ is a broken symbolic link, so that an unmounted volume is not mistaken
+// for missing data.
 func (d *DataDir) checkLinks() error {
 	names, err := d.list("")
 	for _, name := range names {
@@ -469,7 +469,7 @@ func (d *DataDir) warnOfMode(logger *slog.Logger) {
 // makeDir durably creates the directory and its parents.
 func (d *DataDir) makeDir() error {
 	var parents []string
-	// numMissing is the number of directories that MkdirAll must create. Their parents are parents[:numMissing].
+	// numMissing is the number of directories that MkdirAll must create.
 	numMissing := 0
 	for at := d.dir; d.fs.PathDir(at) != at; at = d.fs.PathDir(at) {
 		parents = append(parents, d.fs.PathDir(at))

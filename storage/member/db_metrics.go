@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// sampleWait is how long a scrape waits for the databases' figures. Prometheus gives up after 10 seconds.
+// sampleWait is how long a scrape waits for database statistics. Prometheus gives up after 10 seconds.
 const sampleWait = 3 * time.Second
 
 // dbCollector collects the metrics of the databases. It queries each database once per scrape.

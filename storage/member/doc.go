@@ -21,10 +21,10 @@
 //	network          which members are reachable                    network.go
 //	sequencerLink    calls to the sequencer, wherever it is         sequencerlink.go, protocol.go
 //
-//	writePath        writes, here or forwarded                      writebatch.go, write.go, forward.go
+//	writePath        runs writes, or forwards them                  writebatch.go, write.go, forward.go
 //	readPath         the revision of a read                         read*.go
 //	records          tables of cluster data                         records.go, tableversion.go
-//	leases           applied leases                                 leases.go
+//	leases           tracks granted and revoked leases              leases.go
 //	leaseKeeper      renewal and expiry                             leasekeeper.go
 //
 //	membership       the list of members                            membership.go, removed.go
@@ -38,7 +38,7 @@
 //	clocks           the other members' times                       clocks.go
 //	tokenKeys        keys that sign users' tokens                   tokenkeys.go
 //
-//	compactions      makes compactions effective                    compactions.go
+//	compactions      carries out committed compactions              compactions.go
 //	scrubber         deletes what compactions free                  scrubber.go
 //	tombstoneWriter  finishes bulk deletes                          tombstones.go
 //	truncator        truncates the logs                             truncator.go
@@ -80,7 +80,7 @@
 //     read arrived.
 //  4. A forwarded write is answered once this member's closed revision has reached the answer's revision.
 //  5. A compaction takes effect in all groups at once, when its revision is closed and published to the watchers. The
-//     member refuses reads of old versions before a scrub or a snapshot removes them.
+//     member first stops serving the old versions, and then lets a scrub or a snapshot remove them.
 //  6. Only the sequencer changes the members of a running cluster, one change at a time. It answers once
 //     every group has the same replicas as core. A member makes a removal durable in its own state before it
 //     refuses connections from the removed member.

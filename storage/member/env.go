@@ -17,14 +17,13 @@ type env struct {
 	// id is set once the data directory has been opened.
 	id      Identity
 	metrics *metrics
-	// began is the time at which the member was created.
+	// began is the time at which this process started the member.
 	began time.Time
 
 	// stopCtx ends when the member stops or fails.
 	stopCtx context.Context
 	stop    context.CancelFunc
-	// workers counts the goroutines started by env.run, and the callers of env.hold that have not yet called
-	// env.release.
+	// workers counts the goroutines that must finish before the databases can be closed (see env.run and env.hold).
 	workers sync.WaitGroup
 	// startMu prevents new workers once Member.close has begun to wait. Hold its read lock while checking stopCtx and
 	// adding a worker.
@@ -157,7 +156,7 @@ func (e *env) awaitEither(ctx context.Context, a, b <-chan struct{}, limit time.
 // sleep returns after d, or when ctx ends.
 func (e *env) sleep(ctx context.Context, d time.Duration) { _ = e.await(ctx, nil, d) }
 
-// now returns this member's time, which does not jump when the wall clock is set.
+// now returns the current time. It follows the monotonic clock, so it does not jump when the system time is set.
 func (e *env) now() time.Time { return e.began.Add(e.cfg.Clock.Since(e.began)) }
 
 // trace returns the request trace that ctx carries, or nil if the request is not traced.

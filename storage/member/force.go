@@ -9,8 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
-// forceNewCluster implements --force-new-cluster. It appends entries to every group's log that remove all other
-// members. Entries past the local commit index are kept if the old cluster may have acknowledged them to a client.
+// forceNewCluster implements --force-new-cluster. It removes all other members by appending configuration changes to
+// every group's log. Entries past the local commit index are kept if the old cluster may have acknowledged them to a
+// client.
 func (be *backend) forceNewCluster(ctx context.Context) error {
 	if !be.cfg.ForceNewCluster {
 		return nil
@@ -86,8 +87,8 @@ func (m *Member) mightBeInOldCluster(id uint64) bool {
 		// Suspect every peer for now, because the removal of the old members might not be applied yet.
 		return true
 	}
-	// A peer that we have never heard of may have joined the old cluster while we were down. ID 0 is exempt, because it
-	// marks a caller that is not a member of any cluster yet.
+	// Suspect any unknown peer, because it may have joined the old cluster while we were down. A caller with ID 0 is
+	// harmless, because it belongs to no cluster yet.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }

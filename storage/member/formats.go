@@ -24,7 +24,7 @@ import (
 // restored cluster starts again at the first level.
 
 // formatsTable stores the format level, in decimal, under the key formatsLevel. A missing row means group.FirstFormats.
-// Both names are part of the file format, and should not be changed.
+// The strings below are part of the file format, and should not be changed.
 const (
 	formatsTable = "formats"
 	formatsLevel = "level"
@@ -168,7 +168,8 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	return group.Formats(theirs), nil
 }
 
-// serve handles the request that [formats.ask] sends.
+// serve answers a request for the newest format level that this member can read. If the request names a new level,
+// serve first records it in the data directory.
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {
@@ -193,7 +194,7 @@ func (fm *formats) checkJoiner(ctx context.Context, theirs group.Formats) error 
 	return nil
 }
 
-// limits implements evaluate.Config.Limits. It returns how much one request may change at the cluster's format level.
+// limits returns how much one request may change at the cluster's format level.
 func (fm *formats) limits() evaluate.Limits {
 	l := group.Limits(fm.level())
 	if l.Listed > 0 && fm.cfg.MaxListed > 0 {

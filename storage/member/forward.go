@@ -18,8 +18,8 @@ import (
 // Forwarding is batched in both directions. The writes of one batch go to the sequencer in one message, and the answers
 // of one commit come back in one message.
 
-// maxInlineBytes is the largest payload that a shared goroutine decodes or encodes. Larger ones would delay other
-// requests.
+// maxInlineBytes is the largest payload that is decoded or encoded inline. A larger payload gets its own goroutine, so
+// that it does not delay other requests.
 const maxInlineBytes = 64 << 10
 
 // ErrTooLargeToForward means that a write does not fit into a message to the sequencer. The write had no effect.

@@ -145,7 +145,7 @@ func (h handler) Lost(id uint64) {
 	h.m.placer.onLost(id)
 }
 
-// Refused implements peer.Handler. The transport logs the refusal.
+// Refused implements peer.Handler. It stops this member if a peer rejects our connection because we have been removed.
 func (h handler) Refused(_ uint64, err error) {
 	if errors.Is(fromRemote(err), ErrRemoved) {
 		h.m.fail(ErrRemoved)

@@ -55,8 +55,7 @@ func (ho *handover) resignSequencer(ctx context.Context) {
 			to = ho.successor(ctx)
 			continue
 		case err != nil && !errors.Is(err, group.ErrTimeout):
-			// ErrTimeout is excluded because it is harmless here: leadership has moved, just to a different member than
-			// we chose.
+			// Do not warn about ErrTimeout. Despite its name, it means here that a third member has become the leader.
 			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
 		}
 		return
@@ -177,8 +176,8 @@ func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	}
 }
 
-// successor picks another voter to take over as the sequencer. It prefers the voter that has replicated the most of
-// core's log. It returns 0 if no voter is ready, or if too few are reachable to hold an election.
+// successor picks another voter to take over as the sequencer. It prefers the voter that lags least in core. It returns
+// 0 if no voter is ready, or if too few are reachable to hold an election.
 func (ho *handover) successor(ctx context.Context) uint64 {
 	if !ho.network.canElect() {
 		return 0
@@ -215,7 +214,8 @@ func (ho *handover) successor(ctx context.Context) uint64 {
 	return 0
 }
 
-// successorWithTimeout is like successor, but waits at most half an election timeout.
+// successorWithTimeout picks a voter to take over as the sequencer. It returns 0 if it finds none within half an
+// election timeout.
 func (ho *handover) successorWithTimeout() uint64 {
 	ctx, cancel := context.WithTimeout(ho.stopCtx, ho.cfg.electionTimeout()/2)
 	defer cancel()
@@ -235,8 +235,7 @@ func (ho *handover) candidates(ctx context.Context) []uint64 {
 	if err != nil {
 		return nil
 	}
-	// NB: use isUnreachable, not the Active flag of raft's progress. That flag is briefly false after every election
-	// timeout.
+	// NB: do not use raft's Active flag here. Raft clears it periodically, so it can be false for a healthy member.
 	ids = slices.DeleteFunc(ids, ho.network.isUnreachable)
 	slices.SortStableFunc(ids, func(a, b uint64) int { return cmp.Compare(all[b].Match, all[a].Match) })
 	return ids

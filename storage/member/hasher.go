@@ -44,8 +44,8 @@ func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
 
-// hashCopy returns a checksum of the key versions up to rev. It scans a copy of the state, so that the scan does not
-// evict hot blocks from the cache.
+// hashCopy returns a checksum of the key versions up to rev. It scans a copy of the state with a separate block cache,
+// to avoid polluting the main cache.
 func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {
 		// Read the compacted revision after copying the stores. An earlier value could miss a compaction that is
@@ -145,7 +145,7 @@ func (hs *hasher) hashLive(ctx context.Context, rev int64) (HashResult, error) {
 // sharedHashes computes a checksum only once for concurrent callers. This helps when the whole cluster restarts,
 // because all members then ask each other for the same checksum.
 type sharedHashes struct {
-	mu      sync.Mutex // guards sharedHashes.running and the sharedHash.callers counters
+	mu      sync.Mutex // guards the map below, and the callers field of its values
 	running map[hashSpan]*sharedHash
 }
 
@@ -194,7 +194,7 @@ func (s *sharedHashes) do(ctx context.Context, span hashSpan, compute func(conte
 	}
 }
 
-// hashShared is like hashNow, but concurrent calls for the same revisions share one computation.
+// hashShared returns a checksum of the versions up to rev. Identical concurrent calls share one computation.
 func (hs *hasher) hashShared(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.shared.do(ctx, hashSpan{hs.backend.space.Compacted(), rev}, func(ctx context.Context) (HashResult, error) {
 		return hs.hashNow(ctx, rev)

@@ -43,7 +43,7 @@ type Check struct {
 func (m *Member) Alive(key []byte) error {
 	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.CompleteRevision(m.backend.groups))
 	if errors.Is(err, mvcc.ErrCompacted) {
-		return nil // Not a failure: a raft snapshot can raise the compacted revision during the read.
+		return nil // Not a failure: this can happen if a raft snapshot is installed during the read.
 	}
 	return err
 }
@@ -83,7 +83,7 @@ func (hl *health) groupProblem(leader, committed, applied uint64, stalled time.D
 	return nil
 }
 
-// proposalProblem returns an error if a group has proposals in flight but commits none.
+// proposalProblem returns an error if a group has pending proposals, but has not committed anything for too long.
 func (hl *health) proposalProblem(inFlight int64, stalled time.Duration) error {
 	if inFlight > 0 && stalled >= hl.stallTimeout() {
 		return fmt.Errorf("nothing was committed for %v, although %d proposals are pending", stalled, inFlight)

@@ -15,9 +15,9 @@ import (
 
 // HistoryConfig specifies which versions are kept after a compaction frees them.
 type HistoryConfig struct {
-	// Limits holds the default limits, for resources that have no entry in Resources.
+	// Limits applies to all resources that have no limits of their own.
 	history.Limits
-	// Resources has the limits of individual resources, keyed by their path below Prefix (route.PathOf).
+	// Resources overrides the limits for individual resources. Its keys are paths below Prefix, such as "pods".
 	Resources map[string]history.Limits
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
@@ -152,9 +152,8 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// This group's oldest timestamp is later than t. Either the group had no earlier writes, or their timestamps
-		// are missing. Report the history as incomplete if they seem to be missing: the preceding revision has no
-		// timestamp, or earlier timestamps would have expired by now.
+		// This group's oldest timestamp is later than t. That is fine if the group was simply idle before. But if its
+		// earlier timestamps may have expired or were never recorded, report the history as incomplete.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -211,9 +210,10 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	return e
 }
 
-// completeFrom returns the revision since which this member has every change of group g. revTime is the time of that
-// revision, or zero if unknown. afterGap is true if the member also recorded older changes, but missed some just before
-// rev. historyStore may be nil.
+// completeFrom returns a revision rev such that this member has all later changes of group g. It also returns the time
+// of rev, if known. If the member has older changes that are separated from rev by a gap, afterGap is true.
+//
+// historyStore may be nil.
 func completeFrom(
 	historyStore *history.Store, g mvcc.GroupID, store *mvcc.Store,
 ) (rev int64, revTime time.Time, afterGap bool) {
@@ -228,8 +228,8 @@ func completeFrom(
 	return rev, revTime, len(all) > 0
 }
 
-// checkNotDropped returns ErrVersionsDropped if some of the requested versions were deleted during a read of span. h is
-// the header already sent to the client. oldExtent is how far back the history reached before the read.
+// checkNotDropped returns ErrVersionsDropped if requested versions were deleted while span was being read. It takes the
+// history's extent from before the read, and the header that was sent to the client.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
@@ -248,8 +248,8 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept lists the resources in span that lack versions since the given revision, because their history is turned off.
-// It returns nil if there is no history store at all, because no resource then lacks more than the others.
+// notKept lists the resources in span whose history is turned off. It returns nil if the member has no history at all.
+// It also returns nil if the given revision is not compacted, because no versions are missing then.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil
@@ -288,8 +288,8 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// The history has deleted its old versions up to rev, so move the reported start forward to that point. Timestamps
-	// are coarse, so the revision may advance without the time, or the reverse.
+	// The history has been trimmed up to rev, so advance h.Since and h.SinceTime to that point. Compare both the
+	// revisions and the times, because the mapping between them is only approximate.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}
