@@ -7,24 +7,22 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Keeper receives the compacted versions that [Store.Scrub] is about to delete. Its methods run on Scrub's goroutine.
-// It may receive a version again after a crash or a raft snapshot.
+// Keeper receives the compacted versions that [Store.Scrub] is about to delete. The same version may arrive again after
+// a crash or a raft snapshot. All methods run on Scrub's goroutine.
 type Keeper interface {
 	// BeginRound announces that Keep will receive the versions that were overwritten or deleted at revisions in (from,
 	// to]. If Scrub stops before calling EndRound, it sends these versions again later.
 	BeginRound(from, to int64)
 	// MaxRoundBytes returns the approximate limit on the bytes that Keep receives between BeginRound and EndRound.
 	MaxRoundBytes() int64
-	// BatchEnd returns the last revision of the batch that starts at rev. Scrub passes versions to Keep one batch at a
-	// time, and this method lets the Keeper choose the boundaries.
+	// BatchEnd lets the Keeper divide the revisions into batches. Given a batch's first revision, it returns the last.
 	BatchEnd(rev int64) (last int64)
-	// Wants reports whether the Keeper wants to receive a version of key. freedAt is the lowest revision at which a
-	// compaction discards that version. For example, if a key is deleted at revision 7, a compaction at 7 discards its
-	// last value. Its tombstone lasts one revision longer, so the tombstone's freedAt is 8.
+	// Wants reports whether to pass a version of key to Keep. freedAt is the revision at which the version was
+	// overwritten or deleted. For a tombstone, freedAt is the tombstone's own revision plus one.
 	Wants(key []byte, freedAt int64) bool
-	// Keep receives one version of a key. record holds the encoded metadata and value, and is empty for a tombstone.
-	// key and record are valid only during the call. Each batch arrives sorted by key, with a key's newest version
-	// first.
+	// Keep receives one version of a key. The record is the encoded metadata and value, or empty for a tombstone. Both
+	// slices are valid only during the call. Within a batch (see BatchEnd), the calls are ordered by key, and then from
+	// newest to oldest.
 	Keep(key []byte, rev Revision, record []byte)
 	// EndRound signals that all compacted versions up to the given revision have been sent. The Keeper must make them
 	// durable before it returns, because Scrub deletes them next.

@@ -9,11 +9,11 @@ import (
 
 // This file scrubs "long" revisions: those with too many changes for one Pebble batch.
 //
-// The very first batch deletes versions that reads at earlier revisions need. It therefore records the whole revision
-// as scrubbed, which makes the store refuse such reads, also after a restart.
+// Once the first batch has deleted some versions, earlier revisions can no longer be read correctly. So that batch
+// marks the whole revision as scrubbed, which makes the store refuse such reads.
 //
-// As a result, a crash can leave a revision recorded as scrubbed when it is only partly done. To finish the work, the
-// first scrub after Open processes the recorded revision again.
+// A crash can therefore leave a revision marked as scrubbed, but only partly done. To finish the work, the first scrub
+// after Open repeats that revision.
 
 // scrubFrom returns the revision at which the deletion of compacted versions continues. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
@@ -24,10 +24,9 @@ func (s *Store) scrubFrom() int64 {
 	return from
 }
 
-// cutLong shortens the round so that it ends just before the given revision. It is called when that revision has too
-// many changes to fit into a round.
+// cutLong makes r stop just before the given revision, which has too many changes to scrub in one go.
 func (r *scrubRound) cutLong(main int64) {
-	// If the given revision is the next one to scrub, leave it to [Store.scrubLong].
+	// If r has no earlier revision to scrub, give up and let [Store.scrubLong] take over.
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return
@@ -128,8 +127,7 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		return false, nil
 	}
 	if r.keeper != nil {
-		// This pass only hands the old versions to the keeper for archiving. A later pass, without a keeper, deletes
-		// them.
+		// Delete nothing yet. scrubLong first passes all old versions to the keeper, and deletes them in a second pass.
 		r.changes = nil
 		return true, nil
 	}
@@ -151,8 +149,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		// More batches follow, but record revision r.to as scrubbed now. This makes the store refuse reads at earlier
-		// revisions, whose versions this batch starts to delete.
+		// Mark revision r.to as scrubbed before the work is finished. Earlier revisions start to lose data with this
+		// batch, so the store must refuse to read them from now on.
 		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}

@@ -23,7 +23,7 @@ func (b *Batch) Stage(piece []byte) error {
 // Staged returns the stored pieces of an incomplete log entry, in order; see [Batch.Stage].
 func (b *Batch) Staged() [][]byte { return b.staged }
 
-// Unstage deletes the pieces of a large entry that [Batch.Stage] has stored.
+// Unstage deletes all pieces stored by [Batch.Stage].
 func (b *Batch) Unstage() error {
 	for i := range b.staged {
 		b.keyBuf = b.store.group.stagedKey(b.keyBuf[:0], i)

@@ -26,11 +26,10 @@ type Store struct {
 	scrubbed atomic.Int64
 	// scrubbing is the revision up to which Scrub has started to delete compacted versions.
 	scrubbing atomic.Int64
-	// partlyScrubbed is set while Scrub is midway through a revision that takes several batches. The scrubbed field
-	// already holds that revision (see scrublong.go).
+	// partlyScrubbed is set while the revision in Store.scrubbed is only partly done (see scrublong.go).
 	partlyScrubbed atomic.Bool
-	// resumed is false after Open or a raft snapshot, when the last scrubbed revision may be only partly done. Scrub
-	// processes that revision again, and then sets this flag (see scrublong.go). Guarded by scrubMu.
+	// resumed is set once Scrub has repeated the last scrubbed revision. The repetition is needed after Open or a raft
+	// snapshot, because that revision may be only partly done (see scrublong.go). Guarded by scrubMu.
 	resumed bool
 	// roundChanges estimates how many changes fit in [Keeper.MaxRoundBytes]. 0 means no limit.
 	roundChanges int
@@ -45,7 +44,7 @@ type Store struct {
 	// keeper receives the compacted versions that Scrub is about to delete. It is nil until SetKeeper is called.
 	keeper Keeper
 
-	// commitMu serializes the writes of the applying goroutine with those of WriteTombstones. No other lock is taken
+	// commitMu keeps the applier and [Store.WriteTombstones] from writing at the same time. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
 	// bulk holds the BulkDeletes whose tombstones are not all written yet. The applying goroutine changes it while
@@ -78,7 +77,7 @@ type Store struct {
 	// is applied.
 	deferred bool
 
-	// bytes is the value that Store.Bytes returns. It equals Applied.Written - Store.freed.
+	// bytes is the uncompressed size of the stored versions: all bytes ever written, minus those freed.
 	bytes atomic.Int64
 	// freed is the total size of the compacted versions that have been deleted. Guarded by scrubMu.
 	freed int64
@@ -126,10 +125,10 @@ func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
 	return applied, compacted, scrubbed, err
 }
 
-// DeferCompactions stops compactions from taking effect as soon as their log entries are applied. Instead, the caller
-// calls [Store.Compact] once all groups have reached the compaction's revision.
+// DeferCompactions lets the caller decide when compactions take effect. The caller must then call [Store.Compact] for
+// each compaction, once all groups have reached its revision.
 //
-// DeferCompactions must be called before the store is used. It returns the revision of the last compaction in the log.
+// Call DeferCompactions before using the store. It returns the revision of the last compaction in the log.
 func (s *Store) DeferCompactions() (decided int64) {
 	s.deferred = true
 	s.compacted.Store(s.scrubbed.Load())
@@ -159,7 +158,7 @@ func (s *Store) WorkDone() int64 { return s.worked.Load() }
 // Group returns the store's group.
 func (s *Store) Group() GroupID { return s.group }
 
-// StoresOf returns a single Segment, which assigns the whole span to s.
+// StoresOf returns s as the only store for the whole span.
 func (s *Store) StoresOf(span Span) []Segment { return []Segment{{s, span}} }
 
 // Revision returns the greatest revision that readers may see.

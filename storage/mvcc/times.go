@@ -40,7 +40,7 @@ func splitTime(key, row []byte) (Moment, error) {
 	}, nil
 }
 
-// times opens an iterator over the recorded times.
+// times opens an iterator over the timestamps of revisions.
 func (s *Store) times() (*engine.Iterator, error) {
 	lower, upper := s.group.bounds(tableTime)
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -50,7 +50,7 @@ func (s *Store) times() (*engine.Iterator, error) {
 	return it, nil
 }
 
-// momentAt returns the moment at an iterator's position. ok is false at the end.
+// momentAt decodes the iterator's current row. ok is false if the iterator is exhausted.
 func momentAt(it *engine.Iterator, valid bool) (m Moment, ok bool, err error) {
 	if !valid {
 		return m, false, it.Error()
@@ -81,7 +81,7 @@ func (s *Store) Moments(rev int64, n int) (all []Moment, err error) {
 	return all, it.Error()
 }
 
-// MomentOf returns the last [Moment] at or below rev. ok is false if there is none.
+// MomentOf returns the last timestamp stored at or before revision rev. ok is false if there is none.
 func (s *Store) MomentOf(rev int64) (m Moment, ok bool, err error) {
 	it, err := s.times()
 	if err != nil {
@@ -145,7 +145,7 @@ func (s *Store) ForgetTimes(t time.Time) error {
 		err = cerr
 	}
 	if err != nil || !ok || first.Revision >= last.Revision || t.Sub(first.Time).Abs() < timesSlack {
-		return err // No timestamp has expired, or it is too early to delete the expired ones (see timesSlack).
+		return err // Let expired timestamps pile up for a while, to delete many at once.
 	}
 	if err := s.db.DeleteRange(lower, s.group.timeKey(nil, last.Revision), engine.NoSync); err != nil {
 		return fmt.Errorf("mvcc: cannot delete old revision timestamps: %w", err)

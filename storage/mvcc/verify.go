@@ -40,10 +40,10 @@ type verifier struct {
 	steps    int
 	// compacted is the revision of the core group's last compaction.
 	compacted int64
-	// isAheadOfCore is set if the group has applied a multi-group change that the core group has not.
+	// isAheadOfCore is set if core's state on disk lags behind this group's: core lacks a multi-group change that this
+	// group has applied.
 	isAheadOfCore bool
-	// isUndecided is set if a key's versions have a gap while isAheadOfCore is set. The check is then inconclusive:
-	// gaps are allowed in compacted revisions, and core may have a compaction left to apply.
+	// isUndecided is set if a key's versions look damaged, but the verifier cannot be sure until core has caught up.
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
@@ -217,7 +217,7 @@ func (v *version) consistent() bool {
 		(v.Version == 1) == (v.Create == v.Mod) && v.Version-1 <= v.Mod-v.Create
 }
 
-// checkPredecessor checks that the given version is the direct predecessor of v.newer.
+// checkPredecessor checks that two consecutive versions of a key fit together. The later version is in v.newer.
 func (v *verifier) checkPredecessor(older version) {
 	newer := v.newer
 	if older.Mod == 0 && !older.tombstone || newer.Mod == 0 && !newer.tombstone {
@@ -225,8 +225,8 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// Do not report damage yet. Missing versions are allowed in compacted revisions, where a migration can skip
-			// them. Core is lagging here, so the latest compacted revision is unknown.
+			// This might not be damage. Compacted revisions are exempt from this check, and core is too far behind to
+			// tell us which revisions are compacted.
 			v.isUndecided = true
 			return
 		}
@@ -263,7 +263,7 @@ func (v *verifier) has(key []byte, fn func(row []byte)) (bool, error) {
 	return true, closer.Close()
 }
 
-// checkHasRevsRow checks that the revision index (the 'r' rows) maps rev to the given user key.
+// checkHasRevsRow checks that the revision index maps rev to the given key.
 func (v *verifier) checkHasRevsRow(user []byte, rev Revision) error {
 	v.keyBuf = v.group.revsKey(v.keyBuf[:0], rev)
 	found, err := v.has(v.keyBuf, func(row []byte) {
@@ -415,10 +415,10 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// last is the version that was most recently passed to fn.
+	// last holds the metadata of the previously visited version.
 	var last *Head
-	// maybeEmitTombstone reports a deletion whose tombstone a bulk delete has not written yet. If the key was deleted
-	// that way in the revisions (last.Mod, upTo], fn gets a tombstone with only the main revision set.
+	// A bulk delete writes its tombstones later, so the iterator can miss a deletion. maybeEmitTombstone looks for such
+	// a deletion in the revisions (last.Mod, upTo], and passes it to fn.
 	maybeEmitTombstone := func(upTo int64) error {
 		if last == nil {
 			return nil

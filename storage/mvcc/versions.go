@@ -8,12 +8,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Versions calls fn for every stored version in span, including compacted ones. It visits the keys in order, and each
-// key's versions newest first. A Version is valid only during the call of fn. The optional filter can skip a version
-// before its value is read.
+// Versions calls fn for every version in span that is still on disk, whether compacted or not. It visits the keys in
+// order, and each key's versions newest first. A Version is valid only during the call of fn. The optional filter can
+// skip a version before its value is read.
 //
-// Before it starts, Versions writes the pending tombstones of bulk deletes up to revision upTo. This step can fail with
-// ErrBulkDiffers. A retry is then safe, because neither filter nor fn has been called.
+// Versions first finishes the bulk deletes up to revision upTo. If that step fails with [ErrBulkDiffers], no callback
+// has run yet, so a retry is safe.
 func (s *Store) Versions(
 	ctx context.Context, span Span, upTo int64, filter func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {

@@ -74,8 +74,8 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		if IngestCount(stores) == replaced {
 			return its, nil
 		}
-		// A raft snapshot has replaced a store in the meantime. Start over, because the new data may contain unfinished
-		// bulk deletes.
+		// A raft snapshot has replaced a store in the meantime. Start over, because the snapshot may have brought new
+		// bulk deletes, which must be finished first.
 		for _, it := range its {
 			if err := it.Close(); err != nil {
 				return nil, fmt.Errorf("mvcc: cannot close an outdated read view: %w", err)
@@ -101,8 +101,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// NB: read the compacted revision after the iterators are open, so that it covers every compaction that has
-		// removed versions from their view.
+		// NB: read the compacted revision after opening the iterators. Otherwise a compaction between the two steps
+		// could delete versions unnoticed.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
@@ -136,8 +136,7 @@ func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
 	return int64(binary.BigEndian.Uint64(row)), nil
 }
 
-// Applied returns how far core had applied its log when the view was opened. That position can be older or newer than
-// v.Revision.
+// Applied returns how far core had applied its log when the view was opened, regardless of the view's revision.
 func (v *View) Applied() Applied { return v.applied }
 
 // ConfState returns the core group's raft configuration, or nil if there is none.
@@ -160,7 +159,8 @@ func (v *View) Versions(ctx context.Context, fn func(*Version) error) error {
 	return eachVersion(ctx, &v.walk, fn)
 }
 
-// VersionsByKey calls fn for every version, by key and then newest first. It is faster than Versions.
+// VersionsByKey calls fn for every version. It visits each store's keys in order, and each key's versions newest first.
+// It is faster than [View.Versions].
 func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest bool) error) error {
 	w := &v.walk
 	var row Version

@@ -33,7 +33,7 @@ type batchRow struct {
 	rev Revision
 	// store is an index into walk.stores.
 	store int
-	// In rowBatch.data, the key is at [key:rec] and the encoded version at [rec:end].
+	// These are offsets into rowBatch.data: data[key:rec] is the key, and data[rec:end] is the encoded version.
 	key, rec, end int
 }
 
@@ -54,7 +54,7 @@ type batcher struct {
 
 func newBatcher(w *walk) *batcher { return &batcher{w: w, rows: firstBatchRows} }
 
-// read fills b with the next revisions. It leaves b empty when none remain.
+// read fills b with the next batch of versions. It leaves b empty when none remain.
 func (bt *batcher) read(b *rowBatch) error {
 	if bt.next == len(bt.backlog) && !bt.ended {
 		if err := bt.refill(); err != nil {
@@ -78,7 +78,7 @@ func (bt *batcher) read(b *rowBatch) error {
 	return nil
 }
 
-// refill replaces bt.backlog with the next revisions from the revision index.
+// refill lists the next versions to read, and stores their keys and revisions in bt.backlog.
 func (bt *batcher) refill() error {
 	bt.backlog, bt.next, bt.keys = bt.backlog[:0], 0, bt.keys[:0]
 	for len(bt.backlog) < bt.rows {
@@ -136,7 +136,7 @@ func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 	return true, nil
 }
 
-// row returns the encoded version of key at at.rev. The result is valid until the iterator moves.
+// row looks up one version of a key, and returns it in encoded form. The result is valid until the iterator moves.
 func (bt *batcher) row(data *engine.Iterator, at *batchRow, key []byte) ([]byte, error) {
 	bt.seek = bt.w.stores[at.store].store.group.dataKey(bt.seek[:0], key, at.rev)
 	if !data.SeekGE(bt.seek) || string(data.Key()) != string(bt.seek) {
@@ -169,8 +169,7 @@ func (b *rowBatch) each(fn func(*Version) error) error {
 
 // eachVersion calls fn for each version that w visits, while another goroutine reads ahead.
 func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
-	// Keep the caller's context for cancellation checks, because the derived context below can be canceled slightly
-	// later.
+	// Keep the caller's context, to notice at once when it is canceled. A child context learns of that with a delay.
 	caller := ctx
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx

@@ -28,7 +28,7 @@ type walk struct {
 	seekBuf []byte
 }
 
-// storeWalk is a walk's position in one store.
+// storeWalk iterates over the changes of one store, in revision order.
 type storeWalk struct {
 	store *Store
 	revs  *engine.Iterator
@@ -41,16 +41,14 @@ type storeWalk struct {
 	number int
 	// bulk holds the store's bulk deletes that had tombstones left to write when the walk began.
 	bulk bulkDeletes
-	// keys is set if this storeWalk reads a pending [BulkDelete] instead of the revision index. It iterates over the
-	// deleted keys that have no tombstone yet.
+	// keys iterates over the keys of a [BulkDelete] that have no tombstone yet. The field is nil if this storeWalk
+	// reads the revision index instead.
 	keys *bulkKeys
 	sub  int64
 }
 
-// newWalk returns an iterator over the changes in the main revisions [from, to].
-//
-// The span argument is only an optimization: it limits the search for keys that pending bulk deletes have removed. The
-// walk returns all other changes whatever their key.
+// newWalk returns an iterator over the changes in the main revisions [from, to]. The span is only a hint: the iterator
+// returns all changes inside the span, and may return others.
 //
 // After newWalk returns, the caller must check that these revisions are not compacted.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
@@ -96,8 +94,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: the walk gives the deleted keys sub-revisions by counting them. It counts only the keys in span, so the
-		// numbers can be lower than the real sub-revisions. Use them only for ordering.
+		// NB: use the sub-revisions of these deletions only for ordering. They can be too low, because keys outside the
+		// span are not counted.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil

@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// maxStreams bounds the streams of one connection. A member needs two.
+	// maxStreams is a generous limit on the concurrent gRPC streams of one connection.
 	maxStreams = 16
 	// maxHeaderBytes bounds the headers of a stream.
 	maxHeaderBytes = 16 << 10
@@ -41,9 +41,9 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Drop a silent connection after twice the timeout that the dialing side uses. A member that freezes briefly
-		// can then receive its replies when it resumes. The long timeout does not delay reconnecting, because a new
-		// connection replaces the old one at once.
+		// Wait twice as long as the dialing side before dropping a silent connection, so that a briefly frozen member
+		// does not lose its replies. The wait does not delay reconnecting, because a new connection replaces the old
+		// one at once.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -195,16 +195,17 @@ func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) 
 	return h, false, s.SendMsg(outgoing(refused.append(nil)))
 }
 
-// inbound is a connection on which this member serves a peer. Either side may have dialed it (see callback.go).
+// inbound is a connection on which this member receives a peer's messages and answers its calls.
 type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
 	ctx context.Context
-	// callsBack is set if the other member can be asked to dial this member (see callback.go).
+	// callsBack is set if the peer can open a connection on request, in case this member fails to dial it (see
+	// callback.go).
 	callsBack bool
 	// finished is closed when the connection delivers no more input.
 	finished chan struct{}
-	// batch collects the calls in the gRPC message that is being read. Only the reader goroutine uses it.
+	// batch holds the calls decoded from the current gRPC message. Only the reader goroutine uses it.
 	batch []*Incoming
 
 	// mu guards the fields below. No other lock is taken while it is held.
@@ -237,7 +238,7 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 				_ = raw.Close()
 				cancel()
 			},
-			// Size the reply queue generously: twice the most calls that a member can have pending (1<<slotBits).
+			// A member can have up to 1<<slotBits pending calls. Make room for twice as many replies.
 			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
@@ -292,7 +293,7 @@ func (t *Transport) unregisterInbound(in *inbound) {
 	}
 }
 
-// handleRecord handles a [record] from the other member.
+// handleRecord dispatches one message from the peer.
 func (s *inbound) handleRecord(r *record) error {
 	h := s.t.cfg.Handler
 	switch r.kind {
@@ -376,7 +377,7 @@ func (c *Incoming) answer(reply []byte, err error) record {
 	return f.record(c.id)
 }
 
-// answer queues the answers for sending, and removes their calls from s.active.
+// answer adds the given replies to the send queue, and removes their calls from s.active.
 func (s *inbound) answer(answers []record) {
 	s.mu.Lock()
 	for i := range answers {
@@ -396,7 +397,7 @@ func (s *inbound) answer(answers []record) {
 			s.cut()
 			continue
 		}
-		// The reply does not fit in the queue, or the connection is closed.
+		// The reply could not be queued, so try to send a short error instead.
 		_ = s.fail(r.id, failure{class: classUnknown, message: "the reply queue is full"})
 	}
 }

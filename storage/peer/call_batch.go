@@ -20,7 +20,7 @@ type AsyncCall struct {
 
 	pending pendingCall
 	id      uint64
-	// via is the connection that carries the call. AsyncCall.id is valid only on that connection.
+	// via is the connection that carries the call. The id above is valid only on that connection.
 	via atomic.Pointer[outbound]
 }
 
@@ -160,8 +160,8 @@ func (x *callContext) Err() error {
 // Done implements context.Context.
 func (x *callContext) Done() <-chan struct{} { return x.stdContext().Done() }
 
-// stdContext returns a standard context that is canceled with x. Use it as the parent of other contexts. Deriving one
-// directly from x costs a goroutine.
+// stdContext returns a standard context that ends when x ends. Derive child contexts from the result, because each
+// direct child of x costs a goroutine.
 func (x *callContext) stdContext() context.Context {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -15,7 +15,7 @@ import (
 // certificate that lacks A's source address. A then asks B to call back, and both use the new connection as if A had
 // dialed it.
 
-// callbackURL stands in for the peer's URL when the peer has called back, because this member then dialed no URL.
+// callbackURL is the placeholder URL of a connection that the peer opened at this member's request.
 const callbackURL = "(callback)"
 
 var errNoCallback = errors.New("peer: the other member did not open a connection back to this member")
@@ -90,7 +90,7 @@ func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	case p.callbacks <- &callback{st, raw, sync.OnceFunc(func() { close(released) })}:
 		// Returning would end the stream, so wait for callback.close.
 		<-released
-	case <-limit.Done(): // Nothing is waiting for the callback any more.
+	case <-limit.Done(): // This member is no longer waiting for the stream.
 	}
 	return nil
 }
@@ -110,7 +110,8 @@ func (p *peer) callBack() {
 	})
 }
 
-// dialedCallback is a stream that this member has dialed at a peer's request. Only that peer is admitted on it.
+// dialedCallback is a stream that this member has dialed at a peer's request. It holds the peer's ID, to check that the
+// right member is at the other end.
 type dialedCallback struct {
 	stream
 	member uint64
@@ -122,8 +123,8 @@ func (t *Transport) bypassesTLS(rawURL string) bool {
 	return t.cfg.TLSOnly && (err != nil || !isSecure(u))
 }
 
-// serveCallback opens a connection for a peer that cannot dial this member. The roles are then swapped: the peer sends
-// the name of a gRPC method, and this member acts as the server.
+// serveCallback opens a connection to a peer that cannot dial this member. It then serves the connection as if the peer
+// had dialed it.
 func (p *peer) serveCallback() error {
 	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.routes()), p.t.bypassesTLS), callBackMethod)
 	if err != nil {

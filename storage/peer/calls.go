@@ -42,7 +42,7 @@ type callTable struct {
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu    sync.Mutex
 	slots []callSlot
-	// free is a stack of the unused indexes of callTable.slots. The table grows only when this stack is empty.
+	// free lists the unused slots. The table grows only when none is left.
 	free   []uint32
 	closed bool
 }
@@ -76,8 +76,8 @@ func (t *callTable) add(c *pendingCall) (uint64, error) {
 	return s.uses<<slotBits | uint64(slot), nil
 }
 
-// remove removes and returns the call with the given ID, or returns nil if there is none. The caller must then finish
-// the call.
+// remove takes the call with the given ID out of the table, and leaves it to the caller to finish. It returns nil if
+// the ID is unknown.
 func (t *callTable) remove(id uint64) *pendingCall {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -110,8 +110,8 @@ func (t *callTable) find(matchMethod func(method byte) bool) (ids []uint64) {
 
 // close fails all pending calls. It returns the asynchronous calls, which the caller must pass to Transport.answered.
 //
-// REQUIRES: the connection's send queue is already closed. Queued calls fail with ErrNotSent here, so they must never
-// be sent afterwards.
+// REQUIRES: the connection's send queue is closed. Otherwise a call could fail with ErrNotSent and then be sent after
+// all.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -186,7 +186,7 @@ func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byt
 		<-c.done // The answer is being delivered.
 	}
 	reply, err := c.reply, c.err
-	if !c.withdrawn { // Do not reuse a withdrawn call: the queue still refers to it.
+	if !c.withdrawn { // Do not reuse a canceled call, which may still be in the send queue.
 		s.t.calls.put(c)
 	}
 	return reply, err

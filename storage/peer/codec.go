@@ -9,7 +9,8 @@ import (
 
 // message is an opaque gRPC message.
 type message struct {
-	// buffers holds the message's bytes. gRPC frees a message that it sends. For a received message, call take or free.
+	// buffers holds the message's bytes. gRPC frees outgoing messages. The receiver must release an incoming message,
+	// with take() or free().
 	buffers mem.BufferSlice
 }
 
@@ -36,7 +37,7 @@ type codec struct{}
 
 var _ encoding.CodecV2 = codec{}
 
-// Name returns the content subtype.
+// Name returns the codec's name, which gRPC puts in the content-type header.
 func (codec) Name() string { return "pebbledash-peer" }
 
 // Marshal returns the message's buffers without copying them. gRPC takes over the message's references to them.

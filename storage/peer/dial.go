@@ -79,7 +79,7 @@ type carrier interface {
 // link is a connection that we have dialed. It never reconnects.
 type link struct {
 	cc *grpc.ClientConn
-	// cancel ends the stream.
+	// cancel ends the gRPC stream that runs on this connection.
 	cancel context.CancelFunc
 	// conn is the raw connection below TLS, or nil before the first dial has succeeded.
 	conn atomic.Pointer[meter]

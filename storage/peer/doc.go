@@ -71,6 +71,8 @@
 //	         6 failure   id, class byte, code byte, length, message
 //	         7 call back (since version 2)
 //
+// The class byte gives the type of an error (see errors.go).
+//
 // The dialing side sends records of kinds 1 to 4, and the accepting side sends kinds 5 to 7. Every stream
 // begins with a greeting. The dialing side sends a hello, and gets a welcome or a refusal:
 //
@@ -79,12 +81,12 @@
 //	welcome  0, version byte, cluster, member: 8 bytes each
 //	refusal  class byte (not 0), code byte, message
 //
-// Method Snapshot is a stream. After the greeting, the sender sends messages of kinds 1 to 4, and the receiver
-// sends the final answer:
+// Method Snapshot is a stream. After the greeting, each message from the sender begins with a byte for its kind:
 //
-//	1 header    2 chunk    3 end    4 part    answer
-//
-// A long chunk is split into several messages. The last message has kind 2 (chunk), and the others have kind 4 (part).
+//	1 header  begins the snapshot
+//	2 chunk   carries a whole chunk of data, or the rest of a split chunk
+//	3 end     ends the snapshot; the receiver then sends an answer (see below)
+//	4 part    carries part of a chunk that continues in the next message
 //
 // Method CallBack is the stream that B opens when A asks it to call back (record 7). After the greeting, A sends the
 // full name of the method that it wants, Talk or Snapshot. The stream then continues as if A had dialed that method,

@@ -34,7 +34,7 @@ type RemoteError struct {
 
 func (e *RemoteError) Error() string { return fmt.Sprintf("%s (code %d)", e.Message, e.Code) }
 
-// The values of failure.class are part of the protocol, and should not be changed.
+// These numbers identify the class of an error on the wire. They are part of the protocol, and should not be changed.
 const (
 	classNone    = 0
 	classRemote  = 1
@@ -90,7 +90,7 @@ func (f failure) err() error {
 	}
 }
 
-// record returns f as the [record] that answers the call with the given ID.
+// record converts f to an error reply for the call with the given ID.
 func (f failure) record(id uint64) record {
 	return record{kind: recordFailure, id: id, method: f.class, code: f.code, payload: []byte(f.message)}
 }

@@ -28,7 +28,7 @@ const (
 	copyBelow = 8 << 10
 )
 
-// The kinds of [record] are part of the protocol, and should not be changed.
+// These numbers identify the kind of a message on the wire. They are part of the protocol, and must not be changed.
 const (
 	recordRaft     = 1
 	recordNotice   = 2
@@ -95,8 +95,8 @@ func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 		return mem.BufferSlice{mem.NewBuffer(buf, pool)}
 	}
 
-	// Large payloads are not copied into buf. The frame consists of slices of buf, with the large payloads between
-	// them.
+	// Copy only the headers and the small payloads into buf. Note where each large payload belongs, so that it can be
+	// spliced in by reference below.
 	ends := make([]int, 0, large)
 	for i := range records {
 		b = records[i].appendHead(b)
@@ -132,7 +132,7 @@ type decoder struct {
 	cur []byte
 	// remaining is the number of unread bytes in the frame.
 	remaining int
-	// block is the unused rest of a shared buffer, from which small payloads are allocated.
+	// block is spare memory from which small payloads are allocated.
 	block []byte
 	err   error
 }
@@ -249,7 +249,7 @@ func (d *decoder) bytes() []byte {
 	return p
 }
 
-// alloc returns memory for a payload. Small ones share a block.
+// alloc returns n bytes for a payload. To save allocations, it cuts small payloads from one larger buffer.
 func (d *decoder) alloc(n int) []byte {
 	if n > smallBytes {
 		return make([]byte, n)

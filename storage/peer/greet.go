@@ -22,7 +22,7 @@ const wrongClusterRemedy = "if either member is new and has never served clients
 type hello struct {
 	newest, oldest    byte
 	cluster, from, to uint64
-	// firstState is the sender's Config.FirstState. It is not encoded if empty.
+	// firstState describes the data that the sender's cluster started with, such as a restored backup. It is optional.
 	firstState string
 }
 

@@ -10,8 +10,7 @@ import (
 
 // outbox is the send queue of one stream.
 //
-// It also holds notices, the messages of [Transport.Notify]. Only the latest notice matters, so notices are kept
-// outside the queue, where they are easy to overwrite.
+// Notices (see [Transport.Notify]) wait in separate fields, so that a new notice can easily replace an unsent one.
 type outbox struct {
 	// maxMessages and maxBytes limit the queue. See hasRoomLocked for the exceptions.
 	maxMessages, maxBytes int
@@ -33,8 +32,7 @@ type outbox struct {
 	head  int
 	// numPushed and numTaken count the records that have ever entered and left the queue.
 	numPushed, numTaken uint64
-	// nextNotice is the next [Transport.Notify] payload to send. A newer payload replaces it, unless noticePinned is
-	// set.
+	// nextNotice is the next [Transport.Notify] payload to send. A newer payload normally replaces it.
 	nextNotice notice
 	// newerNotice holds the latest payload that arrived while noticePinned was set. It is next in line after
 	// nextNotice.
@@ -42,8 +40,8 @@ type outbox struct {
 	// noticePinned protects nextNotice from being replaced. It is set once the writer has sent a batch and left
 	// nextNotice waiting.
 	//
-	// Each new payload waits behind all messages queued before it. So on a busy connection, unlimited replacing could
-	// keep any payload from ever being sent.
+	// This prevents starvation on a busy connection, because each replacement moves the notice to the back of the
+	// queue.
 	noticePinned bool
 	// urgent is set if something must be sent at once. armed is set while the timer runs.
 	urgent, armed bool
@@ -70,7 +68,8 @@ func newOutbox(maxMessages, maxBytes int, lazyDelay time.Duration, c clock.Clock
 	return o
 }
 
-// push queues r, or returns errFull or errClosed. A lazy record may wait up to lazyDelay to share a frame with others.
+// push queues r, or returns errFull or errClosed. If lazy is set, r may wait up to lazyDelay to be sent together with
+// later messages.
 func (o *outbox) push(r record, lazy bool) error {
 	size := int64(r.size())
 	o.mu.Lock()
@@ -121,8 +120,8 @@ func (o *outbox) pushAll(rs []record) (queued int, err error) {
 
 func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	n := o.messages.Load()
-	// An empty queue accepts a message of any size. Cancellations are exempt from both limits, and error replies from
-	// the byte limit, because they are rare and small.
+	// An empty queue accepts a message of any size. Cancellations and error replies are rare and small. So a
+	// cancellation is always accepted, and an error reply may exceed the byte limit.
 	if n == 0 || r.kind == recordCancel {
 		return true
 	}
@@ -209,7 +208,7 @@ func (o *outbox) wait() bool {
 	}
 }
 
-// take appends the records of the next gRPC message to batch. It may append nothing.
+// take dequeues as many items as fit in one gRPC message, and appends them to batch. It may append nothing.
 func (o *outbox) take(batch []record) []record {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -243,8 +242,7 @@ func (o *outbox) take(batch []record) []record {
 		batch = append(batch, record{kind: recordNotice, payload: n})
 	}
 	if o.head == len(o.queue) {
-		// The queue is empty, so reset it and let the writer sleep. No notice can be pending either, because a notice
-		// waits only for queued messages.
+		// Nothing is left to send, so reset the queue and let the writer sleep.
 		o.queue, o.head = o.queue[:0], 0
 		o.urgent, o.armed = false, false
 	}

@@ -20,17 +20,16 @@ type peer struct {
 	id      uint64
 	log     *slog.Logger
 	dropped prometheus.Counter
-	// complaints throttles the log lines about dropped messages.
+	// complaints is the rate limiter for log lines about dropped messages.
 	complaints throttle.Throttle
 	ctx        context.Context
 	cancel     context.CancelFunc
-	// kicks receives a signal to shorten the pause between two attempts to connect. The channel has a buffer of one.
+	// A send on this channel shortens the pause before the next attempt to connect. The channel has a buffer of one.
 	kicks chan struct{}
 	// callbacks receives the streams that the other member opens when it calls this member back. askForCallback reads
 	// from this channel.
 	callbacks chan *callback
-	// callingBack is a semaphore. A peer that cannot dial this member asks to be dialed instead, and callingBack limits
-	// how many such connections are open.
+	// callingBack is a semaphore. It limits the connections that this member opens at the peer's request.
 	callingBack chan struct{}
 
 	// session is the current connection, or nil if there is none. It is written under mu.
@@ -53,8 +52,8 @@ type outbound struct {
 	url   string
 	since time.Time
 	calls callTable
-	// answers collects the asynchronous calls whose answers arrived in the current gRPC message. Only the reader
-	// goroutine uses it.
+	// answers is the list of asynchronous calls that the current gRPC message has completed. Only the reader goroutine
+	// uses it.
 	answers []*AsyncCall
 }
 
@@ -132,9 +131,8 @@ func (p *peer) run() {
 		pause time.Duration
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
-		// graceDeadline is the earliest time at which to report the peer as lost. It is set if the peer had to open the
-		// last connection because this member's dials failed. Dials to such a peer can be refused while it is up, so it
-		// gets some time to reconnect.
+		// A refused dial normally means that the peer is down. But a peer behind a firewall may refuse all dials, and
+		// connect to this member instead. Such a peer has until graceDeadline to reconnect.
 		graceDeadline time.Time
 	)
 	for {
@@ -290,7 +288,7 @@ func (p *peer) newSession(url string, l carrier, st stream) *outbound {
 	}
 }
 
-// runSession runs the connection s until it breaks.
+// runSession sends and receives on the given connection until it breaks.
 func (p *peer) runSession(s *outbound) {
 	defer s.link.close()
 	var ends sync.WaitGroup
@@ -347,7 +345,7 @@ func (p *peer) end(s *outbound, cause error) {
 	p.t.answered(s.calls.close(cause))
 }
 
-// handleRecord handles a [record] that arrives on the [outbound] connection s, such as the reply to a call.
+// handleRecord dispatches one message from the peer, such as the reply to a call.
 func (p *peer) handleRecord(s *outbound, r *record) error {
 	switch r.kind {
 	case recordReply, recordFailure:

@@ -16,7 +16,8 @@ const (
 
 var errHandshake = errors.New("peer: the TLS handshake failed")
 
-// refusals throttles the log lines about refused connections to one per host, reason and period.
+// refusals is a rate limiter for log lines about refused connections. Each pair of host and reason is logged at most
+// once per refusalPeriod.
 type refusals struct {
 	mu      sync.Mutex // mu guards the fields below. No other lock is taken while it is held.
 	began   time.Time

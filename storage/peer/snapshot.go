@@ -134,7 +134,7 @@ type snapshotSender struct {
 	buffers *bufferpool.Pool
 }
 
-// send sends a copy of b. It returns io.EOF if the stream has ended; the cause is then returned by RecvMsg.
+// send sends a copy of b. It returns io.EOF if the stream has ended. Call s.stream.RecvMsg to get the cause.
 func (s *snapshotSender) send(kind byte, b []byte) error {
 	if len(b) > MaxPayloadBytes {
 		return fmt.Errorf("peer: a snapshot message of %d bytes is too large", len(b))
@@ -180,11 +180,11 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 	return st.SendMsg(outgoing([]byte{classNone}))
 }
 
-// snapshotErrorInterval is the minimum time between two log lines for the same member and snapshot error.
+// snapshotErrorInterval is how long to wait before logging the same error again for a member's snapshots.
 const snapshotErrorInterval = 10 * time.Minute
 
-// snapshotErrors throttles the log lines about failed snapshots. A success does not reset it, because another group's
-// snapshots may still be failing.
+// snapshotErrors throttles the log lines about failed snapshots, separately for each sender. A successful snapshot
+// resets nothing, because the sender's snapshots of other groups may keep failing.
 type snapshotErrors struct {
 	mu   sync.Mutex
 	last map[uint64]loggedError // keyed by the sender's member ID
@@ -221,7 +221,7 @@ func (t *Transport) receiveSnapshot(st stream, from uint64) error {
 // snapshotReceiver receives the messages of a snapshot.
 type snapshotReceiver struct {
 	stream stream
-	// maxPartsBytes limits the total size of one chunk's snapshotPart messages.
+	// maxPartsBytes limits the bytes buffered while a chunk of the snapshot is reassembled from several messages.
 	maxPartsBytes int64
 	// err is the first error that snapshotReceiver.next returned. All later calls return it too.
 	err error

@@ -20,10 +20,11 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 )
 
-// Handler receives the input from other members. Its methods are called concurrently, unless noted.
-// They must not call Close.
+// Handler receives the input from other members. Its methods are called concurrently, unless noted. They must not call
+// [Transport.Close].
 type Handler interface {
-	// Raft receives a raft message, and owns the payload. It must not block. Calls for one sender are never concurrent.
+	// Raft is called for each incoming raft message. The method owns the payload, and must not block. Calls for one
+	// sender are never concurrent.
 	Raft(from uint64, group uint16, payload []byte)
 	// Notice receives a payload that another member sent with [Transport.Notify]. A payload never overtakes that
 	// member's earlier raft messages. Notice owns the payload, and must not block.
@@ -35,8 +36,8 @@ type Handler interface {
 	// If Call returns a *RemoteError or ErrBusy, the sender gets the same error. Any other error is converted to a
 	// *RemoteError with code 0.
 	Call(ctx context.Context, from uint64, method byte, payload []byte) ([]byte, error)
-	// Snapshot receives a snapshot. Its result goes to the sender. The handler owns each chunk. nextChunk returns
-	// io.EOF only if the snapshot is complete.
+	// Snapshot receives a snapshot, one chunk per call of nextChunk. The handler owns the chunks. nextChunk returns
+	// io.EOF only if the snapshot is complete. If the handler returns an error, the sender gets that error.
 	Snapshot(ctx context.Context, from uint64, header []byte, nextChunk func() ([]byte, error)) error
 	// Admit returns an error to refuse a member's connection. It must not block.
 	Admit(from uint64) error
@@ -69,8 +70,8 @@ type Config struct {
 	HandleBatch func(from uint64, calls []*Incoming)
 	// Answered receives the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
-	// TLSOnly is set if all Listeners use TLS. Connections that this member dials at a peer's request must then use TLS
-	// as well.
+	// TLSOnly is set if all Listeners use TLS. A peer then cannot avoid TLS by asking this member to open the
+	// connection (see callback.go).
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener
@@ -90,7 +91,7 @@ type Config struct {
 	// See Transport.Send.
 	LazyDelay time.Duration
 
-	// MaxQueuedMessages and MaxQueuedBytes limit the send queue to one member.
+	// MaxQueuedMessages and MaxQueuedBytes limit the size of each send queue. There is one queue per peer.
 	MaxQueuedMessages, MaxQueuedBytes int
 	// MaxCalls limits the concurrent calls per member and direction. An incoming call counts until its reply is sent.
 	// MaxCalls must not exceed 65536.
@@ -176,7 +177,7 @@ type Transport struct {
 	entrance *entrance.Limiter
 	// snapshotErrors throttles log messages about failed snapshots.
 	snapshotErrors snapshotErrors
-	// refusals bounds the log lines about refused connections.
+	// refusals is the rate limiter for log lines about refused connections.
 	refusals refusals
 
 	// ctx ends when the Transport is closed.
@@ -272,8 +273,8 @@ func (t *Transport) SetPeer(id uint64, urls []string) {
 // maxPeers is the number of peers at which addUnknownPeer stops adding new ones.
 const maxPeers = 256
 
-// addUnknownPeer adds a member that has connected to this one, but whose URLs are unknown. To send to such a peer, this
-// member asks it to open a second connection.
+// addUnknownPeer makes it possible to send to a member that has connected to this one, but whose URLs are unknown (see
+// callback.go).
 //
 // This is needed when the peer joined and became the leader while this member was down. This member must answer the
 // leader to receive the log entry with the leader's URLs.
@@ -387,7 +388,8 @@ func (t *Transport) HasPendingCall(to uint64, matches func(method byte) bool) bo
 	return s != nil && len(s.calls.find(matches)) > 0
 }
 
-// Abandon fails the matching calls to a member with ErrNotSent or ErrUnknown. The connection stays open.
+// Abandon gives up on the matching calls to a member. Queued calls fail with ErrNotSent, and sent calls fail with
+// ErrUnknown. The connection stays open.
 func (t *Transport) Abandon(to uint64, matches func(method byte) bool) {
 	if s := t.session(to); s != nil {
 		s.abandon(matches)

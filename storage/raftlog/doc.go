@@ -1,7 +1,7 @@
 // Package raftlog stores the raft logs of a member's groups in append-only files.
 //
 // All groups append to the same file, called a segment. When it is full, a new segment is started. The main caller,
-// storage/group, makes one synced write at a time. It caches recent entries, and reads only the others from here.
+// storage/group, makes one synced write at a time.
 //
 // A segment becomes obsolete once every group has dropped its entries in that segment. The file is then reused for a
 // new segment, because overwriting a file syncs twice as fast as growing one.
@@ -21,7 +21,7 @@
 //	item     kind (1), group (2), and by kind:
 //	  'f'    number (8): the number of the oldest segment that is still needed. The group field is 0
 //	  's'    index (8), term (8), last index (8), last term (8), length (2), hard state:
-//	         the state of a log, which begins after index and ends at last index.
+//	         a summary of a group's log, whose entries are those in (index, last index].
 //	         Each segment begins with an 'f' item, and then one 's' item per group
 //	  'r'    index (8), term (8): all entries are dropped, the log begins after index
 //	  't'    index (8), term (8): the entries up to index are dropped
@@ -36,7 +36,7 @@
 //
 //  1. A record is written only when all earlier ones are synced. So only the last record of a segment
 //     can be incomplete. If a complete record follows an incomplete one, the file is damaged.
-//  2. The first record of a segment has the state of every group's log. So older segments are needed
+//  2. The first record of a segment has a summary of every group's log. So older segments are needed
 //     only for their entries, and all segments before the oldest needed entry are obsolete.
 //  3. A segment is overwritten only after a synced record has dropped all of the segment's entries.
 //  4. Open syncs the data that it finds before relying on it, unless Config.ReadOnly is set.

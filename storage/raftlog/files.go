@@ -33,11 +33,11 @@ type Change struct {
 	Entries []*raftpb.Entry
 	// HardState is raft's hard state as protobuf, or nil if it is unchanged.
 	HardState []byte
-	// Before is the index of the last entry that the log had prior to this Change.
+	// Before holds the log's previous last index.
 	Before uint64
 }
 
-// Stored is the state of a group's log, without its entries.
+// Stored holds the metadata of a group's raft log.
 type Stored struct {
 	// Begins holds the raft index and term just before the log's first entry.
 	Begins    Position
@@ -87,12 +87,12 @@ type Files struct {
 type groupLog struct {
 	Stored
 	id mvcc.GroupID
-	// truncatedOnDisk is the index of the last truncation that has reached the disk.
+	// truncatedOnDisk is the raft index up to which the log is durably truncated.
 	truncatedOnDisk uint64
 	// oldestNeeded is the number of the oldest log file that is needed to load this log from disk.
 	oldestNeeded uint64
-	// entries holds the location of each entry on disk, in index order. A later entry is never in an older file. While
-	// the log is being loaded, the entries that have not been read yet have segment number 0.
+	// entries holds the location of each entry on disk, in index order. A later entry is never in an older segment.
+	// During loading, segment number 0 marks an entry that has not been read yet.
 	entries []place
 }
 
@@ -414,7 +414,7 @@ func (f *Files) write(changes []Change, sync bool) error {
 // needsRecord reports whether a change does more than truncate a log.
 func needsRecord(c Change) bool { return c.Restart != nil || len(c.Entries) > 0 || c.HardState != nil }
 
-// truncate applies the truncations in changes to the in-memory state of the logs.
+// truncate applies the given truncations in memory only.
 func (f *Files) truncate(changes []Change) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -442,7 +442,7 @@ func (f *Files) writeChange(at *segment, c *Change) {
 	}
 }
 
-// applyRecord updates the groups' logs in memory with changes that were just written to the given segment file.
+// applyRecord applies the changes in memory. Call it after writing them to the given segment.
 func (f *Files) applyRecord(at *segment, changes []Change) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

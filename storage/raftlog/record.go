@@ -42,7 +42,7 @@ type recordWriter struct {
 	// offset is the file offset of the next write.
 	offset int64
 	buf    []byte
-	// checksummed is the number of bytes at the start of buf that addSum has already added to the checksum.
+	// The checksum already covers buf[:checksummed].
 	checksummed int
 	sum         uint32
 	err         error

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// minCopyAge is how many files old a group's first entry must be before the group's log is copied to the newest
-	// file. The copy lets the old files be reused.
+	// minCopyAge decides when entries are copied out of an old segment, so that its file can be reused. The segment
+	// must be at least this many segments behind the newest.
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).
@@ -58,8 +58,8 @@ func parseName(name string) (*segment, bool) {
 	return s, n == 2 && err == nil && len(name) == len("0123456789abcdef-0123456789abcdef.log")
 }
 
-// beginRecord starts a log record of about the given size. It opens a new segment if the current one is full. The
-// record begins with any log truncations that so far exist only in memory.
+// beginRecord starts a log record of about the given size, in a new segment if the current one is full. It also writes
+// the log truncations that earlier writes have deferred.
 func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes {
 		if err := f.beginSegment(); err != nil {
@@ -203,8 +203,8 @@ func (f *Files) countObsolete() int {
 	return 0
 }
 
-// takeObsolete pops the oldest segment if more than maxSpares are obsolete, or returns nil. The caller must reuse or
-// remove the file.
+// takeObsolete pops the oldest obsolete segment. The caller must reuse or remove its file. The result is nil if at most
+// maxSpares segments are obsolete.
 func (f *Files) takeObsolete(maxSpares int) *segment {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -216,7 +216,7 @@ func (f *Files) takeObsolete(maxSpares int) *segment {
 	return s
 }
 
-// removeObsolete removes the segment files that no group's log needs any more. It keeps a few of them for reuse.
+// removeObsolete deletes the segment files that are no longer needed, except for a few spares to reuse.
 func (f *Files) removeObsolete() error {
 	for {
 		spare := spareSegments

@@ -51,8 +51,8 @@ const defaultMaxHeldBytes = 64 << 20
 // Line tracks, on one member, the sequence of revisions that all raft groups share.
 type Line struct {
 	cfg Config
-	// These fields hold the current, closed and published revisions. Reading them needs no lock. Writing the first two
-	// requires mu. Writing the third requires publishMu, or mu if Config.Sink is nil.
+	// These fields hold the current, closed and published revisions. Reads need no lock, and writes need mu. The
+	// exception is Line.published, which is written under publishMu if Config.Sink is set.
 	present, closed, published atomic.Int64
 	// forgotten counts how often unpublished events were dropped because they exceeded Config.MaxHeldBytes.
 	forgotten atomic.Int64
@@ -66,16 +66,15 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is used after this member has stopped being the sequencer, and is 0 until then. It is the revision
-	// that the member's own epoch has reached. The member knows of every write up to that revision, so it can serve
-	// reads there without asking the new sequencer.
+	// ownRevision is set on a former sequencer, and is 0 otherwise. It is the highest applied revision from the
+	// member's own epoch. Reads up to that revision need no help from the new sequencer.
 	ownRevision int64
-	// seenRevision is the greatest revision that another sequencer has reported (see [Line.ObserveRevision]).
+	// seenRevision is the greatest revision that this member has heard of from others (see [Line.ObserveRevision]).
 	seenRevision int64
 	// multiOutstanding holds the revisions of multi-group requests. A revision stays here until all groups have applied
 	// it.
 	multiOutstanding []int64
-	// multiGroups is the set of groups that multi-group requests may change.
+	// multiGroups is the set of groups affected by the multi-group requests in flight.
 	multiGroups mvcc.GroupSet
 	promises    []Promise
 	merge       merge
@@ -171,9 +170,8 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 			}
 		}
 		if l.seenRevision > l.revisionLocked() {
-			// This member has applied everything from earlier epochs, yet it has heard of a higher revision. Only a
-			// newer sequencer can have created that revision. So give up: as the sequencer, this member would wrongly
-			// treat that revision as applied here.
+			// This member has applied everything from earlier epochs, yet it has heard of a higher revision. So a newer
+			// sequencer has already taken over, and this epoch must not begin.
 			return
 		}
 		ok = true
@@ -219,8 +217,8 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	return l.lastRevision
 }
 
-// SetMultiGroupScope declares which groups the multi-group requests in flight may change. Only reads of these groups
-// wait for those requests. The setting covers both current and future requests.
+// SetMultiGroupScope sets the groups in which reads must wait for multi-group requests. The set must include every
+// group that these requests may yet change. It takes effect at once, and holds until the next call.
 func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -331,7 +329,7 @@ func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 	}
 	closed := max(before, l.findClosedLocked())
 	if closed > before {
-		l.raisePresent(closed) // Raise [Line.Present] first, so that it is never below [Line.Closed].
+		l.raisePresent(closed) // Raise the current revision first, so that it is never below the closed revision.
 		l.closed.Store(closed)
 	}
 	due := l.waiters.take()
@@ -396,9 +394,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// This member acts as the sequencer, yet it has heard of a revision above its own. So it has been replaced.
-		// Keep l.present unchanged until the member steps down (endLocked). A sequencer computes the closed revision
-		// from l.present, and the new revision is not applied here yet.
+		// This member believes it is the sequencer, but the higher revision shows that it has been replaced. Wait until
+		// it steps down (endLocked) before adopting the revision. A sequencer trusts its own current revision, so it
+		// would declare this one closed without having applied it.
 		return
 	}
 	l.raisePresent(revision)

@@ -17,15 +17,15 @@ type merge struct {
 	queuedBytes int
 	// maxBytes is Config.MaxHeldBytes.
 	maxBytes int
-	// last adds up the sizes of the events of the revision that is currently being queued.
+	// last is the most recently queued revision, with the size of its events so far.
 	last heldRevision
 	// largest is the queued revision whose events take the most bytes. It is approximate: when that revision is
 	// dequeued, the field is reset to zero without searching for the next largest.
 	largest heldRevision
 	// bulk holds the bulk deletes in revision order. Their events are not in merge.queues.
 	bulk []mvcc.BulkDelete
-	// missingRev marks a gap in the events, caused for example by a raft snapshot. Publishing resumes after this
-	// revision, so only later events are queued. It is 0 if there is no gap.
+	// missingRev is the last revision whose events are unavailable, for example after a raft snapshot. Only later
+	// events are queued. The field is 0 if no events are missing.
 	missingRev int64
 }
 
@@ -41,7 +41,7 @@ type eventQueue struct {
 	subs   []uint32
 }
 
-// eventOverhead is the approximate memory of an event without its key and value.
+// eventOverhead is the approximate size of an event in bytes, without its key and value.
 const eventOverhead = 200
 
 func eventBytes(e *mvccpb.Event) int { return len(e.Kv.Key) + len(e.Kv.Value) + eventOverhead }
@@ -105,7 +105,7 @@ func (m *merge) add(group int, out *mvcc.Outcome) {
 	}
 }
 
-// hold accounts for the size of a newly queued event in m.queuedBytes, m.last and m.largest.
+// hold adds a newly queued event to the size counters.
 func (m *merge) hold(e *mvccpb.Event) {
 	n := eventBytes(e)
 	m.queuedBytes += n
@@ -154,8 +154,8 @@ type publication struct {
 	// bulk holds the spans of the revision's bulk deletes.
 	bulk     []mvcc.Span
 	revision int64
-	// missingRev, if not 0, means that the events up to this revision are unavailable. The Sink is told about the gap
-	// before it gets the events above.
+	// missingRev, if not 0, means that the events up to this revision are unavailable. The Sink is told about this gap
+	// first.
 	missingRev int64
 }
 
@@ -187,7 +187,7 @@ func (m *merge) take(closedRev int64) (events []*mvccpb.Event, missingRev int64)
 			m.missingRev = 0
 		}
 	}
-	// Usually only one group has events, and one iteration takes them without copying.
+	// Merge the groups' queues. Usually only one queue has events, and its slice is returned without a copy.
 	for {
 		q, end := m.next(closedRev)
 		if q == nil {

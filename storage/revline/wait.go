@@ -15,11 +15,12 @@ var ErrEpochEnded = errors.New("revline: the sequencer's epoch ended while the r
 type Point struct {
 	// Revision is the revision to read at.
 	Revision int64
-	// Indexes holds a log index for each group, in the order of Config.Groups.
+	// Indexes holds the log index that each group must apply before it is read, in the order of Config.Groups.
 	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
 	Compacted int64
-	// MinCoreIndex is a log index that core must apply first, even if the read does not touch core.
+	// MinCoreIndex is the log index that core must apply before any group is read. This ensures that the read is
+	// checked against up-to-date users and other records.
 	MinCoreIndex uint64
 }
 
@@ -54,7 +55,7 @@ func (ws *waiters) take() (due []*waiter) {
 	return due
 }
 
-// when registers a callback. fn is called as soon as isReady returns true, which may be immediately.
+// when(isReady, fn) arranges for fn to run as soon as isReady returns true, which may be immediately.
 func (l *Line) when(isReady func(w *waiter) bool, fn func(error)) *waiter {
 	w := &waiter{ready: isReady, fn: fn}
 	l.mu.Lock()
@@ -129,14 +130,13 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasAppliedOwnChanges lets a former sequencer check whether it can serve a read at once. It reports whether the
-// member's own epoch reached revision, and the given groups have applied all writes up to there. It returns false on
-// the current sequencer.
+// HasAppliedOwnChanges reports whether a former sequencer can read the groups at the given revision without waiting.
+// That requires two things: its own epoch got as far as that revision, and the groups have applied all writes up to it.
+// The result is always false on the current sequencer.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// This member knows the writes in flight only up to l.ownRevision, where its own epoch ended. Higher revisions may
-	// belong to a newer sequencer.
+	// A former sequencer knows nothing about its successor's writes, which may use any revision above l.ownRevision.
 	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
 }
 

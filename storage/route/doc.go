@@ -7,9 +7,8 @@
 //
 // # Keys
 //
-// The route for pods covers the exact key /registry/pods, and every key that begins with /registry/pods/. Other keys
-// sort between these two, so a group's keys do not form one contiguous range. Here are some keys in byte order, with
-// their owners:
+// The route for pods covers the exact key /registry/pods, and every key that begins with /registry/pods/. These keys
+// do not form one contiguous range, as this list of keys and their owners shows. It is in byte order:
 //
 //	/registry/podr                 core
 //	/registry/pods                 pods, this one key

@@ -7,8 +7,7 @@ import (
 	"strings"
 )
 
-// Prefix is kube-apiserver's --etcd-prefix, the common prefix of all resources' keys. ParsePrefix
-// returns one.
+// Prefix is kube-apiserver's --etcd-prefix, such as /registry. Use [ParsePrefix] to create a Prefix.
 type Prefix string
 
 // ParsePrefix parses the value of --etcd-prefix.
@@ -20,7 +19,7 @@ func ParsePrefix(s string) (Prefix, error) {
 	return Prefix(p), nil
 }
 
-// Join returns the key at a path below the prefix.
+// Join appends a path to the prefix. For example, "/registry" and "pods" give "/registry/pods".
 func (p Prefix) Join(below string) string { return path.Join(string(p), below) }
 
 // ResourceOf returns the path of a key's resource below the prefix, and reports whether the key continues after that

@@ -11,7 +11,7 @@ import (
 type Number struct {
 	// Resource is the resource's name as the user wrote it: <resource>, or <API group>/<resource>.
 	Resource string
-	// Path is the path of the resource's keys below kube-apiserver's --etcd-prefix, with a trailing slash.
+	// Path is the resource's key prefix, relative to kube-apiserver's --etcd-prefix. It ends in a slash, as in "pods/".
 	Path string
 	N    int
 }
@@ -22,7 +22,7 @@ func (n Number) String() string { return n.Resource + "#" + strconv.Itoa(n.N) }
 // Numbers holds one Number per resource, sorted by resource.
 type Numbers []Number
 
-// ParseNumbers parses a comma-separated list of resource#n or group/resource#n. Each n must be in [minN, maxN].
+// ParseNumbers parses a list such as "pods#5000,apps/deployments#100". Each number must be in [minN, maxN].
 func ParseNumbers(text string, minN, maxN int) (Numbers, error) {
 	if strings.TrimSpace(text) == "" {
 		return nil, nil

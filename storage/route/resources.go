@@ -7,9 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources numbers Kubernetes resources, so that metrics can keep a counter for each. Only the resources listed in the
-// routing [Table] get their own number. All remaining keys are counted together, which keeps the number of counters
-// fixed. A Resources value is immutable.
+// Resources assigns a number to each Kubernetes resource in the routing [Table], for use in metrics. All other keys
+// share one number, so the set of counters is fixed. A Resources value is immutable.
 type Resources struct {
 	table *Table
 	names []string

@@ -21,7 +21,7 @@ type Group struct {
 	Name string
 }
 
-// Segment is the part of a span that one group owns.
+// Segment is a range of keys, together with the group that owns them.
 type Segment struct {
 	Group mvcc.GroupID
 	Span  mvcc.Span
@@ -39,7 +39,7 @@ type Table struct {
 	owners  []mvcc.GroupID
 }
 
-// routed pairs a group with the keys that are routed to it.
+// routed is a group, together with the keys that it owns.
 type routed struct {
 	Group
 	// names lists the group's keys and key prefixes. A name that ends in a slash is a prefix.

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// maxTextBytes bounds the text of a routing [Table], which must fit into the data directory's VERSION file.
+// maxTextBytes limits the length of an encoded [Table], so that it fits into the data directory's VERSION file.
 const maxTextBytes = 32 << 10
 
 // A routing [Table] is encoded as one line of space-separated fields, for example:

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// StoredReplica is a replica that has not been opened yet.
+// StoredReplica gives access to the log and the state of a replica that is not running yet.
 type StoredReplica struct {
 	Log interface {
 		EachUnapplied(*mvcc.Store, func(group.Unapplied) error) error
@@ -21,17 +21,16 @@ type StoredReplica struct {
 
 // Findings is the result of [FindAbandoned].
 type Findings struct {
-	// FirstAbandoned holds one log index for each replica: the first entry that is proven never to have been committed.
-	// The index is 0 if there is no such entry.
+	// FirstAbandoned holds the index of the first abandoned entry in each group's log, or 0 if none was found. An entry
+	// is abandoned if the cluster provably never committed it.
 	FirstAbandoned []uint64
 	// NewestEpoch is the highest epoch in the applied state or the raft log of any of this member's replicas.
 	NewestEpoch uint64
-	// MissingDecision is non-zero if another group has its part of a committed multi-group change, but this member's
-	// copy of core's log lacks the decision. The value is the log index where the first such decision belongs. Any
-	// entries that the copy has from that index on were never committed.
+	// MissingDecision is the log index of the first decision that the cluster committed, but that this member lacks. It
+	// is 0 if none was found. From that index on, this member's copy of core's log differs from the cluster's, and is
+	// invalid.
 	MissingDecision uint64
-	// Unverified is set if the search for missing decisions is incomplete, because the versions that it needed to
-	// compare were compacted.
+	// Unverified is set if a missing decision may have gone unnoticed, because a compaction has removed the evidence.
 	Unverified bool
 }
 
@@ -39,8 +38,8 @@ type Findings struct {
 // commit before it was replaced. --force-new-cluster must discard them, because the next sequencer may have given their
 // revisions to other writes. replicas[0] must be core's.
 //
-// NB: an entry is reported only if there is proof. Lying above the stored commit index is no proof, because that index
-// can be out of date after a crash.
+// NB: it reports only entries that are provably abandoned. The stored commit index cannot prove this, because it may be
+// out of date after a crash.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
 	s := survey{
 		replicas: replicas, decidedBy: map[int64]uint64{},
@@ -79,9 +78,8 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// Another group has a completion for the decision at core's index s.lastCompleted, so the cluster committed that
-	// decision. If the never-committed tail of core's local log starts at or before that index, the local log lacks the
-	// decision. An entry there that looks the same is a different entry.
+	// Core's log will be discarded from its first abandoned entry on. If some group has completed a decision with an
+	// index in that range, report the decision as missing.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -92,9 +90,8 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 type survey struct {
 	Findings
 	replicas []StoredReplica
-	// firstWrites shows at which revision each sequencer started writing. It holds the first unapplied write for each
-	// pair of group and epoch. Completions are left out, because an earlier sequencer may have assigned their
-	// revisions.
+	// firstWrites holds the first unapplied write of each epoch, from each group's log. Completions are left out,
+	// because their revisions may come from an earlier epoch.
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
@@ -108,12 +105,12 @@ type survey struct {
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
-	// parts holds the effects of decisions, with one element per decision and affected group. It covers the entries of
-	// core's log that are not known to be committed.
+	// parts holds the effects of the decisions in core's log, split by group. It omits decisions that are known to be
+	// committed.
 	parts map[partID]loggedPart
 }
 
-// partID identifies the effects of one multi-group change on one group other than core.
+// partID identifies one group's share of a decision.
 type partID struct {
 	decision uint64
 	group    mvcc.GroupID
@@ -125,7 +122,8 @@ type loggedPart struct {
 	effects []byte
 }
 
-// noteCoreEntry records an unapplied entry of core's log.
+// noteCoreEntry updates the survey with an unapplied entry of core's log. If the entry is a decision that may be
+// uncommitted, its effects are saved for comparison with the other groups.
 func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	if e.Committed {
 		s.coreCommitted = e.Index
@@ -138,21 +136,21 @@ func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	return err
 }
 
-// noteMismatch records that core's local log lacks the decision that belongs at index id. Only the lowest such index is
-// kept. Indexes up to s.coreCommitted are ignored, because the log is known to be correct there.
+// noteMismatch records that a decision is missing from this member's copy of core's log. A decision's ID is its log
+// index. The committed part of the log is known to be correct, so IDs in that part are ignored.
 func (s *survey) noteMismatch(id uint64) {
 	if id > s.coreCommitted && (s.MissingDecision == 0 || id < s.MissingDecision) {
 		s.MissingDecision = id
 	}
 }
 
-// checkAppliedCompletion looks up the last multi-group change that store has applied. It records a mismatch if core's
-// local log lacks the decision for that change.
+// checkAppliedCompletion checks that core's log has the decision for the store's last applied completion. If not, it
+// records the decision as missing.
 func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
-	// A matching log index is not enough if the sequencer has changed since, because the new one may have reused the
-	// index for another decision. So check that the store contains this decision's effects.
+	// Decisions are identified by their log index, and a newer sequencer can reuse an index for a different decision.
+	// So if the store has reached a newer epoch, compare the actual effects.
 	if matches && applied.Epoch > part.epoch {
 		matches, err = store.HasApplied(ctx, part.effects)
 	}
@@ -177,13 +175,12 @@ func (s *survey) noteDecided(id uint64, revisions []int64) {
 type loggedWrite struct {
 	group        mvcc.GroupID
 	index, epoch uint64
-	// completed identifies the last completion that precedes this entry in the group's log. It is the index of the
-	// matching decision in core's log.
+	// completed is the ID of the last multi-group change that the group completed before this entry.
 	completed uint64
 	// byGroup holds the revisions at which the entry changes each group's keys. Only a [group.KindDecision] entry
 	// changes several groups.
 	byGroup map[mvcc.GroupID][]int64
-	// revisions holds all revisions that this log entry creates, sorted. It is not empty.
+	// revisions is the sorted, non-empty list of the revisions that this entry creates.
 	revisions []int64
 }
 
@@ -239,14 +236,13 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	return uncommitted, err
 }
 
-// isAbandoned reports whether the member's replicas prove that the candidate entry was never committed
-// (docs/protocol.md, 8).
+// isAbandoned reports whether this member's data proves that the candidate entry was never committed (docs/protocol.md,
+// 8).
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
-	// A new sequencer builds on everything that was committed. So cand was never committed if a newer sequencer carried
-	// on without it. There are two signs of this. Either the newer sequencer wrote at a revision no higher than cand's.
-	// Or cand is a multi-group change, and the newer sequencer wrote to one of its groups without first completing cand
-	// there.
+	// A new sequencer builds on everything that was committed. So the candidate is abandoned if a newer sequencer
+	// ignored it. One sign is a newer write whose revision is not above the candidate's. Another is a newer write to a
+	// group that has not received its part of the candidate.
 	for _, first := range s.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index
@@ -254,9 +250,9 @@ func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error
 			return true, nil
 		}
 	}
-	// A group commits its changes in revision order. So cand was never committed if it jumps ahead of a committed
-	// multi-group change. For example, that change has revision 8 and cand has revision 9, but the group's log has no
-	// revision 8 before cand.
+	// A group never skips a committed change. Suppose that core has committed a multi-group change to this group at
+	// revision 8, and the candidate has revision 9. If the group's log lacks revision 8 before the candidate, the
+	// candidate is abandoned.
 	if part := s.decision[cand.group]; cand.completed < s.decisionID && len(part) > 0 && part[0] <= highest {
 		return true, nil
 	}
@@ -281,11 +277,11 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 	part, isPart := w.byGroup[other.Group()]
 	switch {
 	case applied.Epoch <= w.epoch:
-		// Proof can come only from the writes of a sequencer newer than w's, and this store has applied none.
+		// Only a newer sequencer's writes can conflict with the entry, and this store has applied none.
 		return false, nil
 	case isPart && applied.Completed >= w.index:
-		// w is a multi-group change, and this store has applied w or a later such change. So w may well have been
-		// committed.
+		// The entry is a multi-group change that this store may have applied already, so there is no sign of a
+		// conflict.
 		return false, nil
 	case len(part) > 0 && applied.Revision >= part[0]:
 		// w should have changed this store at revision part[0], but the store has reached that revision without

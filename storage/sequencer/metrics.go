@@ -81,7 +81,7 @@ func (s *Sequencer) noteReleaseLocked(rd *round) {
 	}
 }
 
-// mark records step s in the trace of each request in rd, a batch of multi-group requests.
+// mark adds the given step to the trace of every request in rd.
 func (rd *round) mark(s tracing.Step) {
 	for _, c := range rd.calls {
 		c.trace.Mark(s)

@@ -57,11 +57,11 @@ type round struct {
 	effects          []evaluate.GroupEffects
 	// coreEffects is the core group's share of round.effects. It is used only if the batch changes several groups.
 	coreEffects []byte
-	// encodedEffects is the encoded form of round.otherEffects. It is logged in core's [group.KindDecision] entry.
+	// encodedEffects holds the effects on groups other than core, encoded for core's decision entry.
 	encodedEffects []byte
-	// otherEffects holds the effects that the batch's requests have on groups other than core.
+	// otherEffects holds the requests' effects on groups other than core.
 	otherEffects []evaluate.GroupEffects
-	// evalCtx is the context for evaluating the requests. It is cancelled when the [round] ends.
+	// evalCtx is the context for evaluating the requests. Calling stop cancels it.
 	evalCtx context.Context
 	stop    context.CancelFunc
 	// startTime is when this batch of requests started. It is zero if Config.Clock is nil.
@@ -185,7 +185,8 @@ func (s *Sequencer) callbackDone(rd *round, nextStep func(*round)) {
 func (s *Sequencer) evaluateLocked(rd *round) {
 	if rd.pause != nil {
 		rd.answer()
-		rd.calls = nil // Evaluation stays paused in all groups until the caller of Pause resumes it.
+		// The call of Pause is answered, so forget it. The groups stay paused until its caller resumes them.
+		rd.calls = nil
 		return
 	}
 	s.cfg.Line.SetMultiGroupScope(rd.groups)
@@ -236,8 +237,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The epoch ended during the evaluation, so discard the results. A new epoch cannot begin while an evaluation
-		// runs, so check whether one can begin now.
+		// The epoch ended during this evaluation, so discard the results. The next epoch may have been waiting for the
+		// evaluation to finish, so try to begin that epoch now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}
@@ -246,7 +247,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	for i, o := range done {
 		rd.calls[i].res, rd.calls[i].err = o.res, o.err
 	}
-	// Return the unevaluated requests to the front of the queue, for the next [round].
+	// Put the unevaluated requests back at the front of the queue.
 	s.queue = append(slices.Clone(rd.calls[len(done):]), s.queue...)
 	rd.calls = rd.calls[:len(done)]
 	rd.effects, rd.coreEffects, rd.otherEffects, rd.encodedEffects = effects, coreEffects, otherEffects, encoded
@@ -311,7 +312,8 @@ func (s *Sequencer) confirmed(rd *round, err error) {
 	s.releaseLocked(rd)
 }
 
-// decideLocked commits a round that changes several groups: first the decision, then the completions.
+// decideLocked commits requests that change several groups. It logs the decision in core, and then a completion in each
+// of the other affected groups.
 func (s *Sequencer) decideLocked(rd *round) {
 	s.groups[0].Submit(rd.epoch, group.KindDecision, 0, rd.coreEffects, rd.encodedEffects, func(id uint64) {
 		s.mu.Lock()
@@ -329,12 +331,13 @@ func (s *Sequencer) decideLocked(rd *round) {
 	})
 }
 
-// releaseCoreLocked lets core resume its single-group requests while the other groups apply their completions.
+// releaseCoreLocked lets core resume its own requests early, while the other groups are applying the multi-group
+// change.
 //
 // REQUIRES: core has applied the decision.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
-	// Reads that touch only core need not wait for this batch any longer.
+	// Reads that touch only core need not wait any longer.
 	s.cfg.Line.SetMultiGroupScope(rd.groups)
 	s.groups[0].Release(rd.epoch)
 }
@@ -360,8 +363,9 @@ func (s *Sequencer) releaseLocked(rd *round) {
 	s.maybeStartRoundLocked()
 }
 
-// encodeEffects encodes a decision's effects outside core. For each group, it writes the ID and the length as varints,
-// and then the effects. The encoding is part of the log's format, and should not be changed.
+// encodeEffects encodes the effects of several groups for a decision. Each group is written as its ID (uvarint), the
+// length of its effects (uvarint), and the effects. The encoding is part of the log's format, and should not be
+// changed.
 func encodeEffects(effects []evaluate.GroupEffects) []byte {
 	var dst []byte
 	for _, p := range effects {

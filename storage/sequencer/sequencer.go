@@ -48,7 +48,8 @@ type Sequencer struct {
 	// mu guards the fields below. Code that holds mu may take the locks of the [revline.Line] and of the groups'
 	// inboxes.
 	mu sync.Mutex
-	// epoch is this member's epoch, or 0. It is set as soon as the fences are proposed.
+	// epoch is this member's epoch, or 0. It is set when the member starts taking over as the sequencer, before it can
+	// serve requests.
 	epoch uint64
 	begun bool
 	// fenced is the set of groups that have applied the epoch's first entry, the fence.
@@ -58,8 +59,8 @@ type Sequencer struct {
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int
-	// completionsProposed is set once pendingCompletions is valid. By then, the new sequencer has proposed the last
-	// multi-group change to every group that lacks its part.
+	// A new sequencer must first finish its predecessor's last multi-group change. completionsProposed is set once it
+	// has proposed all the missing completions. Until then, pendingCompletions is not valid.
 	completionsProposed bool
 	queue               []*call
 	round               *round
@@ -139,7 +140,8 @@ func (s *Sequencer) Fenced(i int, epoch, lastCompleted uint64) {
 	}
 }
 
-// completeLocked proposes the missing completions of core's last decision. The epoch begins once they are applied.
+// completeLocked proposes the missing completions of core's last decision. A new sequencer serves requests only after
+// these completions are applied.
 func (s *Sequencer) completeLocked() {
 	id, blob, err := s.cfg.Core.Decision()
 	if err == nil {

@@ -30,8 +30,8 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	if err != nil || said == nil {
 		return res, err
 	}
-	// The announced size may exceed the real one by MaxExcess per key. For a keys-only range, it may count the values
-	// too.
+	// The announced size may be too high by up to MaxExcess per key. Keys-only ranges are exempt from this limit,
+	// because their announced size may include the values.
 	n := int64(len(kvs))
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
 		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {

@@ -17,7 +17,7 @@
 // repetition is exact for one caller, and approximate for concurrent callers.
 //
 //	go test ./storage/sim -run TestCrashes -seed 4711
-//	go test ./storage/sim -factor 20        many more histories
+//	go test ./storage/sim -factor 20        many more random runs
 //
 // Another test compares the model with a real etcd:
 //
@@ -25,9 +25,9 @@
 //
 // # Invariants of the model
 //
-//  1. Nothing is removed from its history. A compaction only raises the revision below which reads
+//  1. The model never forgets a change. A compaction only raises the revision below which reads
 //     are refused.
 //  2. A request either changes no key, or makes one new revision.
 //
-// Only a Recorder may be used concurrently.
+// [Recorder] is the only type in this package that is safe for concurrent use.
 package sim

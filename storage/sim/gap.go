@@ -1,4 +1,5 @@
 package sim
 
-// Skip advances the model to at least the given revision. It models the gap that a member's failure may leave.
+// Skip advances the model to at least the given revision. The real store can skip revisions when a member fails with
+// writes in flight.
 func (m *Model) Skip(revision int64) { m.revision = max(m.revision, revision) }

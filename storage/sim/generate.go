@@ -49,7 +49,7 @@ type Generator struct {
 	BigValue int
 	// LeaseBase is added to the generated lease IDs, which are 1 to 8.
 	LeaseBase int64
-	// Rewrites allows txns that etcd would refuse for writing a key twice.
+	// Rewrites, if set, lets a txn write the same key twice. etcd refuses such txns.
 	Rewrites bool
 
 	rng    *rand.Rand

@@ -14,14 +14,15 @@ import (
 // HashKV returns etcd's checksum of the key versions up to a revision; 0 means the latest. See also IsHashKV.
 func (m *Model) HashKV(revision int64) (uint32, error) { return m.hashKV(revision, m.compacted) }
 
-// IsHashKV reports whether etcd's HashKV could return hash for the given revision.
+// IsHashKV reports whether the given hash is a valid answer to HashKV at that revision. etcd can have several valid
+// answers.
 func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	if revision <= 0 {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
-	// etcd caches a hash during each compaction, and may return it when asked for exactly the compacted revision. The
-	// cached hash depends on the revision of the compaction before. Accept a match with any past compaction.
+	// At exactly the compacted revision, etcd may return a hash that it cached while compacting. That hash depends on
+	// which compaction the server had run previously. The model does not know which, so try them all.
 	if revision == m.compacted {
 		before = m.compactions
 	}
@@ -52,8 +53,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// Skip a change if it is newer than the requested revision. Also skip a compacted change if its key was
-		// overwritten or deleted by revision anchorRev.
+		// Hash only the changes up to the requested revision. Of the compacted changes, hash only those that a read at
+		// anchorRev sees.
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchorRev) != c.kv {
 			continue
 		}

@@ -94,8 +94,8 @@ type History struct {
 // traceLines is the number of entries of History.trace that a failure prints.
 const traceLines = 40
 
-// NewHistory returns a test that sends the same random requests to target and to the model, and compares their answers.
-// It uses the default settings.
+// NewHistory sets up a test run with the default settings. The run sends the same random requests to the target and the
+// model, and compares their answers.
 func NewHistory(seed uint64, target Target) *History {
 	return &History{
 		Target:    target,
@@ -114,7 +114,8 @@ func NewHistoryFrom(src rand.Source, target Target) *History {
 	return h
 }
 
-// Run runs n requests, with extra actions between them. It returns an error at the first difference from the model.
+// Run sends n requests, mixed with random actions such as restarts and crashes. It returns an error at the first
+// difference from the model.
 func (h *History) Run(n int) error {
 	h.Tally.Histories++
 	for range n {

@@ -171,7 +171,7 @@ func (m *Model) now() int64 {
 	return m.revision
 }
 
-// A step is an op whose compares have already been evaluated.
+// A step is an operation to execute. For a txn, it also holds the branch that the conditions have chosen.
 type step struct {
 	op        evaluate.Op
 	succeeded bool
@@ -354,7 +354,7 @@ func (m *Model) put(op *evaluate.Put) (evaluate.Result, error) {
 			res.PrevKVs = []*mvccpb.KeyValue{old}
 		}
 	case op.IgnoreValue || op.IgnoreLease:
-		// An earlier op of the txn deleted the key.
+		// The key existed when the txn was validated, but an earlier op of the txn has deleted it.
 		return evaluate.Result{}, evaluate.ErrKeyNotFound
 	}
 	m.write(change{kv: kv})
@@ -375,7 +375,7 @@ func (m *Model) deleteRange(op *evaluate.DeleteRange) evaluate.Result {
 	return res
 }
 
-// read answers a Range whose revision has been checked.
+// read returns the result of a Range. REQUIRES: r.Revision is neither compacted nor in the future.
 func (m *Model) read(r *evaluate.Range) evaluate.Result {
 	revision := r.Revision
 	if revision <= 0 {
@@ -498,8 +498,7 @@ func (m *Model) Lease(id int64) (ttl int64, keys [][]byte, err error) {
 
 // Changes returns the events of a span in the revisions [from, to], in order and with PrevKv.
 func (m *Model) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error) {
-	// Reading may start exactly at the compacted revision, because a compaction keeps each key's last event at that
-	// revision.
+	// The compacted revision itself remains readable.
 	if from < m.compacted {
 		return nil, mvcc.ErrCompacted
 	}
@@ -534,8 +533,8 @@ func (m *Model) History() []*mvccpb.Event {
 	return events
 }
 
-// Kept returns the number of changes that survive the last compaction: all later changes, and each key's
-// version at the compacted revision.
+// Kept returns the number of versions that survive the last compaction. These are the versions that were current at the
+// compacted revision, and all later ones.
 func (m *Model) Kept() int {
 	n := 0
 	for _, changes := range m.keys {
@@ -554,7 +553,7 @@ func (m *Model) Kept() int {
 	return n
 }
 
-// supersededAt reports whether the key of change i is changed again in the same revision.
+// supersededAt reports whether m.history[i] is followed by another change to the same key in the same revision.
 func (m *Model) supersededAt(i int) bool {
 	c := m.history[i]
 	for _, d := range m.history[i+1:] {

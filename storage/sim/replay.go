@@ -68,15 +68,15 @@ func (r *Recorder) Do(worker int, op evaluate.Op, fn func(evaluate.Op) (evaluate
 func (r *Recorder) Calls() []*Call { return slices.Concat(r.calls...) }
 
 // A Replay checks a recording of concurrent calls. It runs them on the model in revision order, and compares the
-// responses. A failed call has no revision, so the model must give the same error at some revision that could have been
-// current during the call.
+// responses. A failed call has no revision, so the replay tries each possible revision until the model gives the same
+// error.
 //
 // REQUIRES: each lease is used by only one worker, and only worker 0 compacts.
 type Replay struct {
 	Model *Model
 	Calls []*Call
-	// UpTo is the last revision to replay, or 0 for no limit. A call need not match the model if it could have run at a
-	// higher revision.
+	// UpTo is the last revision to replay, or 0 for no limit. Calls that may have run after that revision can remain
+	// unchecked.
 	UpTo int64
 	// Witness returns the store's events at a revision. The replay uses them to find out which unanswered call created
 	// that revision. Witness may be nil if every write was answered.
@@ -248,8 +248,8 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// The revision was lost, so the model cannot follow a worker that saw it. Drop the remaining calls of such workers.
-	// That is safe, because those calls ended after the crash and so need not be durable.
+	// The revision was lost. A worker may have seen it anyway, because the store keeps answering for a moment after the
+	// simulated crash. Those late answers need not be durable, so drop the remaining calls of such workers.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
@@ -269,8 +269,8 @@ func (r *Replay) confirmRevision(c *Call, revision int64) error {
 	return nil
 }
 
-// witnessed handles a revision that no response accounts for. It finds the unanswered call that created the revision,
-// and runs that call on the model. It returns done = true if the store has no events at that revision.
+// witnessed finds the unanswered call that created the given revision, and runs that call on the model. If the store
+// has no such revision, the replay is over, and done is true.
 func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	events, err := r.Witness(revision)
 	if err != nil || len(events) == 0 {
@@ -294,8 +294,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no recorded call explains the store's events at revision %d:\n%s", revision, want)
 }
 
-// place checks and dequeues the calls that ran at the model's current revision without changing it, such as reads. A
-// failed call has no known revision, so it stays queued until the model returns the same error.
+// place replays and dequeues the calls that create no revision, such as reads. It handles those that fit the model's
+// current revision. The others stay queued, to be tried at the next revision.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -400,9 +400,9 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt updates the model after compactions and lease requests that got no response. Such requests need not create a
-// revision, so only the store can tell whether they took effect. Adopt copies target's compacted revision, and the
-// leases for which isUncertain returns true.
+// Adopt copies the compacted revision from the target into the model. It also copies each lease that isUncertain
+// selects. Use it after compactions or lease requests got no response, because only the target knows whether they took
+// effect.
 func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 	if m.compacted = target.Compacted(); m.compacted == 0 {
 		m.compacted = -1
@@ -436,7 +436,8 @@ type bounds struct {
 	// byEnd has one element per call, sorted by end time. Each element holds the highest revision that any call had
 	// returned by then.
 	byEnd []bound
-	// byBegin is like byEnd, but sorted by Call.Begin.
+	// byBegin has one element per call, sorted by start time. Each element holds the highest revision among the calls
+	// that had started by then.
 	byBegin []bound
 }
 
@@ -469,7 +470,7 @@ func newBounds(calls []*Call) bounds {
 	return b
 }
 
-// revisionRange returns the revisions between which c can have taken effect, judging by the other calls' responses.
+// revisionRange returns the lowest and the highest revision at which c could have run.
 func (b bounds) revisionRange(c *Call) (low, high int64) {
 	return before(b.byEnd, c.Begin).revision, before(b.byBegin, c.End).revision
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// HashKV is like [mvcc.HashKV] for the file's data, assuming the given compacted revision. It also returns the greatest
-// revision in the file.
+// HashKV computes [mvcc.HashKV] over the file's data. The compacted revision comes from the caller, not from the file.
+// HashKV also returns the greatest revision in the file.
 func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint32, maxRevision int64, err error) {
 	live, maxRevision, err := f.liveAt(ctx, revision)
 	if err == nil && len(live) == 0 {

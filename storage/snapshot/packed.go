@@ -12,8 +12,7 @@ import (
 	"strings"
 )
 
-// maxUnpackedBytes limits the size of an unpacked snapshot. It is eight times etcd's recommended maximum store
-// size.
+// maxUnpackedBytes limits the size of an unpacked snapshot. For comparison, etcd recommends at most 8 GiB.
 const maxUnpackedBytes = 64 << 30
 
 // Unpack extracts a zip or gzip snapshot to a temporary file, and returns that file's path. For an uncompressed

@@ -29,7 +29,8 @@ type File struct {
 	db   *bbolt.DB
 }
 
-// hasHash reports whether a file of n bytes ends with a checksum. The pages alone are a multiple of 512 bytes.
+// hasHash reports whether a snapshot of n bytes ends with a checksum. A bbolt database is a multiple of 512 bytes long,
+// so a checksum shows up as the remainder.
 func hasHash(n int64) bool { return n%512 == sha256.Size }
 
 // Open opens a snapshot and verifies the checksum at its end. If skipHash is set, the file needs no checksum, and
@@ -147,7 +148,8 @@ func guard(path string, fn func() error) (err error) {
 
 func (f *File) view(fn func(*bbolt.Tx) error) error { return f.db.View(fn) }
 
-// Compacted returns the revisions of the last scheduled compaction and the last finished compaction. Either may be 0.
+// Compacted returns the compacted revision, and the revision up to which compacted versions have been deleted. Either
+// may be 0.
 func (f *File) Compacted() (compacted, scrubbed int64, err error) {
 	err = guard(f.path, func() error {
 		return f.view(func(tx *bbolt.Tx) error {

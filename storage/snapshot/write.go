@@ -16,7 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// fileVersion is the etcd version in a snapshot file. It suits both etcd 3.6, which refuses higher versions, and 3.7.
+// fileVersion is the etcd version written to snapshot files. Both etcd 3.6 and 3.7 accept it. A higher version would be
+// refused by 3.6.
 const fileVersion = "3.6.0"
 
 // Source is the content of a snapshot.
@@ -65,7 +66,7 @@ type Writer struct {
 	leases []Lease
 	// leaseIDs is the set of the IDs in Writer.leases.
 	leaseIDs map[int64]bool
-	// Writer.rows and Writer.bytes are the row count and the size of the bucket "key".
+	// These fields count the rows and bytes in the bbolt bucket named "key".
 	rows, bytes int64
 	key         []byte
 }
@@ -114,8 +115,8 @@ func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 	return nil
 }
 
-// revokedTTL is the TTL, in seconds, for a lease that keys in the snapshot use, but that has since been revoked. Its
-// real TTL was deleted with it.
+// revokedTTL is the TTL, in seconds, for a lease that was revoked after the snapshot's revision. The snapshot needs
+// such a lease, but its real TTL is no longer known.
 const revokedTTL = 1
 
 // count adds v to wr.rows and wr.bytes, the totals of the bucket "key". Versions arrive in key order.
@@ -190,7 +191,7 @@ func (wr *Writer) fillKeys(ctx context.Context, w *bolt.Writer) error {
 	return err
 }
 
-// fillCluster writes the buckets of members and metadata.
+// fillCluster writes the cluster's membership and metadata to the snapshot.
 func (wr *Writer) fillCluster(w *bolt.Writer) error {
 	members, removed := map[string][]byte{}, map[string][]byte{}
 	for _, m := range wr.src.Members {
