@@ -2,7 +2,7 @@ package auth
 
 import "errors"
 
-// Errors of auth changes and permission checks. The texts are etcd's.
+// Errors of auth changes and permission checks. The gateway sends clients the matching errors of etcd.
 var (
 	ErrRootUserNotExist     = errors.New("auth: root user does not exist")
 	ErrRootRoleNotExist     = errors.New("auth: root user does not have root role")
@@ -12,16 +12,16 @@ var (
 	ErrRoleAlreadyExist     = errors.New("auth: role already exists")
 	ErrRoleNotFound         = errors.New("auth: role not found")
 	ErrRoleEmpty            = errors.New("auth: role name is empty")
-	ErrPermissionNotGiven   = errors.New("auth: permission not given")
+	ErrPermissionNotGiven   = errors.New("auth: the request names no permission")
 	ErrAuthFailed           = errors.New("auth: authentication failed, invalid user ID or password")
 	ErrNoPasswordUser       = errors.New("auth: authentication failed, password was given for no password user")
 	ErrPermissionDenied     = errors.New("auth: permission denied")
 	ErrRoleNotGranted       = errors.New("auth: role is not granted to the user")
 	ErrPermissionNotGranted = errors.New("auth: permission is not granted to the role")
 	ErrAuthNotEnabled       = errors.New("auth: authentication is not enabled")
-	ErrAuthOldRevision      = errors.New("auth: revision in header is old")
+	ErrAuthOldRevision      = errors.New("auth: users or roles changed after the caller was authenticated")
 	ErrInvalidAuthToken     = errors.New("auth: invalid auth token")
-	ErrInvalidAuthMgmt      = errors.New("auth: invalid auth management")
+	ErrInvalidAuthMgmt      = errors.New("auth: this change to users or roles is not allowed")
 	ErrVerifyOnly           = errors.New("auth: token signing attempted with verify-only key")
 )
 

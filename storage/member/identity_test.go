@@ -137,32 +137,32 @@ func TestCheckAdvertised(t *testing.T) {
 		{
 			"more in the cluster", "m1=http://a:1,m1=http://b:1",
 			[]string{"http://a:1"},
-			`--initial-cluster has m1=http://b:1 but missing from --initial-advertise-peer-urls=http://a:1 (the flags list different numbers of URLs for this member: 2 in --initial-cluster, 1 in --initial-advertise-peer-urls)`,
+			`--initial-cluster has m1=http://b:1, which is missing from --initial-advertise-peer-urls=http://a:1 (the flags list different numbers of URLs for this member: 2 in --initial-cluster, 1 in --initial-advertise-peer-urls)`,
 		},
 		{
 			"more advertised", "m1=http://a:1",
 			[]string{"http://a:1", "http://b:1"},
-			`--initial-advertise-peer-urls has http://b:1 but missing from --initial-cluster=m1=http://a:1 (the flags list different numbers of URLs for this member: 1 in --initial-cluster, 2 in --initial-advertise-peer-urls)`,
+			`--initial-advertise-peer-urls has http://b:1, which is missing from --initial-cluster=m1=http://a:1 (the flags list different numbers of URLs for this member: 1 in --initial-cluster, 2 in --initial-advertise-peer-urls)`,
 		},
 		{
 			"another scheme", "m1=https://m1.example:2380",
 			[]string{"http://192.0.2.1:2380"},
-			`--initial-cluster has m1=https://m1.example:2380 but missing from --initial-advertise-peer-urls=http://192.0.2.1:2380 (URL "https://192.0.2.1:2380" does not match "http://192.0.2.1:2380")`,
+			`--initial-cluster has m1=https://m1.example:2380, which is missing from --initial-advertise-peer-urls=http://192.0.2.1:2380 (URL "https://192.0.2.1:2380" does not match "http://192.0.2.1:2380")`,
 		},
 		{
 			"localhost is never resolved", "m1=http://localhost:24801",
 			[]string{"http://192.0.2.1:2380"},
-			`--initial-cluster has m1=http://localhost:24801 but missing from --initial-advertise-peer-urls=http://192.0.2.1:2380 (URL "http://localhost:24801" does not match "http://192.0.2.1:2380")`,
+			`--initial-cluster has m1=http://localhost:24801, which is missing from --initial-advertise-peer-urls=http://192.0.2.1:2380 (URL "http://localhost:24801" does not match "http://192.0.2.1:2380")`,
 		},
 		{
 			"unknown host", "m1=http://nowhere:1",
 			[]string{"http://192.0.2.1:2380"},
-			`--initial-cluster has m1=http://nowhere:1 but missing from --initial-advertise-peer-urls=http://192.0.2.1:2380 (failed to resolve "http://nowhere:1": no such host)`,
+			`--initial-cluster has m1=http://nowhere:1, which is missing from --initial-advertise-peer-urls=http://192.0.2.1:2380 (failed to resolve "http://nowhere:1": no such host)`,
 		},
 		{
 			"unix", "m1=unix://a",
 			[]string{"unix://b"},
-			`--initial-cluster has m1=unix://a but missing from --initial-advertise-peer-urls=unix://b (URL "unix://a" does not match "unix://b")`,
+			`--initial-cluster has m1=unix://a, which is missing from --initial-advertise-peer-urls=unix://b (URL "unix://a" does not match "unix://b")`,
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -142,10 +142,10 @@ func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advert
 		return strings.Join(pairs, ",")
 	}
 	if urls := missing(advertised, m.PeerURLs); len(urls) > 0 {
-		return fmt.Errorf("--initial-cluster has %s but missing from --initial-advertise-peer-urls=%s (%w)",
+		return fmt.Errorf("--initial-cluster has %s, which is missing from --initial-advertise-peer-urls=%s (%w)",
 			named(urls), strings.Join(advertised, ","), cause)
 	}
-	return fmt.Errorf("--initial-advertise-peer-urls has %s but missing from --initial-cluster=%s (%w)",
+	return fmt.Errorf("--initial-advertise-peer-urls has %s, which is missing from --initial-cluster=%s (%w)",
 		strings.Join(missing(m.PeerURLs, advertised), ","), named(m.PeerURLs), cause)
 }
 

@@ -172,8 +172,8 @@ func (p *leaderPlacer) checkSequencer() {
 	}
 	p.waitTicks = 0
 	if to := p.handover.successorWithTimeout(); to != 0 {
-		p.cfg.Logger.Warn("this member did not become the sequencer in time; "+
-			"transferring leadership of the core group", "to", FormatID(to))
+		p.cfg.Logger.Warn("this member leads the core group but is still not ready for writes; "+
+			"transferring leadership", "to", FormatID(to))
 		p.backend.core.TransferLeadership(to)
 	}
 }

@@ -150,8 +150,7 @@ func (rs *records) getLatest(ctx context.Context, name string) (version int64, r
 	}
 	least, n := binary.Uvarint(reply)
 	if n <= 0 {
-		return 0, nil, errors.New("member: malformed reply from the leader: " +
-			"cannot decode the version of a table of cluster data")
+		return 0, nil, errors.New("member: malformed reply from the leader: cannot decode a table version")
 	}
 	if err := rs.wait(ctx, name, int64(least)); err != nil {
 		return 0, nil, err

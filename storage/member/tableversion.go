@@ -47,7 +47,7 @@ func decodeTableVersion(data []byte) (v TableVersion, rest []byte, err error) {
 	size, k := binary.Uvarint(data)
 	data = data[max(k, 0):]
 	if n <= 0 || k <= 0 || size > uint64(len(data)) {
-		return v, nil, errors.New("member: malformed request: cannot decode the version of a table of cluster data")
+		return v, nil, errors.New("member: malformed request: cannot decode a table version")
 	}
 	return TableVersion{Table: string(data[:size]), Version: int64(version)}, data[size:], nil
 }

@@ -60,8 +60,8 @@ func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Ad
 
 func (ad *adopter) run(groups []GroupID) error {
 	if ad.At < FirstRevision || ad.At > ad.Revision || ad.Compacted > ad.Revision {
-		return fmt.Errorf("invalid revisions: got start=%d, compacted=%d, backup=%d; "+
-			"want compacted <= start and 1 <= backup <= start", ad.Revision, ad.Compacted, ad.At)
+		return fmt.Errorf("cannot restore revision %d into a cluster that starts at revision %d and is compacted at %d",
+			ad.At, ad.Revision, ad.Compacted)
 	}
 	for _, g := range groups {
 		s, err := Open(ad.db, g)

@@ -257,7 +257,7 @@ func TestRunDoesNotStart(t *testing.T) {
 		{
 			"URLs of others",
 			[]string{"--initial-cluster=default=http://10.0.0.1:2380,a=http://10.0.0.2:2380"},
-			"--initial-cluster has default=http://10.0.0.1:2380 but missing from --initial-advertise-peer-urls=http://localhost:2380",
+			"--initial-cluster has default=http://10.0.0.1:2380, which is missing from --initial-advertise-peer-urls=http://localhost:2380",
 		},
 		{"port in use by a peer", []string{"--listen-peer-urls=http://" + taken.Addr().String()}, "cannot listen on http://127.0.0.1:"},
 		{

@@ -73,10 +73,10 @@ func (o *MemberOptions) Validate() []error {
 	case o.ElectionMS == 0:
 		errs = append(errs, fmt.Errorf("--election-timeout must be >0 (set to %dms)", o.ElectionMS))
 	case o.ElectionMS > maxElectionMillis:
-		errs = append(errs, fmt.Errorf("--election-timeout[%dms] is too long, and should be set less than %dms",
+		errs = append(errs, fmt.Errorf("--election-timeout[%dms] must be at most %dms",
 			o.ElectionMS, maxElectionMillis))
 	case o.HeartbeatMS > o.ElectionMS/5:
-		errs = append(errs, fmt.Errorf("--election-timeout[%dms] should be at least as 5 times as --heartbeat-interval[%dms]",
+		errs = append(errs, fmt.Errorf("--election-timeout[%dms] must be at least 5 times --heartbeat-interval[%dms]",
 			o.ElectionMS, o.HeartbeatMS))
 	}
 	if !o.PreVote {
