@@ -8,9 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
-// TestNextPageOfChanges ends a page in the middle of a revision. Normally the next page must start again at
-// that revision. If that revision alone fills the whole page, the next page must instead skip the revision's
-// remaining changes.
+// TestNextPageOfChanges ends a page in the middle of a revision. Normally the next page starts again at that revision.
+// But if the revision fills the whole page, the next page must skip it, or paging would never advance.
 func TestNextPageOfChanges(t *testing.T) {
 	for _, tc := range []struct {
 		newest, older int64

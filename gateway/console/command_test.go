@@ -7,7 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A key in a copied command reaches the program unchanged through the shell, whatever characters it contains.
+// The console shows commands for users to paste into a shell. Keys in these commands must be quoted so that they reach
+// the program unchanged.
 func TestCommand(t *testing.T) {
 	c := &console{Config: Config{Prefix: "/k8s"}}
 	require.Equal(t, "pebbledash history apply /k8s/pods/a/b --at=7 --etcd-prefix=/k8s", c.commandFor("/k8s/pods/a/b", "apply", atFlag(7)))

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// The count runs on a goroutine of its own. A panic there must not end the process.
+// The console counts the stored resources on a separate goroutine. A panic there must not end the process.
 func TestCountThatPanics(t *testing.T) {
 	api := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
 	c := &console{Config: Config{API: api, Clock: clock.NewManual(time.Unix(1, 0))}, countSem: make(chan struct{}, 1)}

@@ -64,7 +64,8 @@ func TestLearnerIsTheLastResort(t *testing.T) {
 	require.ErrorIs(t, err, rpctypes.ErrGRPCNoLeader, "the learner's error must not hide the voter's")
 }
 
-// A response may be as large as a value, which --max-request-bytes can raise far above gRPC's default limit.
+// The client must accept responses above gRPC's default size limit, because a single stored value can exceed that
+// limit.
 func TestLargeResponse(t *testing.T) {
 	addr := serve(t, rpctypes.ErrGRPCAuthNotEnabled, wrapperspb.Bytes(make([]byte, 20<<20)))
 	cfg := dial.Config{Endpoints: []string{addr}, DialTimeout: time.Minute}

@@ -70,7 +70,7 @@ func TestManyLeasesFitIntoMessages(t *testing.T) {
 	require.LessOrEqual(t, stream.largest, messageBytes)
 }
 
-// A destination with a backlog is not in step, even if it has reached the source's last polled revision.
+// The migration must report the phase CatchUp while changes from the source are waiting to be sent to the destination.
 func TestBacklogIsNotInStep(t *testing.T) {
 	t.Parallel()
 	now := clock.NewManual(time.Unix(1, 0))
@@ -107,7 +107,8 @@ func (s *slowStream) Recv() (*migrationpb.MirrorResponse, error) {
 	return &migrationpb.MirrorResponse{Revision: 2}, nil
 }
 
-// A destination is not in step if the source has advanced during a slow batch. After a quick batch, it is.
+// TestSlowBatchIsNotInStep changes the source while a batch is being sent. The destination must count as caught up
+// (InStep) only if the batch was quick.
 func TestSlowBatchIsNotInStep(t *testing.T) {
 	t.Parallel()
 	for delay, want := range map[time.Duration]Phase{pollInterval: InStep, time.Minute: CatchUp} {

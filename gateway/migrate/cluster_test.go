@@ -52,7 +52,7 @@ func TestHungMember(t *testing.T) {
 	})
 }
 
-// A host that does not answer delays a migration only briefly, unless it is the last one to try.
+// A migration must quickly give up on a silent host if there are untried hosts left.
 func TestConnectLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hang := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
@@ -95,7 +95,8 @@ func TestStatusSkipsStoppedMember(t *testing.T) {
 	require.True(t, st.On)
 }
 
-// Only one member of each cluster may be working, so the attempts must cover every pair of URLs.
+// The attempts must cover every pair of source and destination URLs, in case each cluster has just one reachable
+// member.
 func TestEveryPairOfURLsIsTried(t *testing.T) {
 	for sources := 1; sources <= 7; sources++ {
 		for destinations := 1; destinations <= 7; destinations++ {

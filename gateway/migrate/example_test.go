@@ -14,7 +14,7 @@ import (
 
 // This example copies a cluster until the destination has caught up, and then finishes the migration.
 func Example() {
-	source, stopSource := server.MustStartTemporary() // or the URL of an etcd
+	source, stopSource := server.MustStartTemporary() // In a real migration, source is the URL of your etcd.
 	defer stopSource()
 	destination, stopDestination := server.MustStartTemporary()
 	defer stopDestination()
@@ -51,7 +51,7 @@ func Example() {
 		panic(err)
 	}
 
-	// Stop the clients that write to the source before this step.
+	// Before you call Finish, stop all clients that write to the source.
 	done, err := migrate.Finish(ctx, cfg, false)
 	if err != nil {
 		panic(err)

@@ -57,8 +57,8 @@ func TestLosses(t *testing.T) {
 	require.NotEqual(t, objects.Losses(newer), objects.Losses(storedWith(t, "v1", "Pod", "Default", 2, 99)))
 }
 
-// TestNoLosses checks that Losses recognizes every field that the decoder does. It encodes a fully populated
-// object of each kind, and expects no losses.
+// TestNoLosses encodes a fully populated object of each known kind. Losses must report that decoding drops none of the
+// fields.
 func TestNoLosses(t *testing.T) {
 	checked := 0
 	for kind, typ := range scheme.Scheme.AllKnownTypes() {

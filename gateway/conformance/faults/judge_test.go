@@ -45,7 +45,7 @@ type counts struct {
 	gaps         int // revisions that do not exist
 }
 
-// judge checks all responses against the final history (see truth), in about linear time. It places a change at
+// judge checks all responses against the store's final list of events, in about linear time. It places a change at
 // its revision, and a read at the revision in its header. So the order of all requests is known. The judge
 // checks that each request is correct at its place, and that the order agrees with real time:
 //
@@ -56,7 +56,7 @@ type counts struct {
 //  3. Each read, and each transaction that changed nothing, returns the state at the revision in its header.
 //  4. Once any client has seen revision r, every request sent afterwards is answered at r or later. If the
 //     request makes a change, its revision is greater than r.
-//  5. A client sees revision r only after the requests that created all revisions up to r were sent.
+//  5. When a client sees revision r, all the writes up to r have already been sent.
 type judge struct {
 	*verdict
 	*history
@@ -66,9 +66,9 @@ type judge struct {
 
 	byID      map[int64]*op
 	changes   map[int64]*op // acknowledged changes, by revision
-	removers  []*op         // unmatched deletions and revocations; unlike puts, they carry no identifying value
+	removers  []*op         // deletions and lease revocations whose revisions have not been found yet
 	revokedAt map[int64]int64
-	floors    []sighting // sorted by time; each rev is the highest seen so far
+	floors    []sighting // the highest revision that clients had seen at each time; sorted by time
 }
 
 // checkHistory runs all checks on a history. The returned judge holds the results.
@@ -85,7 +85,7 @@ func checkHistory(v *verdict, h *history) *judge {
 	return j
 }
 
-// sort builds the indexes of the history: byID, changes, removers and floors.
+// sort fills the judge's lookup tables from the recorded requests.
 func (j *judge) sort() {
 	var all []sighting
 	for _, o := range j.ops {
@@ -113,7 +113,7 @@ func (j *judge) sort() {
 	}
 }
 
-// floor returns the sighting with the highest revision that any client had seen before the given time.
+// floor returns the highest revision that any client had seen before the given time.
 func (j *judge) floor(at time.Duration) sighting {
 	i := sort.Search(len(j.floors), func(i int) bool { return j.floors[i].at >= at })
 	if i == 0 {
@@ -267,8 +267,8 @@ func (j *judge) compare(o *op, x execution) {
 // attach checks that no key is attached to a revoked lease.
 func (j *judge) attach(rev int64, events []event) {
 	j.removers = slices.DeleteFunc(j.removers, func(o *op) bool {
-		// Revoking a lease that has no keys creates no revision. Such an op never matches a revision of the history, so
-		// it stays in j.removers. If its response has a revision below rev, record here that the lease is revoked.
+		// Record the revocations of leases that had no keys. Such a revocation produces no events, so take its revision
+		// from its response.
 		ended := o.revoke != 0 && o.outcome == answered && o.rev < rev
 		if ended {
 			j.revokedAt[o.revoke] = o.rev
@@ -282,7 +282,7 @@ func (j *judge) attach(rev int64, events []event) {
 	}
 }
 
-// lost reports a violation for each acknowledged change that is missing from the history.
+// lost checks that the history contains every acknowledged change.
 func (j *judge) lost() {
 	for _, rev := range slices.Sorted(maps.Keys(j.changes)) {
 		if o := j.changes[rev]; o.place == 0 {
@@ -357,7 +357,7 @@ func (j *judge) realTime() {
 	j.checkCausality()
 }
 
-// checkCausality checks that no client saw a revision before the request for that revision was sent.
+// checkCausality checks that each write was sent before any client saw its revision.
 func (j *judge) checkCausality() {
 	sent := make(map[int64]time.Duration, len(j.truth.revs))
 	for _, o := range j.ops {
@@ -365,7 +365,8 @@ func (j *judge) checkCausality() {
 			sent[o.place] = o.sentAt
 		}
 	}
-	latest := make([]time.Duration, 0, len(j.truth.revs)) // latest[i] is the latest send time of revs[:i+1]
+	// latest[i] is the time by which clients had sent all the writes up to revision revs[i].
+	latest := make([]time.Duration, 0, len(j.truth.revs))
 	for i, rev := range j.truth.revs {
 		at := sent[rev]
 		if i > 0 {

@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// pod is a member of a statefulSet. Its methods do the work of the kubelet.
+// pod simulates a Kubernetes pod that runs one member. Its methods do the work of the kubelet.
 type pod struct {
 	*member
 	set *statefulSet

@@ -10,8 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// prefixes are the key prefixes of the load: four Kubernetes resources, and one prefix in the default group. Each has
-// few keys, so that workers often collide.
+// prefixes are the key prefixes that the workers use. Each prefix has few keys, so that workers often collide.
 var prefixes = []string{"/registry/configmaps/", "/registry/events/", "/registry/leases/", "/registry/pods/", "plain/"}
 
 const (

@@ -34,7 +34,9 @@ func inNamespace(t *testing.T, name string, fn func() error) {
 	defer there.Close()
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // A thread that is stuck in the other namespace stays locked, so Go discards it.
+		// Setns affects only this thread. If switching back fails, keep the thread locked, so that Go discards it when
+		// the goroutine exits.
+		runtime.LockOSThread()
 		err := unix.Setns(int(there.Fd()), unix.CLONE_NEWNET)
 		if err == nil {
 			err = fn()

@@ -21,7 +21,7 @@ const (
 	// slots is the maximum number of networks on one machine at a time.
 	slots = 16
 
-	// clients is the node number of the test process.
+	// clients is the last byte of the IP address that the test's clients share.
 	clients = 254
 
 	// nowhere is a MAC address that no node has. Packets to it are lost silently.
@@ -192,7 +192,6 @@ func (n *network) device(node int) string {
 	return "eth0"
 }
 
-// in runs the ip command in a node's namespace.
 func (n *network) in(node int, args ...string) error {
 	if node != clients {
 		args = append([]string{"-n", n.namespace(node)}, args...)
@@ -267,7 +266,7 @@ func (n *network) heal() error {
 	return errors.Join(errs...)
 }
 
-// clear removes everything that belongs to this network's slot, including its processes.
+// clear removes the network's namespaces and links, and kills the processes in these namespaces.
 func (n *network) clear() error {
 	out, err := exec.Command("ip", "netns", "list").Output()
 	if err != nil {

@@ -20,8 +20,7 @@ type (
 
 const everything = keystate.Everything
 
-// stored is an interned item, which can be compared with ==. Interning saves memory, because a history holds each item
-// many times.
+// stored refers to an interned key-value pair. Interning saves memory, because many responses contain the same pair.
 type stored = unique.Handle[item]
 
 func storedOf(kv *mvccpb.KeyValue) stored { return unique.Make(keystate.ItemOf(kv)) }
@@ -105,7 +104,7 @@ type request struct {
 	revoke int64 // if not 0, the request revokes this lease
 }
 
-// puts reports whether the request may write a value. Such a value identifies the request in the history.
+// puts reports whether either branch of the request contains a put.
 func (q *request) puts() bool {
 	return slices.ContainsFunc(append(q.then[:len(q.then):len(q.then)], q.otherwise...), func(s step) bool { return s.verb == put })
 }
@@ -209,8 +208,8 @@ func (o *op) String() string {
 	}
 }
 
-// changes reports whether the response shows that the request created a revision. It is always false for a lease
-// revocation.
+// changes reports whether the response proves that the request created a revision. It returns false for a lease
+// revocation, whose response does not show whether any keys were deleted.
 func (o *op) changes() bool {
 	if o.outcome != answered || o.grant || o.revoke != 0 {
 		return false

@@ -30,8 +30,7 @@ const (
 	slowWriteCount = 3
 )
 
-// outageArgs returns the members' flags for tests of faults that include outages. The flags allow membership
-// changes in quick succession.
+// outageArgs returns the members' flags for the outage tests. The flags allow membership changes in quick succession.
 func outageArgs(shortLogs bool) []string {
 	args := []string{"--strict-reconfig-check=false"}
 	if !shortLogs {
@@ -41,8 +40,8 @@ func outageArgs(shortLogs bool) []string {
 	return args
 }
 
-// addMembers fills all vacant places with new members, and causes an outage. If no place is vacant, it first removes
-// the oldest members.
+// addMembers grows the cluster to its full size, and then kills and restarts all members. If the cluster is already
+// full, addMembers first removes the oldest members.
 func addMembers(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
 	shrunk := len(s.vacant()) == 0
@@ -89,9 +88,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err != nil {
 			return err
 		}
-		// The surviving members must keep an old state on disk. A leader updates its state on disk when it sends a
-		// snapshot, so no survivor may become the leader. If the current leader were destroyed early, a survivor
-		// could win the election. So destroy the current leader last.
+		// Destroy the leader last, so that no other original member becomes the leader. The test needs those members to
+		// restart from an outdated state, and a leader flushes its state whenever it sends a snapshot.
 		if i := slices.IndexFunc(old, func(o *member) bool { return o != m }); left > 1 || !slices.Contains(old, m) {
 			m = old[i]
 		}
@@ -99,8 +97,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err := errors.Join(s.destroy(m), s.writeSlowly(ctx)); err != nil {
 			return err
 		}
-		// Before the last replacement, make a newly added member the leader. Otherwise one of the surviving old
-		// members might have to send the snapshot.
+		// Make the newest member the leader, so that it sends the next snapshot. Sending a snapshot flushes the
+		// sender's state, and the test needs the original members to restart from an outdated state.
 		if left == 1 {
 			if err := s.giveLead(ctx, s.voters[len(s.voters)-1]); err != nil {
 				return err
@@ -154,17 +152,16 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	if err := s.perform(ctx, acts[last:last+1]); err != nil {
 		return err
 	}
-	// After a removal, kill all members at once. The test needs the members to forget that the removal is
-	// committed. Any member that kept running would soon learn of the commit, and it would then not matter that the
-	// killed members had forgotten it.
+	// After a removal, kill all members at once. The aim is to stop them before any of them records on disk that the
+	// removal is committed.
 	if err := s.outage(ctx, leader, change == memberRemoved || s.rounds%2 == 0); err != nil {
 		return fmt.Errorf("after the %s: %w", change, err)
 	}
 	return s.perform(ctx, acts[last+1:])
 }
 
-// oldest returns the oldest voters, for the caller to remove. s.fault.spares sets how many. If n is even, the
-// result excludes the leader.
+// oldest returns the oldest voters, for the caller to remove. n selects the variant of the test: even variants leave
+// the leader out.
 func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	leader, err := s.leader(ctx)
 	if err != nil {
@@ -172,8 +169,8 @@ func (s *session) oldest(ctx context.Context, n int) ([]*member, error) {
 	}
 	all := slices.Clone(s.voters)
 	if n%2 == 0 {
-		// Keep the leader. Removing it would cause an election, and an election makes the other members write their
-		// commit index to disk. That could hide a bug (see doc.go).
+		// Keep the leader, to avoid an election. An election makes the members save their commit index, and the test
+		// checks that they save it without this help.
 		all = without(all, leader)
 	}
 	return all[:s.fault.spares], nil
@@ -293,8 +290,8 @@ func (s *session) killMembers(ctx context.Context, leader *member, killAtOnce bo
 		}
 	}
 	for _, m := range s.voters {
-		// Keep the leader running, because it knows of the last membership change. Other members might not know of that
-		// change yet, and so may be unable to elect a new leader.
+		// Keep the leader running. The other members might be using the previous set of voters, and lack a quorum in
+		// that set to elect a new leader.
 		left := without(rest, m)
 		if !killAtOnce && m != leader && len(left) < len(rest) &&
 			(s.elects(left) || slices.Contains(left, leader) && isMajority(left, s.voters)) {
@@ -337,8 +334,8 @@ func (s *session) restartAsync(ctx context.Context, members ...*member) <-chan e
 	return done
 }
 
-// beginChanges pauses the load in two out of three rounds, to test that an idle member writes its commit index
-// to disk. Load would hide a missing write, because the commit index is also written with every new entry.
+// beginChanges pauses the clients in two out of three rounds. This tests that a member saves its commit index when it
+// is idle.
 func (s *session) beginChanges() {
 	if s.rounds%3 != 0 {
 		s.recorder.pauseWorkers()

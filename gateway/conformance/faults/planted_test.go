@@ -82,7 +82,7 @@ func (s *scene) reveal(rev int64, all []event, at time.Duration) {
 	s.watch.take(d)
 }
 
-// verdicts returns the violations that the judge, porcupine and the watch judge find.
+// verdicts returns the violations found by checkHistory, linearize and checkWatch, in that order.
 func (s *scene) verdicts() (string, string, string) {
 	var v [3]verdict
 	s.sightings = s.watch.sightings()
@@ -128,8 +128,8 @@ func timeOut(o *op) *op {
 	return o
 }
 
-// TestPlanted checks that the checkers find each planted fault, and accept correct histories. Porcupine is
-// expected to miss a fault if the fault is in a watch, or if some order of the requests explains the results.
+// TestPlanted runs the checkers on handwritten histories, both correct and faulty. Each case states which checkers must
+// report a violation.
 func TestPlanted(t *testing.T) {
 	const found = "finds no order"
 	for name, c := range map[string]struct {
@@ -489,7 +489,7 @@ func (s *scene) split(fragment bool) {
 	s.watch.deliveries = slices.Replace(s.watch.deliveries, i, i+1, first, second)
 }
 
-// crowd returns a scene of n random requests that overlap in time.
+// crowd builds a correct history of n random requests that overlap in time.
 func crowd(random *rand.Rand, n int) *scene {
 	s := newScene()
 	keys := []string{"/a", "/b", "/c", "/d"}
@@ -543,9 +543,8 @@ func TestCrowd(t *testing.T) {
 	}
 }
 
-// TestPlantedInCrowd plants a fault among many overlapping requests. For each fault, the test says which of
-// three checkers must find it: the linear checker (judge), Porcupine and the watch checker. If some order of
-// the requests explains a fault, Porcupine is not required to find it.
+// TestPlantedInCrowd plants a fault in a history of many overlapping requests. Each function below plants one fault,
+// and returns true for the checkers that must detect it.
 func TestPlantedInCrowd(t *testing.T) {
 	faults := map[string]func(s *scene, random *rand.Rand) (judge, porcupine, watch bool){
 		"lost write": func(s *scene, random *rand.Rand) (bool, bool, bool) {

@@ -34,7 +34,7 @@ type placed struct {
 // line is porcupine's state: the whole store at a revision. It is immutable, so that the search can backtrack.
 type line struct {
 	rev    int64
-	reads  int      // number of reads applied at rev
+	reads  int      // number of reads checked so far at this revision
 	items  []stored // sorted by key
 	parent *line    // the state at the previous revision
 }
@@ -52,8 +52,8 @@ func (l *line) attached(lease int64) []stored {
 	return slices.DeleteFunc(slices.Clone(l.items), func(s stored) bool { return s.Value().Lease != lease })
 }
 
-// order returns the requests, each with its revision, sorted by that revision. It omits serializable reads. It
-// also omits unanswered requests that left no trace in the history.
+// order sorts the requests by the revision at which they were executed. It omits serializable reads, and unanswered
+// requests that had no effect.
 func order(h *history) []placed {
 	var all []placed
 	changes := []int64{firstRevision - 1}
@@ -125,7 +125,7 @@ func linearize(v *verdict, h *history, m *model, window int) (windows int) {
 	}
 }
 
-// operations converts the requests of one search to porcupine's form, and appends a read of the final state.
+// operations converts requests to porcupine's form, and appends a read of the final state.
 func operations(all []placed, end int64, last past) []porcupine.Operation {
 	ops := make([]porcupine.Operation, 0, len(all)+1)
 	for i := range all {
@@ -159,8 +159,7 @@ func storeModel(all []placed, initial past) porcupine.Model {
 		Init: func() any {
 			return &line{rev: initial.rev, items: initial.scan(everything, everything)}
 		},
-		// Use the revisions to prune the search. A change is accepted only directly after the previous revision.
-		// A read is accepted only at the revision in its response header.
+		// To shorten porcupine's search, accept requests only in the order of their revisions.
 		Step: func(state, input, _ any) (bool, any) {
 			l, p := state.(*line), input.(*placed)
 			if p.change {
@@ -208,7 +207,7 @@ func (l *line) read(p *placed) (bool, any) {
 			at = at.parent
 		}
 	}
-	// Skip the comparison if the requested revision is older than this search's initial state. checkHistory checks such
+	// Skip the comparison if the read asks for a revision older than all available states. checkHistory checks such
 	// reads.
 	if at != nil && !p.agrees(execute(at, &p.request, 0)) {
 		return false, nil

@@ -70,7 +70,7 @@ func (r *recorder) await(stop <-chan struct{}) bool {
 	}
 }
 
-// begin records that a request is sent, and adds its id to the values that it puts.
+// begin records that a request is being sent. It tags each written value with the request's ID.
 func (r *recorder) begin(client string, q request) *op {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -47,14 +47,14 @@ type session struct {
 	mu   sync.Mutex
 	logs []*watchLog // guarded by mu
 
-	spans   map[string]time.Duration // by stage name: the upper limit of the random delay in interruptRunning
+	spans   map[string]time.Duration // the maximum delay before an operation is interrupted, by operation name
 	reached map[spot]int
 	rounds  int
 	trims   trims
 
 	electorate
 	unchanged uint64 // core's applied index before the last membership change
-	behind    int    // counts members killed with the last membership change in their log but not in their state
+	behind    int    // number of killed members whose state on disk lacked a logged membership change
 
 	next    []time.Duration // for each injected fault, the time until the next successful write
 	struck  int             // number of faults injected
@@ -109,7 +109,7 @@ func (s *session) play(ctx context.Context, duration time.Duration, seed uint64)
 	err := s.await(ctx, warm)
 	// Start with a random variant of the fault, because a short run injects the fault only once.
 	first := s.random.IntN(6)
-	// A stage may end before its interruption begins. In that case run more rounds, up to this limit.
+	// A fault can come too late to interrupt the operation under test. In that case run more rounds, up to this limit.
 	const maxRounds = 12
 	for began, n := s.recorder.now(), 0; err == nil && (n == 0 || s.recorder.now()-began < duration || n < maxRounds && len(s.unreached()) > 0); n++ {
 		s.rounds++
@@ -196,7 +196,7 @@ func (s *session) startWatchers(ctx context.Context, seed uint64) {
 		who := fmt.Sprintf("member %d's", m.node)
 		conn := m.lib.ActiveConnection()
 
-		// Watch all keys on a long-lived stream, with previous states and progress notifications.
+		// Watch all keys on a long-lived stream, with PrevKv and progress notifications.
 		all := s.log(who+" watch of everything", everything, everything)
 		all.prev, all.progress = true, true
 		lasting := &stream{verdict: s.verdict, recorder: s.recorder, conn: conn, logs: []*watchLog{all}, requireLeader: true}
@@ -290,7 +290,7 @@ func (s *session) ensureAll(ctx context.Context) error {
 		}
 		ended, err := s.serves(ctx, m)
 		if ended {
-			// The member's disk was full, and the member exited only after s.ensure had checked it. Restart it.
+			// The member has just exited, as a late effect of a full disk. Restart it.
 			if err := s.ensure(ctx, m); err != nil {
 				return err
 			}

@@ -32,19 +32,18 @@ type stage struct {
 	awaitBegin func(context.Context) error
 }
 
-// spot names a combination of a stage and an interruption.
+// spot pairs an operation, such as "restore", with a way to interrupt it, such as "kill -9".
 type spot struct{ stage, interruption string }
 
 const (
-	// An interruption begins after a random delay. The maximum delay starts at zero, and doubles whenever an
-	// interruption hits a stage that is still running. The doubled value is clamped to [firstSpan, longestSpan];
-	// see interruptRunning.
+	// The test interrupts an operation after a random delay. Whenever the maximum of this delay is raised, the new
+	// maximum is clamped to [firstSpan, longestSpan].
 	firstSpan   = time.Millisecond
 	longestSpan = time.Second
 )
 
-// disturb runs a stage and interrupts it. It picks the kind of interruption that has hit this stage least
-// often so far.
+// disturb runs the operation st and interrupts it with a fault, such as a full disk. It picks the fault that has been
+// tested least with this operation.
 func (s *session) disturb(ctx context.Context, st *stage) error {
 	who, i := st.member, s.rarest(st.name)
 	if i.leader {
@@ -59,8 +58,8 @@ func (s *session) disturb(ctx context.Context, st *stage) error {
 	begin := func() { go func() { over <- st.do(ctx) }() }
 	var err error
 	if i.slow && st.awaitBegin == nil {
-		// Begin the interruption before the stage. It takes time to make the disk full or slow, and the stage would
-		// otherwise be over by then.
+		// Inject the fault first, because filling or slowing the disk can take longer than the whole operation under
+		// test.
 		err = i.begin(ctx, s, who)
 		begin()
 		s.reached[spot{st.name, i.name}]++
@@ -104,9 +103,8 @@ func (s *session) revive(ctx context.Context, m *member) {
 	}
 }
 
-// interruptRunning tries to interrupt a stage while the stage is still running. It waits for a random delay,
-// and then begins the interruption. If the stage has ended by then, interruptRunning lowers the maximum delay
-// for the next call. Otherwise it raises the maximum.
+// interruptRunning interrupts the running operation st after a random delay. It adjusts the delay from call to call, to
+// match the operation's duration.
 func (s *session) interruptRunning(ctx context.Context, st *stage, i *interruption, who *member, over chan error) error {
 	began := s.recorder.now()
 	if st.awaitBegin != nil {
@@ -129,19 +127,20 @@ func (s *session) interruptRunning(ctx context.Context, st *stage, i *interrupti
 	case err := <-over:
 		over <- err
 		if err == nil {
-			// The stage ended before the interruption began. Wait less next time.
+			// The fault came too late: the operation had already finished. Inject the next fault sooner.
 			s.spans[st.name] = min(span, s.recorder.now()-began) / 2
 			return nil
 		}
 	default:
 	}
-	// The interruption hit the stage. Allow a longer delay next time.
+	// The fault came while the operation was running. Let the next fault come later, to test the operation's later
+	// steps.
 	s.spans[st.name] = min(max(2*span, firstSpan), longestSpan)
 	s.reached[spot{st.name, i.name}]++
 	return nil
 }
 
-// rarest returns the interruption that has hit the named stage least often. It breaks ties at random.
+// rarest returns the fault that has interrupted the named operation least often. It breaks ties at random.
 func (s *session) rarest(name string) *interruption {
 	var best *interruption
 	for _, n := range s.random.Perm(len(interruptions)) {
@@ -160,7 +159,7 @@ func (s *session) stages() []string {
 	})
 }
 
-// unreached describes the cases that the session has not yet covered, such as a stage that was never interrupted.
+// unreached describes the cases that have not been tested yet, such as "kill -9 in a restore".
 func (s *session) unreached() []string {
 	var all []string
 	if s.fault.outages && s.behind == 0 && s.target == server.Pebbledash && !*shortFlag {
@@ -178,7 +177,7 @@ func (s *session) unreached() []string {
 		case hits == 0:
 			all = append(all, "any interruption of a "+name)
 		case s.rounds > 2*len(interruptions):
-			// After this many rounds, every kind of interruption should have hit the stage.
+			// There have been enough rounds to try every kind of interruption, so report the missing kinds.
 			all = append(all, none...)
 		}
 	}
@@ -227,9 +226,9 @@ func (s *session) stall(m *member) error {
 // killed.
 const inflightEntries = 30
 
-// truncationCheck returns a function that checks that m can no longer catch up from any other member's log,
-// because the entries that m needs have been truncated. The function checks every other member, because any of
-// them may be the leader when m comes back. Call truncationCheck just before m goes down.
+// truncationCheck returns a function that succeeds once m needs a snapshot to catch up. For that, all other members
+// must have truncated their logs, because any of them could become the leader. Call truncationCheck just before m goes
+// down.
 func (s *session) truncationCheck(ctx context.Context, m *member) (func(context.Context) error, error) {
 	if s.target == server.Etcd {
 		// etcd reports each truncation in its output. Wait for two truncations, because the first may remove only
@@ -267,8 +266,7 @@ func (s *session) truncationCheck(ctx context.Context, m *member) (func(context.
 	}, nil
 }
 
-// calmRestores is the number of uninterrupted restores before each interrupted one. The test needs many
-// restores, because a bug may show up in only a few of them.
+// calmRestores is the number of uninterrupted restores before each interrupted restore.
 const calmRestores = 4
 
 // inRestore repeatedly makes a follower catch up from a snapshot.
@@ -296,7 +294,8 @@ func inRestore(ctx context.Context, s *session, n int) error {
 	return s.disturb(ctx, s.restoring("restore", m, back))
 }
 
-// restoring returns a stage that brings member m back, after which m is restored from a snapshot.
+// restoring returns an operation that reconnects or restarts the lagging member m, and waits until m has caught up from
+// a snapshot.
 func (s *session) restoring(name string, m *member, back func(context.Context) error) *stage {
 	w := m.witness
 	began, restored := w.count(func() int { return w.began }), w.count(func() int { return w.restored })
@@ -373,7 +372,7 @@ func (s *session) caughtUp(ctx context.Context, m *member) error {
 	return nil
 }
 
-// inStart interrupts one member while it starts. It then interrupts a member during a graceful stop.
+// inStart injects two faults: the first during a member's start, and the second during a graceful stop.
 func inStart(ctx context.Context, s *session, n int) error {
 	m, err := s.someone(ctx, n)
 	if err != nil {
@@ -429,7 +428,7 @@ func inChange(ctx context.Context, s *session, n int) error {
 		return err
 	}
 	id, urls := r.Header.MemberId, []string{s.peerURL(old)}
-	// The interruption may hit the member that receives the request, so each attempt uses a different member.
+	// Send each attempt to a different member, because an injected fault can take a member down.
 	others, attempt := s.others(old), 0
 	change := func(name, doneSuffix string, do func(context.Context, pb.ClusterClient) error) error {
 		return s.disturb(ctx, &stage{name: name, member: others[n%len(others)], do: func(ctx context.Context) error {

@@ -34,7 +34,7 @@ type statefulSet struct {
 	t        *testing.T
 	manifest appsv1.StatefulSet
 	pods     []*pod
-	// haste is the factor by which the test is sped up. It divides the probe periods and the members' downtimes.
+	// haste is the factor by which the test is sped up. It shortens the probe periods and the members' downtimes.
 	haste time.Duration
 	// authorities maps the name of each secret volume to the CA that signs its certificates.
 	authorities map[string]*certs.Authority

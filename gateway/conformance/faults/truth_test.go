@@ -12,7 +12,7 @@ import (
 type truth struct {
 	revs []int64 // increasing
 	at   map[int64][]told
-	upTo int64 // the last compacted revision; events up to it come from a watcher's log
+	upTo int64 // the last compacted revision; the events up to this revision were recorded before the compaction
 }
 
 func newTruth() *truth { return &truth{at: map[int64][]told{}, upTo: firstRevision - 1} }
@@ -45,7 +45,7 @@ func (t *truth) eventsIn(key, end string, from, to int64) []told {
 	return events
 }
 
-// plain converts interned events to values. handles does the reverse.
+// plain converts interned events to ordinary values.
 func plain(all []told) []event {
 	events := make([]event, 0, len(all))
 	for _, e := range all {

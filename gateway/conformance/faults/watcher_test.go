@@ -16,7 +16,7 @@ const (
 	askInterval = 150 * time.Millisecond
 	// reopenPause is how long a watcher waits before it opens a stream again.
 	reopenPause = 30 * time.Millisecond
-	// roamInterval is how often a roamer starts a new watch.
+	// roamInterval is how often the test starts a new short-lived watch.
 	roamInterval = 400 * time.Millisecond
 )
 

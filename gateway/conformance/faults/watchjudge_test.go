@@ -24,7 +24,7 @@ type watchJudge struct {
 
 	next   int64    // the first revision that has not been delivered
 	parts  []told   // the events received so far in a fragmented response
-	prevs  []stored // the previous state of each event in parts
+	prevs  []stored // the PrevKv of each of these events
 	right  int      // number of correct events
 	stream int64    // the greatest revision delivered since the stream was opened
 	begun  bool     // set once the field "next" has its initial value

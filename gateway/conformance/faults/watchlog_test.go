@@ -14,7 +14,7 @@ import (
 type kind int
 
 const (
-	// opened records that the watcher requested a watch; rev is the start revision.
+	// opened is not a response: it marks the moment when the client requested the watch.
 	opened kind = iota
 	created
 	events
@@ -28,7 +28,7 @@ type delivery struct {
 	rev      int64 // the revision in the header
 	fragment bool  // more fragments of this response follow
 	events   []told
-	prev     []stored // each event's previous state, or zero; the slice is nil if no event has a previous state
+	prev     []stored // the PrevKv of each event; nil if no event has a PrevKv
 }
 
 // watchLog records a watcher's requests and deliveries.
@@ -124,7 +124,8 @@ func (w *watchLog) request(id, start int64) *pb.WatchRequest {
 	}}}
 }
 
-// sightings returns each new highest revision that the watcher has seen, with the time at which it saw it.
+// sightings returns the revisions in the watcher's responses, with their arrival times. It skips responses that did not
+// advance the revision.
 func (w *watchLog) sightings() []sighting {
 	var all []sighting
 	var seen int64
@@ -139,8 +140,8 @@ func (w *watchLog) sightings() []sighting {
 	return all
 }
 
-// truth returns the events that the watcher has received up to revision upTo. These events fill in the final
-// history where the store has compacted its revisions.
+// truth returns the events that the watcher has received up to revision upTo. The test uses them for compacted
+// revisions, which it can no longer read from the store.
 //
 // REQUIRES: w watches all keys, without fragments, and has received a revision after upTo.
 func (w *watchLog) truth(upTo int64) *truth {

@@ -115,7 +115,8 @@ func (s *statefulSet) awaitServed() {
 	}
 }
 
-// measure runs a chore while one client writes and another reads. It returns the measurements as tab-separated columns.
+// measure runs a maintenance task while one client writes and another reads. It returns the measurements as
+// tab-separated columns.
 func (s *statefulSet) measure(chore func(*statefulSet)) string {
 	s.unalive.Store(0)
 	s.restarts.Store(0)

@@ -31,7 +31,7 @@ var (
 	brokenLines       = [][]byte{[]byte("panic: "), []byte("fatal error: "), []byte("WARNING: DATA RACE")}
 )
 
-// witness reads a member's log as it is written, and records restores, truncations and panics.
+// witness scans a member's output for messages about snapshot restores, log truncations and panics.
 type witness struct {
 	mu        sync.Mutex
 	taking    map[string]uint64 // the snapshot index of each group that is being restored; guarded by mu
@@ -125,8 +125,8 @@ func (w *witness) panicked() string {
 	return w.broken
 }
 
-// pending returns the snapshot index of each unfinished restore, by group. If a snapshot was already obsolete
-// when it arrived, the member never logs the end of its restore. So such a snapshot stays in the result.
+// pending returns the snapshot index of each group that is being restored, according to the member's output. An
+// obsolete snapshot stays in the result, because the member prints no completion message for it.
 func (w *witness) pending() map[string]uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -36,15 +36,15 @@ const patience = 30 * time.Second
 //	post       sends requests to a path, one for each line of the input. A line
 //	           "> Name: value" sets a header for the later ones. get, put and options
 //	           work the same. show=Name prints that header of the answers as well.
-//	big        posts a put whose value is bytes=n long.
-//	open       begins a streaming request, named as=x; the input is its
+//	big        (bytes=n) posts a put with a value of n bytes.
+//	open       (as=x) begins a streaming request named x; the input is its
 //	           body. With ws it uses a WebSocket.
 //	send       sends each line of the input over the WebSocket x.
-//	read       prints the next lines=n responses of x.
+//	read       (lines=n) prints the next n responses of x.
 //	close      closes x.
-//	start      begins a post, named as=x, that is not answered at once.
+//	start      (as=x) begins a post named x, without waiting for the answer.
 //	finish     prints the answer to x.
-//	abandon    cancels x before it is answered, once the server has watchers=n watches.
+//	abandon    (watchers=n) waits until the server has n watches, and then cancels x.
 //
 // JSON is printed without spaces. A value that differs from run to run is printed as a placeholder in angle
 // brackets. The placeholders <lease> and <token> stand for the last lease and the last token seen, and may

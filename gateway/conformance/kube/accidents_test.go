@@ -35,8 +35,8 @@ type accident struct {
 	// commands are the command lines that cause the accident. Each is passed to kubectl, unless it begins with "helm".
 	// $CLAIMED stands for the name of the volume claimed in the namespace "billing".
 	commands []string
-	// byName lists the objects that "apply -A" must skip. The test restores them with a second undo, by passing
-	// byName as the arguments of "history apply".
+	// byName lists the objects that "history apply" restores only if they are named explicitly, such as role bindings.
+	// It has the form of command-line arguments.
 	byName string
 	// untouchedKeys is a regular expression for the keys of objects that the undo must not change.
 	untouchedKeys string
@@ -78,7 +78,8 @@ func startUndoCluster(t *testing.T) *cluster {
 	return startCluster(t, layout{members: 1}, workFolder(t), b, &report{})
 }
 
-// TestAccidents makes each mistake and undoes it. Every object must then be as it was just before the mistake.
+// TestAccidents makes typical operator mistakes, such as deleting a namespace, and undoes them. After each undo, every
+// object must be as it was just before the mistake.
 func TestAccidents(t *testing.T) {
 	c := startUndoCluster(t)
 	c.populate(t)
@@ -87,8 +88,8 @@ func TestAccidents(t *testing.T) {
 	fmt.Fprintln(table, "accident\tharmed\tcreated\tchanged\tby name\tleft alone\tcompared\twrong\ttime")
 	for i, a := range accidents {
 		ok := t.Run(a.name, func(t *testing.T) {
-			// Mark the moment that the undo will return to. Then make some legitimate changes before the accident. The
-			// undo must keep these changes.
+			// Note a revision to pass to the undo, and then make routine changes, such as cordoning a node. The undo
+			// must revert only the accident, and keep the routine changes.
 			good := c.markAndChange(t, i)
 			want := c.contents(t)
 			for _, command := range a.commands {
@@ -140,7 +141,8 @@ func (c *cluster) populate(t *testing.T) {
 	c.define(t, "IPPool", "ippools.crd.projectcalico.org", "Cluster")
 	c.define(t, "IPAMBlock", "ipamblocks.crd.projectcalico.org", "Cluster")
 	c.define(t, "GlobalNetworkPolicy", "globalnetworkpolicies.crd.projectcalico.org", "Cluster")
-	for i := range 8 { // Three volumes are spare, so a claim that lost its binding would bind to a wrong volume.
+	for i := range 8 {
+		// Include three spare volumes, so that the test can catch a restored claim that binds to the wrong volume.
 		c.declare(t, volumeManifest(fmt.Sprint("pool-", i), "pool", "Retain"))
 	}
 	c.run(t, "apply -f testdata/applications.yaml")
@@ -153,8 +155,8 @@ func (c *cluster) populate(t *testing.T) {
 	c.run(t, `patch serviceaccount default -n store -p {"automountServiceAccountToken":false}`)
 }
 
-// markAndChange makes legitimate changes that an undo must keep. It returns the --at flag for a revision before these
-// changes.
+// markAndChange notes the current revision, and returns it as an --at flag. After that revision it makes routine
+// changes, such as cordoning a node, which an undo must recognize and keep.
 func (c *cluster) markAndChange(t *testing.T, round int) (moment string) {
 	t.Helper()
 	finish := c.startJob(t, fmt.Sprint("pay-", round))
@@ -219,7 +221,8 @@ func (c *cluster) contents(t *testing.T) map[string]string {
 			delete(annotations, name)
 		}
 		fresh := []string{"status", "spec.claimRef.uid", "spec.claimRef.resourceVersion", "data.token"}
-		if obj.GetNamespace() == "blog" { // This Service's cluster IP may change, unlike that in namespace "store".
+		if obj.GetNamespace() == "blog" {
+			// Kubernetes assigns the cluster IPs in this namespace, so a recreated Service gets a new IP.
 			fresh = append(fresh, "spec.clusterIP", "spec.clusterIPs")
 		}
 		for _, path := range fresh {

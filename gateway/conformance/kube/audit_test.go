@@ -39,7 +39,7 @@ type audited struct {
 	tokens map[string]string
 }
 
-// TestAudit lets three users change objects, and checks the authors that the history names.
+// TestAudit lets three users change objects, and checks that the history attributes each change to the right user.
 func TestAudit(t *testing.T) {
 	if os.Getenv(envRun) != "1" || targetIsEtcd() {
 		t.Skipf("runs kube-apiserver on Pebbledash: use `make kube`, or set %s=1", envRun)
@@ -169,7 +169,7 @@ func (c *audited) testDeploymentAuthors(t *testing.T) {
 	}
 }
 
-// page fetches a page from the last member's operators' port.
+// page fetches a page from the operators' port of the last member.
 func (c *audited) page(t *testing.T, path string) string {
 	t.Helper()
 	pair, err := tls.LoadX509KeyPair(c.creds.path("server.crt"), c.creds.path("server.key"))

@@ -208,7 +208,7 @@ func (c *cluster) kubectlCommand(ctx context.Context, args ...string) *exec.Cmd 
 	return cmd
 }
 
-// refuseKubectl requires that kubectl fails and prints text.
+// refuseKubectl requires that kubectl fails with an error that contains the given text.
 func (c *cluster) refuseKubectl(t *testing.T, text, stdin string, args ...string) {
 	t.Helper()
 	out, err := c.tryKubectl(t, stdin, args...)

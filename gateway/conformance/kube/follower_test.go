@@ -130,7 +130,7 @@ func (l *ledger) len() int {
 	return len(l.noted)
 }
 
-// snapshot returns a copy of the records.
+// snapshot returns a copy of l.noted.
 func (l *ledger) snapshot() map[string]string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

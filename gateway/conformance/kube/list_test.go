@@ -20,8 +20,8 @@ const (
 	pageSize   = 70 // does not divide pagesCount, so the last page is not full
 )
 
-// testPaging lists several hundred config maps in pages, and changes some between two pages. Every page must have the
-// first page's revision and count the remaining items.
+// testPaging lists several hundred config maps in pages, and changes some config maps along the way. Every page must
+// have the first page's revision and a correct remainingItemCount.
 func (c *cluster) testPaging(t *testing.T) {
 	c.begin(t)
 	ctx, path := t.Context(), configMaps(nsPages)

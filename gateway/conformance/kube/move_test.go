@@ -35,7 +35,7 @@ const (
 	moveLimit = 30 * time.Minute
 )
 
-// move is a cluster whose kube-apiserver is moved from one store to another, together with its data.
+// move is a Kubernetes cluster that the test migrates from one store to another.
 type move struct {
 	*cluster
 	megabytes int

@@ -126,7 +126,7 @@ func findBinaries() (binaries, error) {
 	return b, nil
 }
 
-// encode joins the paths for envInside; decodeBinaries splits them again.
+// encode joins the paths into the value of an environment variable. decodeBinaries splits them again.
 func (b binaries) encode() string {
 	return strings.Join([]string{b.store, b.apiserver, b.controllers, b.scheduler, b.hollowNode, b.kubectl}, "\n")
 }

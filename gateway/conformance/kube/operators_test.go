@@ -173,7 +173,8 @@ func (c *cluster) apiAs(user string) *api {
 	return &as
 }
 
-// plantedIn lists path, and returns the status code and the names of the "planted-" objects in the response.
+// plantedIn lists the objects at the given API path. It returns the HTTP status code, followed by NAME for each object
+// called "planted-NAME".
 func plantedIn(t *testing.T, client *api, path, fields string) string {
 	t.Helper()
 	list, err := client.get(t.Context(), path, "fieldSelector", fields)

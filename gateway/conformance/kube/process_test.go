@@ -105,7 +105,7 @@ func (p *process) logSize(t *testing.T) int64 {
 	return info.Size()
 }
 
-// waitLog waits until text appears in the log after offset from.
+// waitLog waits until the given text appears in the log after the given offset.
 func (p *process) waitLog(t *testing.T, from int64, text string, within time.Duration) {
 	t.Helper()
 	poll(t, within, fmt.Sprintf("%s to log %q", p.name, text), func(context.Context) bool {
@@ -128,8 +128,8 @@ func (p *process) tail(n int) string {
 	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }
 
-// poll calls ready every 50 ms until it returns true, and fails the test after the timeout. Use it for states that no
-// event announces.
+// poll checks a condition every 50 ms until it holds, and fails the test after the timeout. Use poll only if there is
+// no event to wait for.
 func poll(t *testing.T, timeout time.Duration, what string, ready func(context.Context) bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), timeout)

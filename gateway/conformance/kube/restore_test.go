@@ -93,15 +93,15 @@ func (c *cluster) restoreOnce(t *testing.T, victim int, filler *clientv3.Client)
 		t.Fatalf("ss: %v: %s", err, out)
 	}
 	waitFor(t, "logs to be truncated", func() bool {
-		// Write quickly, so that the member is paused only briefly: kube-apiserver's own leases expire after 15
-		// seconds.
+		// Write quickly, to get the logs truncated soon. The paused member should resume within 15 seconds, before
+		// kube-apiserver's own leases expire.
 		for range maxLateEntries {
 			if _, err := filler.Put(t.Context(), "/pebbledash/restores", ""); err != nil {
 				t.Fatal(err)
 			}
 		}
-		// Look for a group in which the victim needs a snapshot. Any other member may become the group's leader.
-		// So every other member must have truncated the group's log beyond the victim's position.
+		// Look for a group in which the victim needs a snapshot, no matter which member leads. In such a group, all
+		// other members have truncated the entries that the victim lacks.
 		lacks := map[string]int{}
 		for i := range c.store {
 			if i == victim {
@@ -176,7 +176,7 @@ func (c *cluster) testCaches(t *testing.T) {
 				continue
 			}
 			if len(list.Items) == 0 || list.Items[0].Metadata.ResourceVersion == "" {
-				continue // The resource is not stored, or its key is unknown.
+				continue // compareCache needs a stored object to find the resource's key prefix.
 			}
 			c.compareCache(t, client, fmt.Sprintf("%s with %q", path, query), list)
 		}

@@ -31,8 +31,7 @@ type layout struct {
 	flags []string
 	// eventTTL overrides kube-apiserver's --event-ttl, unless it is zero.
 	eventTTL time.Duration
-	// brief makes this layout run even with -short. Such a run skips the subtests that do not depend on the
-	// layout.
+	// brief is set if this configuration is also tested under -short, with fewer subtests.
 	brief bool
 }
 
@@ -118,8 +117,8 @@ func (c *cluster) makeStore() {
 		client, peer := scheme()+address(clientPort, i), scheme()+address(peerPort, i)
 		listen := client
 		if c.layout.overrides {
-			// Add one URL for each override. Pebbledash ties each of these URLs to a group. etcd has no groups, so it
-			// listens on them as ordinary client URLs.
+			// Add a client URL for each resource in --etcd-servers-overrides. Pebbledash ties each URL to a group. For
+			// etcd, they are ordinary client URLs.
 			for j, o := range serverOverrides {
 				url := scheme() + address(groupPort+j, i)
 				if targetIsEtcd() {
@@ -152,7 +151,7 @@ func (c *cluster) makeStore() {
 			if by := os.Getenv(server.TransportVariable); by != "" {
 				m.args = append(m.args, "--grpc-transport="+by)
 			}
-			// Use short raft logs if there are several members. A member that was down then needs snapshots to catch
+			// If there are several members, keep the raft logs short, so that a lagging member needs snapshots to catch
 			// up. See testRestores.
 			m.args = append(m.args, server.LogArgs(server.Pebbledash, c.layout.members > 1)...)
 		}

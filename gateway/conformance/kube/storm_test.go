@@ -20,10 +20,10 @@ const (
 	nsStorm = "storm"
 	// stormClients is the number of clients that create objects concurrently.
 	stormClients = 48
-	// ttlPerEvent is added to the events' TTL once for each event that the test creates. The TTL must be so long
-	// that even a slow machine creates the last event before the first one expires.
+	// ttlPerEvent scales the events' TTL with the number of events. This gives a slow machine time to create all events
+	// before the first expires.
 	ttlPerEvent = 4 * time.Millisecond
-	// bystanderPause is the time between two writes of the bystander.
+	// bystanderPause is the time between the writes that check that the cluster stays usable under load.
 	bystanderPause = 50 * time.Millisecond
 )
 

@@ -245,7 +245,7 @@ func (c *cluster) createExpiringEvent(t *testing.T, name string) *expiry {
 	return x
 }
 
-// follow watches the event until it is deleted.
+// follow watches the Kubernetes Event object until it is deleted.
 func (x *expiry) follow(ctx context.Context, path, revision string) {
 	f := &follower{api: x.cluster.api, path: path, query: []string{"fieldSelector", "metadata.name=" + x.name}}
 	err := f.run(ctx, revision, func(e event) error {

@@ -96,7 +96,7 @@ var ill = map[string]string{
 	"PebbledashBackupPruneFails": `pebbledash_backup_failures_total{job="pebbledash-backup",instance="f1",task="prune"} 0+1x60`,
 }
 
-// knownPeers returns the series with which m1 reports a cluster of n members.
+// knownPeers returns the Prometheus series that member m1 exports when it knows of n members.
 func knownPeers(n int) string {
 	var series []string
 	for i := range n {
@@ -129,7 +129,7 @@ func TestAlerts(t *testing.T) {
 		require.ElementsMatch(t, want, firing(t, alerts, healthy+"\t"+series+"\n"), name)
 	}
 
-	// Pods that cannot be scheduled disappear from the targets.
+	// Prometheus has no "up" series for a pod that cannot be scheduled. The alerts must notice such missing members.
 	require.ElementsMatch(t, []string{"PebbledashMemberMissing", "PebbledashQuorumEndangered"},
 		firing(t, alerts, "load 1m\n\t"+`up{job="pebbledash",instance="m1"} 1+0x60`+"\n\t"+knownPeers(3)))
 	require.ElementsMatch(t, []string{"PebbledashQuorumEndangered", "PebbledashBackupDown"}, firing(t, alerts, `load 1m
@@ -157,7 +157,7 @@ func TestAlerts(t *testing.T) {
 	etcd_server_is_learner{job="pebbledash",instance="m2"} 1+0x60
 	`+knownPeers(2)), "PebbledashQuorumEndangered", "a voter and a learner of release c6eac26")
 
-	// The alert also fires if a new backup follower counted a gap before Prometheus first scraped it.
+	// The alert must also fire if the gap counter is already 1 at the first scrape.
 	require.Equal(t, []string{"PebbledashBackupGap"},
 		firing(t, alerts, healthy+"\t"+`pebbledash_backup_gaps_total{job="pebbledash-backup",instance="f2"} _x50 1+0x10`))
 

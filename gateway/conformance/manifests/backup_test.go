@@ -27,7 +27,7 @@ func followHelp(t *testing.T, flags ...string) (string, error) {
 	return string(out), nil
 }
 
-// checkFollower checks the Certificate and the Deployment that run "backup follow".
+// checkFollower checks the manifests for "backup follow": a Deployment and its Certificate.
 func checkFollower(t *testing.T, content string) error {
 	t.Helper()
 	var certificate certmanager.Certificate

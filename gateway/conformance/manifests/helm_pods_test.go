@@ -34,8 +34,8 @@ func program(t *testing.T) string {
 	return binary.Path
 }
 
-// node stands in for the kubelet, DNS and cert-manager. Containers are processes, pods have loopback
-// addresses, and volumes and the bucket are directories.
+// node stands in for the kubelet, DNS and cert-manager. It runs containers as processes on loopback addresses.
+// Directories replace the volumes and the backup bucket.
 type node struct {
 	t                    *testing.T
 	binary, dir, network string

@@ -75,7 +75,7 @@ func TestChartEqualsStatefulSet(t *testing.T) {
 		c := &spec.Containers[0]
 		isToken := func(arg string) bool { return strings.HasPrefix(arg, "--initial-cluster-token=") }
 		c.Args, c.Env = slices.Sorted(slices.Values(slices.DeleteFunc(argsOf(*c, "pebbledash-0"), isToken))), nil
-		// Ignore the label selectors, because the chart sets more labels.
+		// Ignore the label selectors, because the chart sets more labels than the plain manifests do.
 		apart := spec.Affinity.PodAntiAffinity
 		apart.RequiredDuringSchedulingIgnoredDuringExecution[0].LabelSelector = nil
 		apart.PreferredDuringSchedulingIgnoredDuringExecution[0].PodAffinityTerm.LabelSelector = nil
@@ -95,7 +95,7 @@ func TestChartOfOneMember(t *testing.T) {
 	require.Contains(t, spec.Containers[0].Args, "--initial-cluster=pebbledash-0=https://pebbledash-0.pebbledash.pebbledash.svc:2380")
 }
 
-// TestChartWithEverything sets every value that can be combined with the others.
+// TestChartWithEverything renders the chart with as many options set as possible.
 func TestChartWithEverything(t *testing.T) {
 	all := render(t, "other", read(t, "testdata/everything.yaml"))
 	require.Len(t, all.pods, 2)

@@ -32,8 +32,7 @@ var foreign = map[string]labels{
 	"kubelet_volume_stats_capacity_bytes":  newLabels("namespace", "persistentvolumeclaim"),
 }
 
-// seldom holds the metrics that Pebbledash exports only after a particular event, such as an alarm. The list in
-// gateway/conformance/metrics lacks these metrics, so TestSeldomMetrics checks them.
+// seldom is the set of metrics that appear only after a rare event, such as an alarm. TestSeldomMetrics checks them.
 var seldom = map[string]labels{
 	"etcd_debugging_server_alarms":                   newLabels("server_id", "alarm_type"),
 	"pebbledash_flowcontrol_rejected_requests_total": newLabels("priority_level", "resource", "reason"),
@@ -41,8 +40,7 @@ var seldom = map[string]labels{
 	"etcd_network_peer_sent_failures_total":          newLabels("To"),
 }
 
-// knownMetrics returns the labels of each metric that Pebbledash exports. It collects the metrics from docs/,
-// from the recorded list of etcd's metrics, and from the variable "seldom" above.
+// knownMetrics returns the labels of each metric that Pebbledash exports.
 func knownMetrics(t *testing.T) map[string]labels {
 	t.Helper()
 	known := map[string]labels{}

@@ -42,7 +42,7 @@ type podOf struct {
 	service string
 }
 
-// decode decodes each document of a file into the type that its kind names. Unknown fields are errors.
+// decode parses each YAML document of a file according to its kind. Unknown fields are errors.
 func decode(content string) (*objects, error) {
 	all := &objects{issuers: map[string]*certmanager.Issuer{}}
 	for i, document := range regexp.MustCompile(`(?m)^---$`).Split(content, -1) {

@@ -84,8 +84,8 @@ func (c *collector) call(t *testing.T, method string) (span *tracepb.Span, child
 	return span, children
 }
 
-// requireChildSpans checks that the children lie within span. names lists their expected names in order, separated by
-// spaces.
+// requireChildSpans checks that the children lie within the parent span and have the given names, in order. The names
+// are separated by spaces.
 func requireChildSpans(t *testing.T, span *tracepb.Span, children []*tracepb.Span, names string) {
 	t.Helper()
 	var got []string
@@ -150,8 +150,8 @@ func TestTracingConfigFile(t *testing.T) {
 		"requests that were not sampled must not be traced")
 }
 
-// TestDistributedTracing checks etcd's tracing flags and the spans that both servers produce.
-// PEBBLEDASH_CONFORMANCE_TARGET=etcd runs it against etcd.
+// TestDistributedTracing checks the tracing flags and spans that Pebbledash shares with etcd. Set
+// PEBBLEDASH_CONFORMANCE_TARGET=etcd to run it against etcd.
 func TestDistributedTracing(t *testing.T) {
 	binary, err := server.Resolve(t.Context())
 	require.NoError(t, err)

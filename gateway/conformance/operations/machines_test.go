@@ -41,7 +41,8 @@ type machines struct {
 	// network is the prefix of the loopback addresses that the test uses in place of the documentation's "10.0.0.".
 	// No other test uses this subnet, so the ports that the documentation mentions are free.
 	network string
-	// bucket is the local replacement for exampleBucket. It is nil unless the page under test needs it.
+	// bucket is a local stand-in for the S3 bucket in the documentation's examples. It is nil if the test needs no
+	// bucket.
 	bucket *backups.Bucket
 
 	mu      sync.Mutex
@@ -101,7 +102,8 @@ func newMachines(t *testing.T, program string, certificates bool) *machines {
 	for _, name := range []string{"systemctl", "writer"} {
 		m.command(t, name, `exec curl -s --fail-with-body --unix-socket `+socket+` --data-binary "$*" http://here/`+name)
 	}
-	// A real ssh would not pass on the page's variables, so unset them.
+	// The fake ssh runs the command locally. It unsets the caller's variables, because a real ssh does not forward
+	// them.
 	m.command(t, "ssh", `shift; unset ${!AWS_*} ${!PEBBLEDASH_*}; AWS_EC2_METADATA_DISABLED=true exec bash -c "$*"`)
 	return m
 }
@@ -136,7 +138,8 @@ func (m *machines) certify(t *testing.T) {
 	}
 }
 
-// ServeHTTP implements the shell commands "systemctl" and "writer".
+// ServeHTTP does the work of the fake commands "systemctl" and "writer". These are shell scripts that post their
+// arguments to this handler.
 func (m *machines) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	words := strings.Fields(string(body))

@@ -20,7 +20,7 @@ const (
 	pagePatience = 2 * time.Minute
 )
 
-// TestPages runs the commands of every page.
+// TestPages runs the shell commands shown in docs/operations and in the systemd README.
 func TestPages(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts clusters")

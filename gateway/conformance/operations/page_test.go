@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// block is a piece of a page's script.
+// block holds a snippet of shell commands from a documentation page.
 type block struct {
 	// line is the number of the block's first line in the page.
 	line int

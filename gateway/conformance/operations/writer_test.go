@@ -26,7 +26,7 @@ const (
 	callTimeout = 30 * time.Second
 )
 
-// restarts is the maximum number of times that the script of one documentation page stops the leader.
+// restarts is the maximum number of times that one test stops the leader.
 const restarts = 3
 
 // writer puts keys one at a time, and reads each key back. It uses client/v3 with all endpoints, and never retries a

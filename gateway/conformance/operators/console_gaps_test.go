@@ -84,7 +84,9 @@ func TestConsoleWithManyChanges(t *testing.T) {
 	pods := putMany(t, c, "/registry/pods/two/", 300)
 	require.Contains(t, page(http.StatusOK, "live"), "Some changes of this revision are not shown.")
 
-	for range 100 { // Fill the live page's first batch with Leases, which it hides.
+	for range 100 {
+		// The "live" page reads only the most recent changes, and hides Leases. Write so many Leases that the page has
+		// nothing to show.
 		putMany(t, c, "/registry/leases/two/", 160)
 	}
 	live := page(http.StatusOK, "live")
@@ -109,7 +111,7 @@ func TestConsoleDiffOfLongValues(t *testing.T) {
 	require.Contains(t, pagesOf(t, port)(http.StatusOK, "diff?key=long&from=%d", before.Header.Revision), "Only the first 64 KiB are compared.")
 }
 
-// A member that a CORRUPT alarm names must not supply the old versions for an undo.
+// A member with a CORRUPT alarm must refuse to serve old versions, because an undo would write them back.
 func TestObjectVersionsOfCorruptMember(t *testing.T) {
 	c, port := startConsole(t)
 	versions := "http://127.0.0.1:" + port + "/apis/" + v1alpha1.GroupVersion.String() + "/namespaces/one/objectversions"

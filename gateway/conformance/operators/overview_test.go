@@ -90,7 +90,8 @@ func TestOverviewOfAllMembers(t *testing.T) {
 	require.NotContains(t, await("m3: The member is down"), "All is well")
 }
 
-// Every page warns while the member is cut off. The routes that the browser script polls report it in a header.
+// The console must show a warning while its member has no quorum. Responses to the browser's background requests must
+// carry the warning in the Pebbledash-Stale header.
 func TestConsoleOfCutOffMember(t *testing.T) {
 	members, consoleURL, await := startThree(t, func(*server.Config) {})
 	const shown, hidden = `id="stale" class="bad" role="alert">`, `id="stale" class="bad" role="alert" hidden>`

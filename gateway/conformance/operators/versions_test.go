@@ -38,8 +38,8 @@ func versionsOf(t *testing.T, page string) (all []string, next string) {
 	return all, list.Metadata.Continue
 }
 
-// Object versions can be listed in pages, selected and read. The history command gives the same
-// output through this API as directly from a member.
+// TestObjectVersions lists, filters and reads object versions through the operators' API. The history command must
+// print the same output whether it uses this API or connects directly to a member.
 func TestObjectVersions(t *testing.T) {
 	c, api := start(t)
 	put(t, c, "/registry/configmaps/one/a", settings("one", "a", "red"))   // revision 2
@@ -105,7 +105,7 @@ func TestObjectVersions(t *testing.T) {
 	// do not come from a known kube-apiserver.
 	code, body := ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Header.Set("X-Remote-User", "somebody") })
 	require.Equal(t, http.StatusUnauthorized, code, body)
-	// The member also refuses a request with a foreign Host header. A web page could send such a request.
+	// To prevent DNS rebinding attacks, the member also refuses a request with an unknown Host header.
 	code, body = ask(t, http.DefaultClient, api+group+"objectversions", func(r *http.Request) { r.Host = "example.com" })
 	require.Equal(t, http.StatusForbidden, code, body)
 
@@ -197,8 +197,7 @@ func TestObjectVersionsOfUsers(t *testing.T) {
 	}
 }
 
-// An object version can be read under the name that a list shows for it. This holds even if the name of the
-// object's API group starts like an API version, as "v2.io" does.
+// In the name "gadgets.v2.io", the API group is "v2.io". The server must not mistake "v2" for an API version.
 func TestObjectVersionInGroupLikeAVersion(t *testing.T) {
 	c, api := start(t)
 	put(t, c, "/registry/v2.io/gadgets/one/g", settings("one", "g", "red"))
@@ -206,7 +205,7 @@ func TestObjectVersionInGroupLikeAVersion(t *testing.T) {
 	require.Contains(t, kubectl(t, api, "get", "ov", "-n", "one"), name)
 	require.Equal(t, "created", kubectl(t, api, "get", "ov", "-n", "one", name, "-o", "jsonpath={.change}"))
 
-	// A name may also contain a real API version, as in kubectl.
+	// In "widgets.v1.example.com", "v1" is the API version. The server must accept this form, as kubectl does.
 	put(t, c, "/registry/example.com/widgets/one/w", settings("one", "w", "red"))
 	require.Equal(t, "created", kubectl(t, api, "get", "ov", "-n", "one", "widgets.v1.example.com:w:3", "-o", "jsonpath={.change}"))
 }

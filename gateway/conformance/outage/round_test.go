@@ -29,8 +29,8 @@ type round struct {
 	lostKeys map[string]bool
 }
 
-// secondSeed is the random generator's second seed. With this value, the release at commit c6eac26 loses writes in the
-// first rounds.
+// secondSeed is the random generator's second seed. It was chosen because it quickly reproduces a known bug: the
+// release at commit c6eac26 loses writes.
 const secondSeed = 265
 
 // play runs a round. The members start with oldProgram, and restart with newProgram after they are killed.
@@ -94,10 +94,10 @@ func (r *round) awaitWrites(n int) {
 	}
 }
 
-// grow adds members one at a time. The last membership change ends in one of three ways, chosen at random:
-//   - grow waits for more writes after the change.
-//   - grow returns without waiting for more writes.
-//   - grow kills all members during the change.
+// grow adds members one at a time. At the last membership change, it does one of these at random:
+//   - It waits for more writes after the change.
+//   - It returns right after the change.
+//   - It kills all members during the change.
 func (r *round) grow() {
 	for i, m := range r.members[founders:] {
 		ctx, cancel := context.WithTimeout(r.t.Context(), 2*patience)
@@ -178,8 +178,8 @@ func (r *round) end() {
 	case 1:
 		r.killedEarly = []*member{running[r.rng.IntN(len(running))]}
 	case 2, 3:
-		// Choose founding members, except the leader, to be killed early. Their state on disk may still be the one from
-		// the cluster's creation.
+		// Kill some of the original members early, but spare the leader. The aim is to restart members whose state on
+		// disk predates all membership changes.
 		for _, m := range running[:founders] {
 			if leads, _ := r.isSet(r.t.Context(), m, "etcd_server_is_leader"); !leads && len(r.killedEarly) < founders-1 {
 				r.killedEarly = append(r.killedEarly, m)
@@ -221,8 +221,8 @@ func (r *round) restartAndVerify() {
 		enough += r.rng.IntN(len(order) - enough + 1)
 	}
 	if r.isUpgrade {
-		// The older release (c6eac26) does not record on disk that the last membership change is committed. After a
-		// restart, a majority may therefore be too few to elect a leader. Start all members.
+		// Start all members, because a majority of the current voters might not be enough. Data written by the older
+		// release (c6eac26) can make a member restart with the previous set of voters.
 		enough = len(order)
 	}
 	r.start(order[few:enough], "now a majority")

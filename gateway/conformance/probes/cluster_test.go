@@ -46,7 +46,7 @@ type cluster struct {
 	peers []string
 }
 
-// newCluster starts a cluster that checks its data at every start, like the clusters of the manifests.
+// newCluster starts a cluster with InitialCorruptCheck enabled, as in our Kubernetes manifests.
 func newCluster(t *testing.T, size int, args ...string) *cluster {
 	t.Helper()
 	t.Parallel()
@@ -78,7 +78,9 @@ func (c *cluster) begin(args ...string) *member {
 	dir := t.TempDir()
 	maxBack := int64(math.MaxInt64)
 	if c.program.Target == server.Pebbledash {
-		maxBack = 2 * chunkBytes // Otherwise a member could dial out for entries, and bypass its link.
+		// The proxy in front of each member throttles only incoming data. Cap the outgoing data, so that a lagging peer
+		// cannot catch up through that unthrottled direction.
+		maxBack = 2 * chunkBytes
 	}
 	m := &member{probeURL: urls[0], ownLog: filepath.Join(dir, "log"), link: newLink(t, c.peers[i], urls[1], maxBack)}
 	m.Server, err = server.New(server.Config{

@@ -77,8 +77,7 @@ func TestQuorumLost(t *testing.T) {
 	if ours {
 		require.Less(t, c.localRevision(m), c.status(m).Header.Revision)
 	}
-	// If each of these requests waited for an election timeout, the loop would exceed the test's timeout. So the
-	// loop checks that they do not wait.
+	// Check that these requests are answered promptly. If each took a second, the loop would exceed the test's timeout.
 	for range int(patience.Seconds()) {
 		c.localRevision(m)
 		require.Equal(t, ok, m.probe(c.ctx, "/health?serializable=true"))

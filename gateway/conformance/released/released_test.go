@@ -76,7 +76,8 @@ func flags(t *testing.T, binary string, command []string) map[string]flag {
 	t.Helper()
 	found := map[string]flag{}
 	for _, m := range flagLine.FindAllStringSubmatch(output(t, binary, append(command, "--help")...), -1) {
-		f := flag{short: m[1], kind: strings.TrimSuffix(m[3], "s")} // treat "strings" as "string": it accepts the same values
+		// Treat the flag types "string" and "strings" as equal, because a list flag also accepts a single value.
+		f := flag{short: m[1], kind: strings.TrimSuffix(m[3], "s")}
 		if d := defaultText.FindStringSubmatch(m[4]); d != nil {
 			f.byDefault = d[1]
 		}
@@ -154,7 +155,7 @@ var releases = map[string]release{
 	},
 }
 
-// newDefaults holds the flag defaults that have changed since the releases. These changes affect only memory use.
+// newDefaults holds the flag defaults that differ from those of earlier releases. These changes affect only memory use.
 var newDefaults = map[string]string{"memtable-mib": "8"}
 
 // TestCommands checks that the current version still has all commands and flags of each release.

@@ -60,8 +60,7 @@ func withPassword(url, user string) string {
 	return strings.Replace(url, "//", "//"+user+":"+user+"@", 1)
 }
 
-// Permissions are checked against the keys that a request actually reads. These may differ from the keys that
-// the request appears to ask for.
+// A request that selects objects by name or namespace must return only keys that the user is allowed to read.
 func TestRightsApplyToKeysRead(t *testing.T) {
 	t.Parallel()
 	m := start(t, newAuthority(t), server.Config{})
@@ -102,8 +101,8 @@ func TestContinueTokenNamesNothingHidden(t *testing.T) {
 	require.Equal(t, "/registry/secrets/shop/a", string(token.Key))
 }
 
-// The member caches a JSON Web Token for each password. A role change invalidates the token, but the password must keep
-// working.
+// When an HTTP request carries a password, the member logs the user in and caches the token. A role change invalidates
+// this token, but the password must keep working.
 func TestPasswordOutlivesItsToken(t *testing.T) {
 	t.Parallel()
 	key := filepath.Join(t.TempDir(), "key")
@@ -199,7 +198,7 @@ func TestWatchFollowsRights(t *testing.T) {
 	require.NoError(t, err)
 	defer resp.Body.Close()
 	events := json.NewDecoder(resp.Body)
-	// until returns the events up to and including the first one that contains text.
+	// This helper reads watch events until it sees the given text, and returns all that it has read.
 	until := func(text string) string {
 		var all strings.Builder
 		for !strings.Contains(all.String(), text) {

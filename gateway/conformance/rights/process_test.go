@@ -73,8 +73,8 @@ func TestFilesArePrivate(t *testing.T) {
 	assert.Empty(t, shared(data))
 	assert.Empty(t, shared(made))
 
-	// Released versions leave world-readable files. The member must restrict them when it starts, but must not touch
-	// a file that the operator has added.
+	// Make all files world-readable, as older Pebbledash releases did. At its next start the member must make its own
+	// files private, and leave the operator's file "notes" alone.
 	require.NoError(t, os.WriteFile(data+"/notes", nil, 0o600))
 	eachFile(t, data, func(path string, mode fs.FileMode) { require.NoError(t, os.Chmod(path, mode|0o044)) })
 	require.NoError(t, m.Restart(t.Context()))
@@ -120,7 +120,7 @@ func TestSecureURLWithoutCertificate(t *testing.T) {
 	require.Contains(t, string(out), "--cert-file and --key-file are required to listen on "+https(urls[0]))
 }
 
-// Unauthenticated clients open more connections than the member's file limit allows. Probes, clients
+// Unauthenticated callers open more connections than the member's file limit allows. Health probes, legitimate requests
 // and an existing watch must keep working.
 func TestIdleStrangers(t *testing.T) {
 	const files = 256

@@ -91,7 +91,9 @@ func (m *member) call(t *testing.T, as *tls.Config, request string) (result, bod
 		}
 	}
 	if method.Name() == "Snapshot" {
-		return "passes", "" // Omit the body, because the stored values might not be in the first message.
+		// Omit the body, to keep the test's output stable. Only the start of the snapshot was read, and its contents
+		// vary.
+		return "passes", ""
 	}
 	return "passes", body
 }

@@ -34,7 +34,7 @@ type caller struct {
 	tls  *tls.Config
 }
 
-// TestTable sends the requests of testdata/table.txt as each caller.
+// TestTable sends each request in testdata/table.txt with several identities, from anonymous to root.
 func TestTable(t *testing.T) {
 	t.Parallel()
 	m := start(t, newAuthority(t), server.Config{Args: []string{auditFlag}})

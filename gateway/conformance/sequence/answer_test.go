@@ -108,8 +108,7 @@ func targetOf(t pb.RangeRequest_SortTarget) func(a, b *mvccpb.KeyValue) int {
 	case pb.RangeRequest_MOD:
 		return func(a, b *mvccpb.KeyValue) int { return cmp.Compare(a.ModRevision, b.ModRevision) }
 	case pb.RangeRequest_VALUE:
-		// etcd sorts a keys-only response by value, and then removes the values. So all elements of such a
-		// response compare equal here.
+		// A keys-only response has no values, so all its elements compare equal.
 		return func(a, b *mvccpb.KeyValue) int { return bytes.Compare(a.Value, b.Value) }
 	default:
 		return nil

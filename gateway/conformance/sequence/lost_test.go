@@ -29,8 +29,8 @@ func TestLostWatches(t *testing.T) {
 	ask := func(op evaluate.Op) step { return step{req: request(op), op: op} }
 	put := func(key string) step { return ask(&evaluate.Put{Key: []byte(key), Value: []byte("v")}) }
 
-	// While a stream has a watch that starts at a future revision, the server sends no progress on that stream.
-	// So the test does not mark the stream's other watches as synced, and they can still count as lost.
+	// Suppress progress notifications on the stream, by opening a watch at a future revision. The loop below needs etcd
+	// to cancel a watch that has received neither events nor progress notifications.
 	run(put("quiet"), watch(0, 1_000_000))
 	number := 0
 	for ; r.tally.lost == 0; number++ {

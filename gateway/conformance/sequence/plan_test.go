@@ -80,7 +80,7 @@ func (p *planner) plan(n int) []step {
 
 func (p *planner) oneIn(n int) bool { return p.rng.IntN(n) == 0 }
 
-// focus chooses the keys that the next request may use. They come from one, two or all families.
+// focus chooses the keys that the next request can use. They come from one, two or all raft groups.
 func (p *planner) focus() {
 	order := p.rng.Perm(len(families))[:[]int{1, 2, len(families)}[p.rng.IntN(3)]]
 	p.gen.Keys = nil
@@ -130,7 +130,8 @@ func (p *planner) generate() evaluate.Op {
 	}
 }
 
-// rewrites reports whether a nested transaction in ops puts a key that a later nested transaction may delete.
+// rewrites looks for two nested transactions where the first puts a key and the second deletes that key. It reports
+// whether ops has such a pair.
 func rewrites(ops []evaluate.Op) bool {
 	var puts []*evaluate.Put
 	for _, op := range ops {
@@ -314,7 +315,7 @@ func (p *planner) refused() proto.Message {
 	return all[p.rng.IntN(len(all))]
 }
 
-// burst queues puts of large values, and a watch that receives them.
+// burst adds several large puts to the queue, followed by a watch that receives them.
 func (p *planner) burst() {
 	from := p.model.Revision()
 	for range burstPuts {

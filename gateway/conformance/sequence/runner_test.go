@@ -21,7 +21,7 @@ const (
 	// checkEvery is the number of steps between two comparisons of the watches' events. The events are also compared
 	// before each compaction.
 	checkEvery = 100
-	// traceSteps is the number of preceding steps that are printed with a difference.
+	// traceSteps is the number of recent steps to print when the servers' responses differ.
 	traceSteps = 20
 )
 
@@ -35,7 +35,7 @@ type runner struct {
 	compactions map[int64]bool
 	watches     map[int]*watched
 
-	mu    sync.Mutex // guards the tally while systems work at the same time
+	mu    sync.Mutex // guards tally
 	tally tally
 }
 
@@ -111,8 +111,8 @@ func (r *runner) each(do func(i int, s *system) error) error {
 	return errors.Join(errs...)
 }
 
-// run sends the steps and returns the first difference. It returns an error if a system violates a guarantee of the
-// API.
+// run sends the steps to all servers, and returns the first difference between their responses. It returns an error if
+// a server violates a guarantee of the API.
 func (r *runner) run(ctx context.Context, steps []step) (*difference, error) {
 	var trace []string
 	complete := func(i int, d *difference, err error) (*difference, error) {
@@ -210,7 +210,7 @@ func (r *runner) leaveOut(st step) bool {
 	}
 }
 
-// follow applies the reference's result to the model, and records watches.
+// follow updates the model and the set of open watches from etcd's response to a step.
 func (r *runner) follow(st step, a answer) error {
 	switch req := st.req.(type) {
 	case *pb.HashKVRequest:
@@ -317,8 +317,7 @@ func (r *runner) checkpoint(ctx context.Context) (*difference, error) {
 	return nil, nil
 }
 
-// isLost reports whether an etcd system, the reference included, has cancelled w before sending it any event
-// or progress notification.
+// isLost reports whether any etcd server cancelled w before w received its first event or progress notification.
 func (r *runner) isLost(w *watched) bool {
 	for i, s := range r.systems {
 		if in := s.lanes[w.lane].inbox(w.number); !w.startCompacted && in.cancelResp != nil && !in.synced && (i == 0 || s.lax) {
@@ -349,8 +348,8 @@ func filter(events []*mvccpb.Event, w *watched) []*mvccpb.Event {
 	})
 }
 
-// collect waits until all watches of a system have received their events. It also requests progress, and checks the
-// notifications.
+// collect waits until all watches on s have received their events. It also requests progress notifications and checks
+// them.
 func (s *system) collect(
 	ctx context.Context, r *runner, head int64, want, got map[int][]*mvccpb.Event, ends map[int]string,
 ) error {
@@ -416,7 +415,7 @@ func (s *system) collect(
 	return nil
 }
 
-// count adds to the tally. Systems call it concurrently.
+// count adds to r.tally. It is safe for concurrent use.
 func (r *runner) count(notes, fragments int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// shrink searches for a shorter subsequence of steps that still shows a difference, and describes
-// it. Each try starts new servers.
+// shrink removes as many steps as it can while the two servers still respond differently. It returns a description of
+// the remaining steps. Each attempt starts new servers.
 func shrink(t *testing.T, reference, other kind, steps []step, patience time.Duration) string {
 	t.Helper()
 	clk := clock.Real{}

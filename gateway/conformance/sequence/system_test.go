@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// requestTimeout limits a request, and every other wait for a server. The sequence fails if it expires.
+	// requestTimeout is how long the test waits for a server before failing.
 	requestTimeout = 30 * time.Second
 	// pause is the interval of polling.
 	pause = 2 * time.Millisecond
@@ -31,7 +31,7 @@ type kind struct {
 	binary  string
 	members int
 	args    []string
-	// lax is set for etcd, because an etcd member's view of the leases may be stale.
+	// lax makes the test allow for etcd's known quirks, such as stale leases on a member.
 	lax bool
 }
 

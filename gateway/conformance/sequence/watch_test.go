@@ -11,11 +11,11 @@ import (
 	"google.golang.org/grpc"
 )
 
-// lane is one Watch stream of a system, with several watches.
+// lane is one Watch stream, which carries several watches.
 type lane struct {
 	stream       grpc.BidiStreamingClient[pb.WatchRequest, pb.WatchResponse]
 	cancelStream context.CancelFunc
-	// control receives the responses to create and cancel requests.
+	// control receives the response to each WatchCreateRequest and WatchCancelRequest.
 	control chan *pb.WatchResponse
 	done    chan struct{}
 
@@ -29,7 +29,7 @@ type lane struct {
 	nextID int64
 	// progress is the last revision that was reported for the whole stream.
 	progress int64
-	// notes holds the progress notifications since the last checkpoint.
+	// notes holds the progress notifications that have not been checked yet.
 	notes     []note
 	fragments int
 }
@@ -51,7 +51,7 @@ type inbox struct {
 	dropped int
 	// last is the revision of the last event.
 	last int64
-	// synced is set once the server has sent the watch an event or progress.
+	// synced is set once the watch has received an event or a progress notification.
 	synced bool
 	// cancelResp is the response that cancelled the watch because of a compaction.
 	cancelResp *pb.WatchResponse

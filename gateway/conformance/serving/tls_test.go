@@ -171,7 +171,8 @@ func (l *load) put(key string) {
 	}
 }
 
-// during calls fn while the load runs. It lets several requests complete before and after the call.
+// during surrounds a call of fn with client traffic: it waits for several requests to complete before and after the
+// call.
 func (l *load) during(fn func()) {
 	l.t.Helper()
 	for range 2 {
@@ -189,8 +190,8 @@ func (l *load) stop() {
 	l.all.Wait()
 }
 
-// The certificate, the key and the CAs are rotated in the required order while clients send requests. No request may
-// fail.
+// TestRotationUnderLoad replaces the certificate, the key and the CA while clients send requests. Every request must
+// succeed.
 func TestRotationUnderLoad(t *testing.T) {
 	f := folder(t.TempDir())
 	first, second := newAuthority(t, "first CA"), newAuthority(t, "second CA")

@@ -168,7 +168,7 @@ func value(n int) string {
 // families lists key prefixes that belong to different raft groups.
 var families = []string{"/registry/pods/default/", "/registry/events/default/", "/registry/leases/kube-node-lease/", "/registry/configmaps/"}
 
-// write puts keys in all groups until ctx is done. It attaches some to leases, and revokes some leases.
+// write keeps putting keys into all groups until ctx is done. It attaches some keys to leases, and revokes some leases.
 func write(ctx context.Context, c *clientv3.Client) error {
 	for i := 0; ctx.Err() == nil; i++ {
 		lease, err := c.Grant(context.WithoutCancel(ctx), 600)

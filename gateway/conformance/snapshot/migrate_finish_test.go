@@ -69,8 +69,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.Error(t, err, out)
 	require.Contains(t, out, `the last was to key "copied"`)
 
-	// Write to the source, and then compact it. The compaction forces "migrate finish" to make a second attempt,
-	// which must still notice the write.
+	// "migrate finish" must also notice a write if the source is compacted right after that write.
 	out, err = finish(map[string]func() error{"LeaseTimeToLive": func() error {
 		put, err := source.Put(t.Context(), "compacted", "1")
 		if err == nil {
@@ -95,8 +94,8 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 	require.NoError(t, <-done, "a write after finish must not make the mirror fail")
 }
 
-// TestFinishReportsLosses changes the source after the last check of "migrate finish", while the destination is being
-// asked to finish. The command must not report plain success.
+// TestFinishReportsLosses changes the source just after "migrate finish" has checked it for the last time. The command
+// must tell the user that the destination could be missing changes.
 func TestFinishReportsLosses(t *testing.T) {
 	t.Parallel()
 	put := func(c *clientv3.Client) error { _, err := c.Put(t.Context(), "late", "1"); return err }

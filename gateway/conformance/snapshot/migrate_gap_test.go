@@ -88,8 +88,8 @@ func TestMigrationFromBumpedSource(t *testing.T) {
 	}
 }
 
-// TestMigratedHistoryBeginsAtTheCompaction checks that the destination does not claim versions that the source had
-// compacted.
+// TestMigratedHistoryBeginsAtTheCompaction checks that the destination reports the source's compacted revision as the
+// start of its history.
 func TestMigratedHistoryBeginsAtTheCompaction(t *testing.T) {
 	t.Parallel()
 	b := resolve(t)
@@ -116,7 +116,8 @@ func TestMigratedHistoryBeginsAtTheCompaction(t *testing.T) {
 	finish(t, b, from[0].client, to[0].client)
 	require.EqualValues(t, 8, since())
 
-	// The released migrate command detects a gap by comparing the base, so the base must not change.
+	// Base must remain 4, the source's compacted revision when the migration began. Older releases of "migrate" rely on
+	// Base to detect that the source has compacted since then.
 	st, err := migrationpb.NewMigrationClient(client(t, to[0].client, "").ActiveConnection()).Status(t.Context(), &migrationpb.StatusRequest{})
 	require.NoError(t, err)
 	require.EqualValues(t, 4, st.Base)
@@ -193,8 +194,8 @@ func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	}))
 	m.start()
 	require.Eventually(t, func() bool { return batches.Load() > 0 }, patience, 20*time.Millisecond)
-	// Send the late batch, which writes revision 4. The running migration had planned to use that revision to
-	// delete the keys that the source deleted during the gap.
+	// Simulate a delayed batch from an earlier "migrate" process. The batch takes revision 4, which the running process
+	// is about to use for different changes.
 	late, err := migrationpb.NewMigrationClient(dst.ActiveConnection()).Mirror(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, late.Send(&migrationpb.MirrorRequest{
@@ -206,7 +207,7 @@ func TestMigrationGapSurvivesLateBatch(t *testing.T) {
 	_, err = late.Recv()
 	require.NoError(t, err)
 
-	// A backup must be valid even if the gap is only partly filled.
+	// Let one batch through, so that the destination is only partly caught up. A backup taken now must be valid.
 	gate <- struct{}{}
 	require.Eventually(t, func() bool { return revisionOf(t, dst) > 4 }, patience, 20*time.Millisecond)
 	middle, repository := revisionOf(t, dst), filepath.Join(t.TempDir(), "repository")

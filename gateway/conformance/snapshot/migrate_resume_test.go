@@ -75,7 +75,9 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 		for _, name := range []string{"changed", "back", "back later", "deleted last"} {
 			do(t, source, clientv3.OpPut(key(round, name), "1"))
 		}
-		for i := range 12 { // more deletions than migrate puts into one revision when it fills a gap
+		for i := range 12 {
+			// These keys are deleted later. Create so many that the migration has to split their deletion over several
+			// revisions.
 			var puts []clientv3.Op
 			for j := range 100 {
 				puts = append(puts, clientv3.OpPut(key(round, fmt.Sprint("many/", i, "/", j)), "1"))
@@ -113,7 +115,8 @@ func testResumes(t *testing.T, b binaries, from, to string) {
 			clientv3.OpDelete(key(round, "deleted last")))
 		_, err = source.Compact(t.Context(), revisionOf(t, source), clientv3.WithCompactPhysical())
 		require.NoError(t, err)
-		if round < rounds-1 { // Skip the put in the last round: the source must end compacted at its newest revision.
+		if round < rounds-1 {
+			// Skip the put in the last round, to test a source that is compacted at its newest revision.
 			do(t, source, clientv3.OpPut(key(round, "back later"), "2"))
 		}
 	}
@@ -158,6 +161,7 @@ func TestSecondMigrationWaitsForTheCopy(t *testing.T) {
 	m.start()
 	waitForText(t, m.output, "is still copying")
 	release()
-	// The copy ends at revision 2, but the source has moved on. Neither process may report "in step" at revision 2.
+	// Two "migrate" processes are running. The source is past revision 2, so neither must report "in step" at that
+	// revision.
 	require.NotContains(t, waitForText(t, m.output, "in step"), "in step at revision 2")
 }

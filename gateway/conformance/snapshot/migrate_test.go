@@ -229,7 +229,7 @@ func revisionOf(t *testing.T, c *clientv3.Client) int64 {
 	return r.Header.Revision
 }
 
-// compact compacts the store at the current revision minus back.
+// compact compacts the store, and keeps the given number of past revisions.
 func compact(t *testing.T, c *clientv3.Client, back int64) {
 	t.Helper()
 	_, err := c.Compact(t.Context(), revisionOf(t, c)-back)
@@ -421,8 +421,8 @@ func TestMigrationOfLargeRevisions(t *testing.T) {
 			startNew(t, binary, from)
 			startNew(t, b.pebbledash, to)
 			source, dst := client(t, from[0].client, ""), client(t, to[0].client, "")
-			// Use long keys, so that fewer keys are needed. The time that etcd takes to fragment a watch response is
-			// quadratic in the number of events.
+			// Deleting these keys must produce a watch response large enough to be fragmented. Use long keys rather
+			// than more keys, because etcd is slow to fragment a response with many events.
 			const keys, atOnce = 3000, 100
 			for i := 0; i < keys; i += atOnce {
 				var puts []clientv3.Op

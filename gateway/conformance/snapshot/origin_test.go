@@ -146,8 +146,8 @@ func TestEqualRestoresMakeACluster(t *testing.T) {
 
 	requireRefusal(t, odd)
 	require.NoError(t, odd.Kill())
-	// Restore the refused member from the right backup, and run it with the released version. That version does not
-	// report the origin of its data, but the other members must accept it.
+	// Restore the refused member from the right backup, and run it with an older release. That release does not tell
+	// its peers which backup it was restored from. The peers must accept the member anyway.
 	mended := begin(t, byRelease(t, right)[0], restoreEach(t, ps[:3], nil, nil, right), ps[:3], 2)
 	waitForText(t, mended.LogPath(), readyText)
 }
@@ -168,7 +168,7 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 			t.Parallel()
 			ps := places(t, 3)
 			dir := restoreEach(t, ps, commands...)
-			// Start the member with the different backup last, so that it does not become the leader.
+			// Member 2 was restored from a different backup. Start it last, so that it does not become the leader.
 			startInOrder := func(binary string, args ...string) []*server.Server {
 				members := []*server.Server{begin(t, binary, dir, ps, 0, args...), begin(t, binary, dir, ps, 1, args...)}
 				waitForText(t, members[0].LogPath(), readyText)
@@ -197,7 +197,8 @@ func TestCorruptCheckSeesDifferentRestores(t *testing.T) {
 				})
 			}, patience, 50*time.Millisecond)
 
-			// Turn the check off, so that no comparison that began before the removal raises the alarm again.
+			// Restart without --corrupt-check-time, so that no corruption check raises the alarm again after it is
+			// disarmed.
 			restart("--strict-reconfig-check=false")
 			c = client(t, ps[0].client, "")
 			_, err = c.Put(t.Context(), "k", "v")

@@ -415,11 +415,12 @@ func TestLastMember(t *testing.T) {
 	goesOn(forced)
 }
 
-// etcd must not create an empty cluster in the data directory of a Pebbledash member.
+// If etcd is started on a Pebbledash data directory by mistake, it must fail rather than create an empty cluster.
 func TestEtcdRefusesOurDirectory(t *testing.T) {
 	b := resolve(t)
 	dir, one := filepath.Join(t.TempDir(), "data"), places(t, 1)
-	require.NoError(t, os.MkdirAll(filepath.Join(dir, "member", "snap"), 0o700)) // This directory remains after etcd's files are deleted.
+	// Imitate an empty directory left over from an earlier etcd installation.
+	require.NoError(t, os.MkdirAll(filepath.Join(dir, "member", "snap"), 0o700))
 	stop(t, start(t, b.pebbledash, dir, one, 0))
 	etcd, err := server.Start(t.Context(), server.Config{Binary: b.etcd, DataDir: dir})
 	if err == nil {

@@ -70,8 +70,8 @@ func isPackedTable(t *testing.T, _ vfs.File, source objstorage.Readable) bool {
 	return strings.Contains(p.CompressionStats, sstable.FastestCompression.DataBlocks.String())
 }
 
-// arePackedValues reports whether a blob file uses the same compression algorithm as the current version of
-// Pebbledash. It examines only the file's last block of values.
+// arePackedValues reports whether a blob file is compressed with sstable.FastestCompression. It examines only the last
+// block of values.
 func arePackedValues(t *testing.T, f vfs.File, source objstorage.Readable) bool {
 	t.Helper()
 	r, err := blob.NewFileReader(t.Context(), source, blob.FileReaderOptions{})
