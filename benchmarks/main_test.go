@@ -70,7 +70,7 @@ func TestSchedule(t *testing.T) {
 	require.Equal(t, [][]string{{"a"}, {"b"}, {"c"}, {"b"}, {"c"}, {"a"}}, schedule(servers, 2))
 }
 
-// The quick mode must be planned to take less than five minutes.
+// The steps of the quick mode must add up to less than five minutes.
 func TestQuickIsQuick(t *testing.T) {
 	const peers, shapes, startsAndSettles = 2, 3, 5 * time.Second
 	quick := modes["quick"]
@@ -189,7 +189,7 @@ func TestInTime(t *testing.T) {
 	require.False(t, inTime(lost))
 }
 
-// The charts and the goals refer only to columns that exist in the tables.
+// The report's charts and performance goals may refer only to columns that exist in the result tables.
 func TestReportKnowsTheTables(t *testing.T) {
 	one, three := &plan{members: 1}, &plan{members: 3}
 	sheets := []sheet{
@@ -212,7 +212,8 @@ func TestReportKnowsTheTables(t *testing.T) {
 	}
 	for name, own := range columns {
 		for _, m := range report.Metrics(name) {
-			if !strings.HasPrefix(name, "overload") && !strings.HasPrefix(name, "lease-") { // The reports of these sheets also use columns of other sheets.
+			if !strings.HasPrefix(name, "overload") && !strings.HasPrefix(name, "lease-") {
+				// Skip the overload and lease tables, because their charts combine the columns of two tables.
 				require.Contains(t, own, m, name)
 			}
 		}

@@ -105,7 +105,8 @@ func TestListsHoldSeats(t *testing.T) {
 	store.stream = func(_ context.Context, _ *evaluate.Range, emit func(...*mvccpb.KeyValue) error) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision, Count: 2}, errors.Join(emit(chunk()...), emit(chunk()...))
 	}
-	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: 2, Count: 2, Bytes: 3 << 20} // The store reports this extent once the list is expected to be long.
+	// The store reports this size if the server measures the list before reading it.
+	store.extent = evaluate.Extent{Revision: fakeRevision, Keys: 2, Count: 2, Bytes: 3 << 20}
 	store.read = func(context.Context, evaluate.Op, bool) (evaluate.Result, error) {
 		return evaluate.Result{Revision: fakeRevision, Count: 1, KVs: chunk()}, nil
 	}
@@ -210,7 +211,7 @@ func testListsWithoutQuorum(t *testing.T, confirmsOnce bool) {
 	waiting.Wait()
 }
 
-// TestSeatsMeetTheAnswer checks that heldVisit.leave can be reentered without a deadlock.
+// Releasing a list's seats can trigger a nested release of the same seats. This must not deadlock.
 func TestSeatsMeetTheAnswer(t *testing.T) {
 	limits, err := admission.ParseResourceLimits("pods#1")
 	require.NoError(t, err)
@@ -225,8 +226,8 @@ func TestSeatsMeetTheAnswer(t *testing.T) {
 	require.False(t, next.Admitted())
 	left := make(chan struct{})
 	next.Ticket(nil).Enqueue(t.Context(), put, func(tickets []*admission.Ticket) {
-		// The put has now taken over the list's seats. Sending the put's answer on the same connection could free the
-		// list's buffers, which would reenter heldVisit.leave. Simulate that.
+		// This callback runs inside the call of answer.leave below. Free the list's buffers, as a flush of the
+		// connection would do. Freeing them calls answer.leave again.
 		answer.buffers.Free()
 		next, _ := tickets[0].Outcome()
 		next.Leave()

@@ -25,7 +25,8 @@ func requireRefusal(t *testing.T, want, err error) {
 	require.Equal(t, status.Convert(want).Message(), status.Convert(err).Message())
 }
 
-// If the comparison after a compaction fails, it is repeated without waiting for another compaction.
+// The members' hashes are compared after each compaction. If the comparison returns an error, the server retries it
+// without waiting for the next compaction.
 func TestCompactHashCheckIsRetried(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	store := newFakeStore()
@@ -51,7 +52,8 @@ func TestCompactHashCheckIsRetried(t *testing.T) {
 	require.Eventually(t, s.IsCorrupt, time.Minute, time.Millisecond)
 }
 
-// An alarm request must not depend on RecordsChanged, which the store may call late. This store never calls it.
+// An Alarm request must refresh the server's cache of alarms, because the store may report changes late. The store in
+// this test never reports them.
 func TestAlarmRequestRefreshesCache(t *testing.T) {
 	store := newFakeStore()
 	s, addr := serve(t, Config{}, store)
@@ -74,7 +76,7 @@ func TestAlarmRequestRefreshesCache(t *testing.T) {
 	require.False(t, s.IsCorrupt())
 }
 
-// A comparison is incomplete if a member was left out, or if an alarm could not be raised.
+// The corruption check must report that it is incomplete if it missed a member or could not raise an alarm.
 func TestIncompleteComparison(t *testing.T) {
 	store := newFakeStore()
 	s, _ := serve(t, Config{}, store)
@@ -93,8 +95,8 @@ func TestIncompleteComparison(t *testing.T) {
 	require.True(t, s.IsCorrupt())
 }
 
-// The periodic data check raises the CORRUPT alarm if a member's data differs. The alarm blocks writes at all
-// members, and reads at the member that it names.
+// The periodic data check raises the CORRUPT alarm if a member's data differs. All members then refuse writes, and the
+// corrupt member also refuses reads.
 func TestCorrupt(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	store := newFakeStore()

@@ -273,8 +273,8 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 		require.NoError(t, err)
 	}
 	r.requireTaken(t, 3)
-	// If alice puts a key with a lease, the call is not asynchronous. The server needs a linearizable read to check her
-	// permission for the lease's keys.
+	// If alice puts a key with a lease, the call needs its own goroutine. The server must wait for a linearizable read
+	// to check her permission for the lease's keys.
 	root := asRoot(ctx, t, pb.NewAuthClient(conn))
 	lease, err := pb.NewLeaseClient(conn).LeaseGrant(root, &pb.LeaseGrantRequest{TTL: 600})
 	require.NoError(t, err)
@@ -310,7 +310,7 @@ func TestAsyncCallsPanic(t *testing.T) {
 	limiter, err := admission.New(admission.Config{QuotaReached: func() bool { panic("in prepare") }})
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {
-		s.users.Current() // Writes are asynchronous only after the users have been loaded.
+		s.users.Current() // Load the users, because asynchronous writes need them in memory.
 		s.writer.quota = nil
 	})
 	_, err = r.DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k")})
@@ -390,7 +390,8 @@ func asRoot(ctx context.Context, t *testing.T, client pb.AuthClient) context.Con
 func TestAsyncCallsEnd(t *testing.T) {
 	limiter, err := admission.New(admission.Config{MaxMutatingInflight: 4, MaxWait: 200 * time.Millisecond}) // Writes get three seats; the fourth is reserved for leases.
 	require.NoError(t, err)
-	r := newAsyncRig(t, Config{RequestTimeout: 4 * time.Second, Admission: limiter}) // long enough to cancel the second call first
+	// The timeout leaves the test enough time to cancel a call.
+	r := newAsyncRig(t, Config{RequestTimeout: 4 * time.Second, Admission: limiter})
 	free := func() bool {
 		for range 3 {
 			v := limiter.Arrive("", putOf("k"))

@@ -83,7 +83,7 @@ func TestMemberThatLags(t *testing.T) {
 	}
 }
 
-// A read is refused if authentication is enabled while the read is in progress.
+// If someone turns authentication on during an anonymous read, the read must be refused.
 func TestReadOfMemberThatLags(t *testing.T) {
 	kvs := []*mvccpb.KeyValue{{Key: []byte("a"), Value: []byte("secret")}}
 	r := &pb.RangeRequest{Key: []byte("a")}
@@ -122,8 +122,8 @@ func TestReadOfMemberThatLags(t *testing.T) {
 	}
 }
 
-// catchingUp is a store that simulates a lagging member. It learns of changes to the users while it prepares
-// a copy of its data.
+// catchingUp is a store that simulates a lagging member. It learns of changed user accounts only when a snapshot or a
+// backup begins.
 type catchingUp struct {
 	*member.Member
 	learn func()
@@ -145,8 +145,8 @@ func (s *catchingUp) WriteChanges(_ context.Context, _ backup.Mark, _ bool, w io
 	return err
 }
 
-// A lagging member catches up before it sends a snapshot, a backup or changes. If it learns while catching up
-// that the caller is not an administrator, it must send no data.
+// A lagging member catches up before it sends a snapshot, a backup or a change set. It may then learn that the caller
+// is not an administrator. In that case it must send no data.
 func TestCopyOfMemberThatLags(t *testing.T) {
 	for name, receive := range map[string]func(context.Context, *grpc.ClientConn) (data []byte, err error){
 		"snapshot": func(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {

@@ -199,7 +199,7 @@ func (stalledRecords) WriteRecords(ctx context.Context, _ string, _ int64, _ []m
 	return 0, ctx.Err()
 }
 
-// A change of users that times out must fail with an error that etcd's client does not retry.
+// If a request such as RoleAdd times out, it must fail with an error that etcd's client does not retry.
 func TestAuthChangeTimesOut(t *testing.T) {
 	_, addr := serve(t, Config{RequestTimeout: time.Millisecond}, stalledRecords{newFakeStore()})
 	_, err := pb.NewAuthClient(dial(t, addr)).RoleAdd(within(t), &pb.AuthRoleAddRequest{Name: "r"})

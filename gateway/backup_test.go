@@ -25,8 +25,8 @@ func (c withoutTimers) NewTimer(time.Duration) clock.Timer {
 	return clock.NewManual(c.Now()).NewTimer(time.Hour)
 }
 
-// TestSlowCopiesEnd checks that the deadline from newCopyGuard ends a backup and a snapshot whose clients read too
-// slowly. The member must then release the files.
+// A backup or snapshot must fail at its time limit if the client reads too slowly. The member must then delete the
+// backup's checkpoint.
 func TestSlowCopiesEnd(t *testing.T) {
 	t.Parallel()
 	const pause = stallCredit * 9 / 10
@@ -39,14 +39,16 @@ func TestSlowCopiesEnd(t *testing.T) {
 		require.NoError(t, err)
 	}
 	manual := clock.NewManual(time.Unix(1, 0))
-	// Use a clock whose timers never fire. Then stallGuard cannot end the calls; only the copy deadline can.
+	// Disable timers, so that no single send can time out. This test is about the limit on the whole transfer, which
+	// the server checks by reading the clock.
 	_, addr := serve(t, Config{Clock: withoutTimers{manual}}, m)
 	// Use a fixed flow-control window, so that the client does not read ahead.
 	conn := dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(64<<10))
 
 	t.Run("snapshot", func(t *testing.T) {
 		stream, err := pb.NewMaintenanceClient(conn).Snapshot(t.Context(), &pb.SnapshotRequest{})
-		for ; err == nil; manual.Advance(pause / 2) { // Snapshot messages are half the size of backup messages.
+		for ; err == nil; manual.Advance(pause / 2) {
+			// Pause half as long as for a backup, because the messages are half as large.
 			_, err = stream.Recv()
 		}
 		require.ErrorContains(t, err, errStalled.Error())
@@ -75,7 +77,7 @@ func wantAll(announced *backuppb.Files) *backuppb.CreateRequest {
 	return all
 }
 
-// keepingStream keeps the last message, as a stalled send does.
+// keepingStream is a stream whose Send fails, but keeps a reference to the message.
 type keepingStream struct {
 	changesStream
 	kept *backuppb.ChangesResponse

@@ -191,7 +191,7 @@ func TestSilentConnections(t *testing.T) {
 	require.Eventually(t, pending, 20*time.Second, time.Millisecond)
 	require.Zero(t, s.mux.Connections().Refused())
 
-	// Stop must close the two silent connections. Without connmux, gRPC would wait until their handshakes time out.
+	// Stop must close the two silent connections without waiting for their handshakes to time out.
 	s.Stop(within(t))
 	ended(second)
 	ended(third)

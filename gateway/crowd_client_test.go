@@ -78,7 +78,7 @@ type worker struct {
 	dice   *rand.Rand
 	line   *line
 	ctx    context.Context //nolint:containedctx // It is the line's.
-	// mods maps each key to its last revision known to the worker.
+	// mods holds the latest ModRevision that this worker has seen for each key.
 	mods map[spot]int64
 	puts int
 }
@@ -166,7 +166,7 @@ func (w *worker) wrote(call string, at spot, rev, before int64, value []byte) er
 	return nil
 }
 
-// read records the answer to a single-key read, to be checked later against the history.
+// read saves the answer to a single-key Range, so that the test can check it later.
 func (w *worker) read(call string, at spot, rev int64, kvs []*mvccpb.KeyValue) error {
 	c := claim{call: call, at: at, rev: rev, want: spotState{changed: unknown}}
 	w.mods[at] = 0
@@ -226,7 +226,7 @@ func (w *worker) update(ctx context.Context) error {
 	return w.wrong("an update of %v at revision %d failed, although the key is unchanged", at, mod)
 }
 
-// both changes two keys of different resources in one transaction.
+// both runs one transaction that puts two keys of different resources.
 func (w *worker) both(ctx context.Context) error {
 	at, before := w.key(), w.latest.Load()
 	other := at
@@ -358,7 +358,7 @@ func (w *worker) pause(limit time.Duration) {
 	}
 }
 
-// watch watches a range for a while, changes a key in that range, and waits for the events.
+// watch opens a watch on a range, changes a key in that range, and waits for the events.
 func (w *worker) watch(ctx context.Context) error {
 	own := w.key()
 	at := own

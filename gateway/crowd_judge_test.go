@@ -77,7 +77,7 @@ func factOf(e *mvccpb.Event) fact {
 	return f
 }
 
-// spotState summarizes the keys of a spot at one revision.
+// spotState summarizes a key, or all keys with a prefix, at one revision.
 type spotState struct {
 	count   int64  // number of keys
 	sum     uint64 // XOR of their hashes
@@ -89,13 +89,12 @@ func (s *spotState) add(kv *mvccpb.KeyValue) {
 	s.sum ^= sumOf(kv)
 }
 
-// A claim records what one answer of the server showed: the state of a spot at a revision.
+// A claim records what the server answered about a key or a key prefix at one revision.
 type claim struct {
 	call string
 	at   spot
 	rev  int64
-	// want is the state that the answer showed. want.changed is -1 if the answer does not show when the spot last
-	// changed.
+	// want summarizes the keys in the answer. want.changed is -1 if the revision of their last change is unknown.
 	want spotState
 }
 

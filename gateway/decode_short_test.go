@@ -61,7 +61,7 @@ func FuzzDecodeShort(f *testing.F) {
 	})
 }
 
-// kube-apiserver's requests are decoded without protobuf.
+// Decoding a typical kube-apiserver transaction takes at most one allocation.
 func TestDecodeShort(t *testing.T) {
 	b, err := proto.Marshal(kubeTxn("k", 7))
 	require.NoError(t, err)

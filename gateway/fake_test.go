@@ -59,7 +59,7 @@ type fakeStore struct {
 	// bytes is the size of the store, and of each group.
 	bytes atomic.Int64
 
-	// different lists the members that Compare reports as different.
+	// different lists the members for which Compare reports a hash mismatch.
 	different []uint64
 	// compared lists the members that Compare reports as compared.
 	compared []uint64

@@ -27,8 +27,7 @@ func seed(f *testing.F, messages ...proto.Message) {
 	f.Add([]byte("\xff\xff\xff\xff"))
 }
 
-// known unmarshals a message without its unknown fields. Unknown fields never reach the log, so the quick size
-// checks do not count them.
+// These options discard unknown fields. Such fields never reach the log, so they do not count toward a request's size.
 var known = proto.UnmarshalOptions{DiscardUnknown: true}
 
 func FuzzRange(f *testing.F) {

@@ -36,7 +36,7 @@ func postJSON(t *testing.T, url string, body io.Reader) (int, string) {
 	return resp.StatusCode, string(answer)
 }
 
-// openWebSocket opens a WebSocket whose reads time out if they hang.
+// openWebSocket opens a WebSocket with a read deadline.
 func openWebSocket(t *testing.T, url string, header http.Header) *websocket.Conn {
 	t.Helper()
 	ctx := within(t)
@@ -100,8 +100,7 @@ func TestJSONIsBounded(t *testing.T) {
 	code, body := postJSON(t, "http://"+addr+"/v3/kv/range", strings.NewReader(padded(limit)))
 	require.Equal(t, http.StatusBadRequest, code)
 	require.Contains(t, body, "etcdserver: request is too large")
-	// The size limit also applies to data after the JSON message. The server stops reading at the limit, and the
-	// request still succeeds.
+	// A short JSON message succeeds even if a lot of whitespace follows it. The server just stops reading at the limit.
 	code, _ = postJSON(t, "http://"+addr+"/v3/kv/range", strings.NewReader(`{"key":"aw=="}`+strings.Repeat(" ", 2*limit)))
 	require.Equal(t, http.StatusOK, code)
 

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// All attempts to grant a lease with a random ID share one deadline.
+// The server retries a lease grant after an ID collision or a leader change. All attempts must share one deadline.
 func TestLeaseGrantHasOneDeadline(t *testing.T) {
 	store := newFakeStore()
 	answers, deadlines := make(chan error, 3), make(chan time.Time, 3)

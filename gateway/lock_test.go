@@ -40,8 +40,8 @@ func TestLocksWithoutQuorum(t *testing.T) {
 	timedOut(elections.Leader(ctx, &electionpb.LeaderRequest{Name: name}))
 }
 
-// A cancelled Campaign must stop waiting for the store. Otherwise it would resign later, which deletes its key.
-// By then, the client's next Campaign may have become the leader with the same key.
+// A cancelled Campaign must stop waiting for the store. Otherwise its cleanup would run late, and could delete the key
+// with which the client has since won a new Campaign.
 func TestCancelledCampaignEnds(t *testing.T) {
 	store := newFakeStore()
 	joining, ended := make(chan struct{}), make(chan error, 1)

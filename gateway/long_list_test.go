@@ -147,7 +147,7 @@ func TestPaddingFits(t *testing.T) {
 	}
 }
 
-// If the client does not read a list, the server ends the call and releases the store.
+// If the client does not read a list, the server must end the call and stop reading from the store.
 func TestLongListIsNotRead(t *testing.T) {
 	store, manual := longStore(manyKVs(600, 64<<10)), clock.NewManual(time.Unix(1, 0))
 	l, err := admission.New(admission.Config{MaxInflight: 16})

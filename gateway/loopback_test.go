@@ -85,7 +85,7 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	close(goOn)
 	require.NoError(t, <-unlocked)
 
-	// Once the call has ended, the server no longer recognizes the caller's ID.
+	// The Unlock call has ended, so its caller ID must no longer grant an identity.
 	conn, err = s.loopback.Trusted()
 	require.NoError(t, err)
 	go func() {
@@ -94,8 +94,7 @@ func TestCallsInTheNameOfTheCaller(t *testing.T) {
 	require.Equal(t, "nobody", (<-calls).name)
 }
 
-// The certificate of a JSON proxy does not identify the proxy's clients. That also holds for the calls that the Lock
-// service makes on their behalf.
+// Clients of a JSON proxy must not get the permissions of the proxy's certificate, even through the Lock service.
 func TestCertificateOfAProxy(t *testing.T) {
 	serverTLS, clientTLS := certify(t)
 	serverTLS.ClientAuth, serverTLS.ClientCAs = tls.RequireAndVerifyClientCert, clientTLS.RootCAs

@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// endless is a Mirror stream that sends a single, never-ending revision.
+// endless is a Mirror stream that keeps sending more changes for the same revision.
 type endless struct {
 	grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]
 	messages int
@@ -43,8 +43,8 @@ func TestMirrorIsBounded(t *testing.T) {
 	require.Equal(t, maxMirrorBytes>>20, e.messages)
 }
 
-// Begin must not block writes to a cluster that is in use, even briefly. If Begin were interrupted while writes
-// were blocked, the cluster would refuse them until someone aborted the migration.
+// Begin must refuse to migrate into a cluster that is in use. It must not block that cluster's writes even briefly,
+// because a crash at that point would leave them blocked.
 func TestBeginLeavesUsedClusterAlone(t *testing.T) {
 	store := newFakeStore()
 	_, addr := serve(t, Config{}, store)
@@ -55,7 +55,8 @@ func TestBeginLeavesUsedClusterAlone(t *testing.T) {
 	require.Zero(t, changes)
 }
 
-// An interrupted Finish may have copied users that were then deleted at the source. importUsers must report them.
+// importUsers must fail if the destination has users that the source lacks. An interrupted attempt to finish the
+// migration can leave such users behind.
 func TestImportFindsSurplusUsers(t *testing.T) {
 	store := newFakeStore()
 	s, _ := serve(t, Config{}, store)

@@ -30,8 +30,8 @@ func (s *loginStore) LinearizableRecords(ctx context.Context, table string) (int
 	return s.fakeStore.LinearizableRecords(ctx, table)
 }
 
-// A login with an HTTP Basic password has the client's address, by which admission control tells clients apart. It has
-// neither the client's certificate nor its token.
+// The server checks an HTTP Basic password by making a login call to itself. This call must carry the client's address,
+// so that admission control can tell clients apart. It must not carry the client's certificate or token.
 func TestBasicLoginHasTheClientsAddress(t *testing.T) {
 	store := &loginStore{fakeStore: newFakeStore()}
 	s, addr := serve(t, Config{BcryptCost: bcrypt.MinCost, CommonNames: true}, store)
@@ -45,7 +45,8 @@ func TestBasicLoginHasTheClientsAddress(t *testing.T) {
 	for remote, want := range map[string]string{
 		"192.0.2.1:1000":     "192.0.2.1",
 		"[2001:db8::1]:1000": "2001:db8::1",
-		"@":                  "bufconn", // A client of a Unix socket has no address.
+		// A Unix socket client has no IP address, so the login keeps the address of the in-process connection.
+		"@": "bufconn",
 	} {
 		r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil)
 		r.RemoteAddr, r.TLS = remote, &state

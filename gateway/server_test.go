@@ -27,7 +27,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// requireRPC requires that err is want, as a client sees it.
+// requireRPC checks that the two errors have the same gRPC code and message.
 func requireRPC(t *testing.T, want, err error) {
 	t.Helper()
 	require.Error(t, err)
@@ -436,7 +436,9 @@ func TestSlowCallsAreLoggedOnceASecond(t *testing.T) {
 	}
 	_, addr := serve(t, Config{Logger: slog.New(slog.NewTextHandler(logged, nil)), Clock: manual}, store)
 	kv, ctx := pb.NewKVClient(dial(t, addr)), within(t)
-	for range 6 { // Only the calls at 0.4 s and 1.6 s are logged.
+	for range 6 {
+		// Each put takes 0.4 s. At most one slow request is logged per second, so only the first and fourth puts
+		// appear.
 		_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("the-key"), Value: []byte("secret")})
 		require.NoError(t, err)
 	}

@@ -28,8 +28,8 @@ func (anyLease) LeaseTimeToLive(_ context.Context, id int64, _ bool) (member.Lea
 	return member.LeaseInfo{ID: id, GrantedTTL: 9, TTL: 9}, nil
 }
 
-// Idempotent requests are retried after a leader change. The test covers a lease grant with a random ID, and the
-// transaction of a Lock call.
+// After a leader change, the server retries requests that are safe to repeat. The test covers a Lock call, and a lease
+// grant whose ID the server has chosen.
 func TestAskedAgainOfTheNextLeader(t *testing.T) {
 	for _, wasDone := range []bool{false, true} {
 		store := newFakeStore()
@@ -412,7 +412,8 @@ func TestLearner(t *testing.T) {
 	snapshot, err := maintenance.Snapshot(ctx, &pb.SnapshotRequest{})
 	require.NoError(t, err)
 	_, err = snapshot.Recv()
-	requireRPC(t, rpctypes.ErrGRPCTimeout, err) // Only the store returns this error, so the learner let the call through.
+	// This error comes from the fake store, which proves that a learner accepts Snapshot calls.
+	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }
 
 func TestAuth(t *testing.T) {

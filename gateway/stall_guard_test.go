@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// A list and a snapshot release the store if their client stays connected but reads nothing. A slow client
-// receives everything.
+// The server must abort a list or a snapshot if the client stays connected but reads nothing. A client that is merely
+// slow must receive everything.
 func TestStalledClientReleasesStore(t *testing.T) {
 	const chunks = 600 // This exceeds what the client's largest window and the sockets can hold.
 	chunk := make([]byte, 64<<10)

@@ -51,7 +51,7 @@ type stretch struct {
 	from, to int
 }
 
-// stretchesOf returns a call's root span, and its child spans as stretches.
+// stretchesOf returns a call's root span, and the names and times of its child spans.
 func stretchesOf(t *testing.T, spans []sdktrace.ReadOnlySpan) (root sdktrace.ReadOnlySpan, got []stretch) {
 	t.Helper()
 	require.NotEmpty(t, spans)

@@ -18,8 +18,8 @@ func dialNarrow(t *testing.T, addr string) *grpc.ClientConn {
 	return dial(t, addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStaticStreamWindowSize(1<<16))
 }
 
-// TestUnreadReads sends many reads, but does not receive their answers. A later put must not be blocked. The
-// server may discard an answer that the client has not received, but must then run the read again.
+// A client sends many Range requests and leaves the answers unread. This must not block a later put. The server may
+// drop unsent answers to save memory, but must compute them again later.
 func TestUnreadReads(t *testing.T) {
 	const calls, size = 100, 1 << 20
 	r := newAsyncRig(t, Config{})
@@ -42,7 +42,8 @@ func TestUnreadReads(t *testing.T) {
 	for _, s := range streams {
 		readers.Go(func() error { return s.RecvMsg(new(pb.RangeResponse)) })
 	}
-	if err := readers.Wait(); err != nil { // On a slow machine, the first reads may stall and be reset.
+	if err := readers.Wait(); err != nil {
+		// On a slow machine, the server may have reset the oldest streams because they were unread for too long.
 		require.ErrorContains(t, err, "INTERNAL_ERROR")
 	}
 	require.Greater(t, r.server.codec.sent.Load(), int64((calls+1)*size), "no read was repeated")

@@ -21,12 +21,12 @@ import (
 const (
 	// largePreviousKeys is the number of keys that largePrevious deletes. Their values fill two fragments.
 	largePreviousKeys = 30
-	// largePreviousBytes is the size of each of their values.
+	// largePreviousBytes is the size of each deleted value.
 	largePreviousBytes = 100_000
 )
 
-// largePrevious deletes keys at revision 4. Only their previous values exceed the limit of a
-// revision. Revisions 3 and 5 each put a small key. Previous values are read from the store.
+// largePrevious starts a server whose revision 4 deletes keys with large values. The delete events are small, but with
+// PrevKv they exceed MaxRevisionBytes. Revisions 3 and 5 each put a small key.
 func largePrevious(t *testing.T, cfg Config) *watchRig {
 	t.Helper()
 	w := serveWatch(t, cfg, watchcache.Config{MaxRevisionBytes: 5 * largePreviousBytes / 2})
@@ -44,7 +44,7 @@ func largePrevious(t *testing.T, cfg Config) *watchRig {
 	return w
 }
 
-// watchPrevious watches the keys of largePrevious from revision 3, and receives that revision.
+// watchPrevious starts a watch with PrevKv at revision 3, and receives the put of that revision.
 func (w *watchRig) watchPrevious(fragment bool) {
 	w.Helper()
 	r := on("0", "1")
@@ -54,7 +54,7 @@ func (w *watchRig) watchPrevious(fragment bool) {
 	w.expectPut("0a", 3)
 }
 
-// expectPut receives a response that has only the put of key, at the revision in its header.
+// expectPut checks that the next response has the given header revision and a single event for the given key.
 func (w *watchRig) expectPut(key string, revision int64) {
 	w.Helper()
 	r, err := w.stream.Recv()
@@ -64,7 +64,7 @@ func (w *watchRig) expectPut(key string, revision int64) {
 	require.Equal(w, revision, r.Header.Revision)
 }
 
-// expectDeletes receives revision 4 of largePrevious, and returns the number of its events that have PrevKv.
+// expectDeletes receives one delete event for each large value. It returns how many of the events have a PrevKv.
 func (w *watchRig) expectDeletes() (withPrevious int) {
 	w.Helper()
 	events, _ := w.next(w.stream)
@@ -81,7 +81,7 @@ func (w *watchRig) expectDeletes() (withPrevious int) {
 	return withPrevious
 }
 
-// The limits on large revisions also hold if only the previous values are large.
+// Previous values (PrevKv) count toward the size limits of watch responses.
 func TestWatchLargePreviousValues(t *testing.T) {
 	t.Run("a response is bounded", func(t *testing.T) {
 		w := largePrevious(t, Config{MaxWatchResponseBytes: 1 << 20})
@@ -90,7 +90,7 @@ func TestWatchLargePreviousValues(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, reasonLargeRevision, r.CancelReason)
 		require.Equal(t, int64(5), r.CompactRevision)
-		// Revision 5 does not follow, and the stream stays usable.
+		// The cancelled watch gets no more events, and the stream accepts a new watch.
 		w.create(on("x", ""))
 		w.expect("#1@5 created")
 	})
@@ -132,16 +132,17 @@ func (w *watchRig) compactAtPrevious(i int) {
 	w.store.onPrevious.Store(&hook)
 }
 
-// A compaction during the delivery of large previous values removes PrevKvs, as in etcd. The watch continues, unless
-// the response is sent in parts.
+// A compaction may remove large previous values while the server reads them for a watch. As in etcd, the events then
+// arrive without PrevKv, and the watch continues.
 func TestWatchLargePreviousValuesAreCompacted(t *testing.T) {
 	for _, mode := range []string{"fragments", "assembled", "measured"} {
-		// Key 3 is the first that is read after the revision counts as large. The last key ends the measuring pass.
+		// Compact either early, just after the values have exceeded MaxRevisionBytes, or at the last key.
 		for _, at := range []int{3, largePreviousKeys - 1} {
 			t.Run(fmt.Sprintf("%s at key %d", mode, at), func(t *testing.T) {
 				w := largePrevious(t, Config{Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0))})
 				if mode == "measured" {
-					// This client does not read revision 2, so other streams must measure their responses.
+					// Stall another client on a large response. While that response is in memory, the server computes
+					// the size of any other large response before building it.
 					w.watchLarge()
 					held := func() bool { return testutil.ToFloat64(w.server.metrics.largeWatchBytes) > 0 }
 					require.Eventually(t, held, 20*time.Second, time.Millisecond)
@@ -175,7 +176,8 @@ func TestWatchLargePreviousValuesLive(t *testing.T) {
 	}
 }
 
-// tightPrevious is like largePrevious, but revision 4 barely fits in a response.
+// tightPrevious starts a server whose revision 4 deletes large values. With PrevKv, the events barely fit in a
+// response.
 func tightPrevious(t *testing.T) *watchRig {
 	t.Helper()
 	return largePrevious(t, Config{
@@ -198,7 +200,8 @@ func (w *watchRig) stallOnPrevious(n int) {
 	require.Eventually(w, func() bool { return held() >= want }, 20*time.Second, time.Millisecond)
 }
 
-// Two clients that do not read use up the memory for previous values. A third client still gets its response.
+// Two stalled clients exhaust the server's memory budget for previous values. A third client must still get its
+// response.
 func TestSlowReaderOfPreviousValuesDelaysNoOtherWatch(t *testing.T) {
 	for name, options := range map[string][]grpc.CallOption{"plain": nil, "compressed": {grpc.UseCompressor(gzip.Name)}} {
 		t.Run(name, func(t *testing.T) {
@@ -215,8 +218,8 @@ func TestSlowReaderOfPreviousValuesDelaysNoOtherWatch(t *testing.T) {
 	}
 }
 
-// A response in parts cannot shrink. If a compaction removes its previous values, the stream ends, and the client
-// receives no part of the revision.
+// When the server streams a large response, it sends the total length first. If a compaction then removes previous
+// values, that length is wrong. The stream must fail without delivering any event of the response.
 func TestPreviousValuesInPartsAreCompacted(t *testing.T) {
 	w := tightPrevious(t)
 	w.stallOnPrevious(largePreviousKeys)

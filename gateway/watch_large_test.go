@@ -148,7 +148,7 @@ func TestLargeResponsesAreTaken(t *testing.T) {
 	require.Len(t, events, 1000)
 }
 
-// watchLarge watches the keys of largeRevision on a new connection with a small window.
+// watchLarge starts a watch at revision 2. It uses a new connection with a small flow-control window.
 func (w *watchRig) watchLarge() pb.Watch_WatchClient {
 	w.Helper()
 	stream, err := pb.NewWatchClient(dialNarrow(w.T, w.addr)).Watch(within(w.T))

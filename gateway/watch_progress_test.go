@@ -66,14 +66,13 @@ func TestReadPushesProgress(t *testing.T) {
 	}
 	expectNothing("3")
 
-	// No notification is needed if the watch has received an event at the revision of the read.
+	// A read at revision 4 triggers no progress notification, because the watch already gets an event at that revision.
 	w.store.write("/r/pods/a=1")
 	readAt(4, root)
 	w.expect("#0@4 /r/pods/a=1")
 	expectNothing("4")
 
-	// A read may have a revision that this member has not published yet. The notification then waits for the
-	// missing events.
+	// A read at revision 6 triggers a progress notification, but only after this member has published revision 6.
 	readAt(6, root)
 	expectNothing("4")
 	w.store.write("/r/pods/a=2")
@@ -82,7 +81,7 @@ func TestReadPushesProgress(t *testing.T) {
 	w.store.write("/r/leases/a=3")
 	w.expect("#0@6")
 
-	// A newer read does not delay the notification for an older one.
+	// Each read triggers its own progress notification. The notification for revision 7 does not wait for revision 8.
 	readAt(7, root)
 	expectNothing("6")
 	readAt(8, root)

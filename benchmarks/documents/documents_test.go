@@ -38,7 +38,7 @@ func TestCompressible(t *testing.T) {
 	require.Less(t, ratio, 12.0)
 }
 
-// The functions Lease and Event must generate objects that are short enough to escape truncation.
+// Generated leases and events are cut or padded to a fixed size. That size must be large enough for the whole JSON.
 func TestRoom(t *testing.T) {
 	require.True(t, bytes.HasSuffix(bytes.TrimRight(Lease(99_999, 99_999), " "), []byte("}}")))
 	require.True(t, bytes.HasSuffix(bytes.TrimRight(Event(99_999), " "), []byte("}")))

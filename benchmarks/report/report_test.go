@@ -74,7 +74,8 @@ func TestJudge(t *testing.T) {
 	require.Contains(t, text.String(), "0 of 2 met, 1 not measured")
 }
 
-// Each goal must name a sheet and a metric that a section draws. A typo would leave it "not measured" for ever.
+// Each performance goal must refer to a metric that the report plots. A goal with a misspelled metric would always show
+// as "not measured".
 func TestGoalsAreDrawn(t *testing.T) {
 	for _, g := range Goals {
 		found := false

@@ -53,7 +53,7 @@ func newLimiter(t *testing.T, cfg Config) *Limiter {
 	return l
 }
 
-// pass waits for d. In a synctest bubble that takes no real time.
+// pass sleeps for d. Under synctest, the sleep takes no real time.
 func pass(d time.Duration) { <-clock.Real{}.After(d) }
 
 // serve admits and runs a request, as the gateway does.
@@ -187,7 +187,7 @@ func TestClasses(t *testing.T) {
 	}
 }
 
-// A member raises GOMAXPROCS on a small machine. That must not raise the limit on concurrent password checks.
+// The limit on concurrent password checks must follow the number of CPUs, even if GOMAXPROCS is higher.
 func TestPasswordSeats(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(8 * runtime.NumCPU()))
 	require.EqualValues(t, max(1, runtime.NumCPU()/4), newLimiter(t, Config{}).gates[Passwords].limit)
@@ -346,9 +346,8 @@ func TestFairTime(t *testing.T) {
 	})
 }
 
-// A queue is charged for each request in advance, by an estimate of the request's duration. After a stall the
-// estimate is far too high, and the excess is refunded later. The refunds must not let a flooding client
-// overtake other clients.
+// Fair queuing charges a client the estimated duration of each request, and refunds any excess afterwards. After a
+// stall, the estimates are far too high. The large refunds must not let a flooding client overtake the others.
 func TestFairAfterStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxMutatingInflight: 200, MaxWait: time.Hour})
@@ -411,7 +410,7 @@ func TestFairBytes(t *testing.T) {
 	})
 }
 
-// fill takes all seats of reads and writes, until the returned function is called.
+// fill occupies all read and write seats. The returned function frees them.
 func fill(t *testing.T, l *Limiter) (release func()) {
 	t.Helper()
 	var visits []Visit
@@ -668,7 +667,7 @@ func TestWidth(t *testing.T) {
 	require.Equal(t, 2, width(page))
 	require.Equal(t, 2, width(count))
 	require.Equal(t, 5, width(keys))
-	require.Equal(t, unknownSeats, width(part)) // A part of a resource has its own estimate.
+	require.Equal(t, unknownSeats, width(part)) // The size of a narrower range is estimated separately.
 
 	v = l.Arrive("", pods)
 	v.RecordListSize(1_000_000, 10_000, 10_000<<10)
@@ -696,7 +695,7 @@ func nest(levels int, op *pb.RequestOp) *pb.TxnRequest {
 	return r
 }
 
-// Nesting changes neither the class, the resource nor the seats of an operation.
+// Admission treats an operation in a nested transaction like the same operation in a flat transaction.
 func TestNestedTransactions(t *testing.T) {
 	const deepestValid = 128
 	quota := false
@@ -725,14 +724,15 @@ func TestNestedTransactions(t *testing.T) {
 		}
 	}
 
-	// The seats of lists at different levels add up, and a write at any level decides the class.
+	// A transaction takes seats for all its lists, including nested ones. One nested put makes the whole transaction
+	// count as a write.
 	nodes := rangeOp(all("/registry/minions/"))
 	mixed := nest(2, nodes)
 	mixed.Success = append(mixed.Success, nodes, nest(2, putOp(pod)).Failure[0])
 	require.Equal(t, outcome{Mutating, "minions", 2 * unknownSeats}, arrive(mixed))
 	require.Zero(t, testing.AllocsPerRun(10, func() { arrive(mixed) }))
 
-	// Validation refuses a deeper transaction, so admission does not look at its innermost operations.
+	// Admission ignores operations beyond the nesting limit, because validation refuses such a transaction anyway.
 	deep := nest(deepestValid+1, pods)
 	require.Equal(t, outcome{Mutating, otherName, 1}, arrive(deep))
 	deep.Success = append(deep.Success, nodes)

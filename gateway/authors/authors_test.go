@@ -274,7 +274,8 @@ func FuzzWebhook(f *testing.F) {
 	})
 }
 
-// FuzzShallowReader checks that valid JSON stays valid at any depth, and is unchanged if it is shallow.
+// shallowReader blanks out deeply nested parts of JSON. Valid JSON must stay valid, and shallow JSON must pass
+// unchanged.
 func FuzzShallowReader(f *testing.F) {
 	f.Add(`{"a\\":["]\"[",{"b":1}]}`, uint8(0))
 	f.Add(`{"a\\":["]\"[",{"b":1}]}`, uint8(maxDepth-2))

@@ -61,7 +61,7 @@ func TestPeriodic(t *testing.T) {
 	require.Empty(t, r.pass(t, time.Minute), "revision 1 is never compacted")
 	require.Equal(t, []int64{11, 111, 211}, r.pass(t, 30*time.Minute))
 
-	// With a long period, the store is compacted every hour.
+	// If the retention is longer than an hour, the store is compacted every hour.
 	r = newRig(24*time.Hour, 0)
 	require.Empty(t, r.pass(t, 24*time.Hour))
 	require.Equal(t, []int64{61, 661}, r.pass(t, 2*time.Hour))

@@ -87,7 +87,8 @@ func followerOf(t *testing.T, endpoint string) *Follower {
 	})
 }
 
-// A backup from a member without a quorum may lack acknowledged writes. It must not make the follower ready.
+// A backup from a member without a quorum may lack acknowledged writes. After such a backup, "backup follow" must not
+// report that it has caught up.
 func TestUnconfirmedBackup(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)

@@ -32,7 +32,7 @@ func TestHashHasDeadline(t *testing.T) {
 	require.InDelta(t, hashLimit.Seconds(), hash.Sum, hashLimit.Seconds()/2)
 }
 
-// A full backup does not wait forever for the hash of a member whose disk hangs.
+// A full backup asks the member for HashKV. This call needs a deadline, because the member's disk may hang.
 func TestAskHashHasDeadline(t *testing.T) {
 	endpoint := serve(t, &pb.Maintenance_ServiceDesc, deadlineReporter{})
 	conn, err := grpc.NewClient(endpoint, grpc.WithTransportCredentials(insecure.NewCredentials()))

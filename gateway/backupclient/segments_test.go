@@ -34,7 +34,8 @@ func TestLastSegmentFails(t *testing.T) {
 	require.Contains(t, log.String(), "no certificate")
 }
 
-// The follower's member freezes just before a shutdown. Another member must provide the last segment.
+// "backup follow" fetches one last segment before it exits. If the connected member hangs, the segment must come from
+// another member.
 func TestLastSegmentWithFrozenMember(t *testing.T) {
 	healthy := serve(t, &backuppb.Backup_ServiceDesc, fakeMember{})
 	for name, frozen := range map[string]func(*testing.T) *grpc.ClientConn{

@@ -116,7 +116,7 @@ func (s *cachedStore) open(t *testing.T) {
 	})
 	s.Interface = delegator
 
-	// Wait until the injected list error is used up and the cache is ready. The suites expect both.
+	// The setup above makes the cache's first list fail. Wait until the cache has recovered, as the test suites expect.
 	ctx, cancel := context.WithTimeout(context.Background(), wait.ForeverTestTimeout)
 	defer cancel()
 	eventually(ctx, t, func() bool {

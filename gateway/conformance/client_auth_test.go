@@ -82,7 +82,7 @@ func with(ctx context.Context, token string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, "token", token)
 }
 
-// tellAs is like tell, but sends a token unless it is empty.
+// tellAs sends each step's request with the given token, if any, and checks the answer.
 func tellAs(t *testing.T, m *member, token string, steps []step) {
 	t.Helper()
 	for _, s := range steps {

@@ -123,7 +123,7 @@ func (m *member) must(t *testing.T, req proto.Message, want string) {
 	require.Equal(t, want, m.answer(within(t), req), "%T{%s}", req, requestText(req))
 }
 
-// maxRequestText bounds how much of a request a failure shows.
+// maxRequestText limits the length of a request's text in failure messages.
 const maxRequestText = 400
 
 func requestText(req proto.Message) string {

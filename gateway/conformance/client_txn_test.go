@@ -306,8 +306,8 @@ func TestTxnDuplicateKey(t *testing.T) {
 	})
 }
 
-// etcd 3.7.4 accepts these transactions, because its check for duplicate keys treats the range from a to \0 as empty.
-// If k exists, etcd then crashes while applying them, and again at each start.
+// A transaction must be refused if it deletes all keys from "a" onward and also puts "k". etcd 3.7.4 misses this
+// overlap. If "k" exists, etcd then crashes on the transactions below, and again at each start.
 func TestTxnDuplicateKeyFromKeyOn(t *testing.T) {
 	t.Parallel()
 	once(t)

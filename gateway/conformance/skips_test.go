@@ -37,7 +37,7 @@ func skipReason(name string) (string, bool) {
 	return skips[i].reason, true
 }
 
-// staleSkips returns the entries of skips for this target that matched no case.
+// staleSkips returns the unused entries in the skip list of the program under test.
 func staleSkips() []string {
 	skipsMu.Lock()
 	defer skipsMu.Unlock()

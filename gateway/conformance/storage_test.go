@@ -36,7 +36,7 @@ import (
 // This file sets up Kubernetes' etcd3 store for the storage suites. The setup follows Kubernetes' own tests, but uses a
 // server process instead of an embedded etcd.
 
-// codecsOf makes the scheme of the example API that the suites store.
+// codecsOf returns the scheme and the codecs for Kubernetes' example API types.
 func codecsOf(t *testing.T) (*runtime.Scheme, serializer.CodecFactory) {
 	t.Helper()
 	scheme := runtime.NewScheme()
@@ -83,7 +83,7 @@ type storageOptions struct {
 	wrapWatcher func(clientv3.Watcher) clientv3.Watcher
 }
 
-// etcd3Store is Kubernetes' etcd3 store over a server of its own.
+// etcd3Store is Kubernetes' etcd3 store, connected to a dedicated test server.
 type etcd3Store struct {
 	storage.Interface
 
@@ -228,11 +228,11 @@ type withPrefixTransformer struct {
 }
 
 func (s *withPrefixTransformer) UpdatePrefixTransformer(modify storagetesting.PrefixTransformerModifier) func() {
-	// Start from a fresh transformer. The current one cannot be copied while a cache reads in the background.
+	// Start from a fresh transformer, because copying the current one would race with the cache's background reads.
 	return s.transformer.set(modify(newPrefixTransformer()))
 }
 
-// withTransformerOverride is like withPrefixTransformer, for any transformer.
+// withTransformerOverride is a store that lets a test replace its transformer.
 type withTransformerOverride struct {
 	storage.Interface
 

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// If all manifests are missing, "backup prune" keeps the files, because the manifests may return.
+// If all manifests are missing, "backup prune" keeps the data files. Someone may have moved the manifests by mistake.
 func TestPruneWithoutManifests(t *testing.T) {
 	_, addr := startSingle(t)
 	repository, aside := t.TempDir(), filepath.Join(t.TempDir(), "aside")

@@ -204,7 +204,7 @@ func TestExitCodes(t *testing.T) {
 	require.Contains(t, string(unit), fmt.Sprintf("\nRestartPreventExitStatus=%d\n", exitUsage))
 }
 
-// The command exits after a signal, even if a call hangs.
+// A command must exit soon after a stop signal, even if its work hangs.
 func TestCommandEnds(t *testing.T) {
 	c := clock.NewManual(time.Unix(0, 0))
 	ctx, cancel := context.WithCancel(t.Context())

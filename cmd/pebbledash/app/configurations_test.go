@@ -64,7 +64,7 @@ func TestConfigurations(t *testing.T) {
 // stage is the environment in which one member runs. It maps the placeholder paths and addresses in the script to
 // real ones.
 type stage struct {
-	// names holds pairs of a real path or address and its placeholder.
+	// names holds pairs: each real value is followed by its placeholder.
 	names   []string
 	metrics string
 }
@@ -76,7 +76,7 @@ func newStage(t *testing.T, certs string) *stage {
 		"127.0.0.1:2379", "127.0.0.1:2381", "192.0.2.1:2379", "192.0.2.1:2380", "localhost:2379", "localhost:2380",
 	}
 	free := freeAddresses(t, len(script))
-	slices.Sort(free) // URLs are shown in sorted order
+	slices.Sort(free) // The output lists URLs in sorted order, so the real addresses must sort like their placeholders.
 	for i, address := range script {
 		s.names = append(s.names, free[i], address)
 	}

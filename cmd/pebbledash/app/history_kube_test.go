@@ -13,7 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/search"
 )
 
-// The commands advise registering the API after a 503, unless a corrupt member has sent it.
+// If kube-apiserver answers with status 503, the error advises the user to register Pebbledash's aggregated API. The
+// advice is left out if the cause is a corrupt member.
 func TestUnavailableThroughKube(t *testing.T) {
 	for details, wantAdvice := range map[string]bool{`{}`: true, `{"causes":[{"reason":"MemberCorrupt"}]}`: false} {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -176,8 +176,8 @@ func TestMisleadingArguments(t *testing.T) {
 	}
 }
 
-// resourceOf returns a resource name for a field selector. The server must resolve that name to the resource
-// path in the target's key.
+// The client derives a resource name from a key, and sends the name in a field selector. The server must map the name
+// back to the same key path, such as example.com/widgets.
 func TestResourceOfSelector(t *testing.T) {
 	k := kubeHistory{prefix: "/registry"}
 	for _, path := range []string{"deployments", "example.com/widgets", "v2.example.com/gadgets"} {
@@ -238,7 +238,8 @@ func TestDiffOfUnknownKind(t *testing.T) {
 	require.Contains(t, diff(func(value []byte) []byte { return storedUnknown(t, value) }), "may differ")
 }
 
-// If a label selector hides the changes of encrypted objects, the command must print a warning.
+// A label selector cannot match encrypted objects, because their labels are unreadable. "history changes" must warn
+// that it has skipped these objects.
 func TestChangesOfEncryptedObjects(t *testing.T) {
 	_, addr := startSingle(t)
 	_, err := connect(t, nil, "http://"+addr).Put(t.Context(), "/registry/secrets/shop/s", "k8s:enc:aescbc:v1:key:data")

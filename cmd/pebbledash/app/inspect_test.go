@@ -88,8 +88,8 @@ func inspected(t *testing.T) string {
 // volatile matches output that depends on timing and on the file format.
 var volatile = regexp.MustCompile(`entries \d+ to \d+`)
 
-// TestInspect runs each command of its script, in which DIR stands for a data directory. It shows the output, and
-// the exit code if that is not 0.
+// TestInspect runs the commands in testdata/inspect.txt, and checks their output and exit codes. In that file, DIR
+// stands for a data directory.
 func TestInspect(t *testing.T) {
 	dir := inspected(t)
 	datadriven.RunTest(t, "testdata/inspect.txt", func(t *testing.T, d *datadriven.TestData) string {
@@ -158,10 +158,11 @@ func TestDumpWithDamagedLog(t *testing.T) {
 	require.Contains(t, stderr, "the newest writes may be missing")
 }
 
-// A member can stop when only some groups have received a multi-group change. No log then has an unapplied entry.
+// In the data directory of a stopped member, a multi-group change may have reached only some of its groups. Commands
+// that read the directory must name the groups that lack the change.
 func TestInspectPartialChange(t *testing.T) {
 	const core, pods, id = 1, 4, 1000
-	// The decision has a part for pods, with no effects.
+	// This decision commits an empty change to the pods group.
 	decide := func(b *mvcc.Batch) { require.NoError(t, b.SetDecision(id, []byte{pods, 0})) }
 	complete := func(b *mvcc.Batch) { b.SetCompleted(id) }
 	for lagging, applied := range map[string]map[mvcc.GroupID]func(*mvcc.Batch){

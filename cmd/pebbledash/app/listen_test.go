@@ -38,7 +38,7 @@ func TestListenUnix(t *testing.T) {
 	require.NoError(t, closeAll(second), "closing again is no error")
 	require.NoFileExists(t, path)
 
-	// A dial also fails at another program's live socket, if that socket has a different type.
+	// A datagram socket of another program must not be mistaken for a stale socket and replaced.
 	other, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	require.NoError(t, err)
 	_, err = listen([]url.URL{*u}, nil)

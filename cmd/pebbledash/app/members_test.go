@@ -238,7 +238,7 @@ func TestNoAutoCompactionWhenCorrupt(t *testing.T) {
 
 // Members can communicate over Unix sockets.
 func TestUnixPeers(t *testing.T) {
-	t.Chdir(t.TempDir()) // socket names may be relative, and must be short
+	t.Chdir(t.TempDir()) // The first two sockets below are created in the working directory.
 	clients := freeAddresses(t, 3)
 	peers := []string{"unix://localhost:1", "unix://localhost:2", "unix://" + filepath.Join(t.TempDir(), "3")}
 	var cluster []string
@@ -286,7 +286,7 @@ func TestDiscoveryInDNS(t *testing.T) {
 	}
 }
 
-// A member does not found a cluster from DNS records that are incomplete, or that list it twice.
+// A new member refuses to start if a DNS lookup fails, or if the SRV records list the member twice.
 func TestDiscoveryInDNSRefused(t *testing.T) {
 	const service = "_etcd-server._tcp.example.test."
 	at := freeAddresses(t, 3)
@@ -324,8 +324,8 @@ func systemCertificate(t *testing.T) *pki {
 	return certs
 }
 
-// serveDNS starts a DNS server with SRV records for the given service. The records point to localhost, and take their
-// ports from addresses. All other questions get defaultRCode.
+// serveDNS starts a DNS server with SRV records for the given service. There is one record for each address, with that
+// address's port on localhost. All other queries get defaultRCode.
 func serveDNS(t *testing.T, service string, addresses []string, defaultRCode dnsmessage.RCode) *net.Resolver {
 	t.Helper()
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -368,8 +368,8 @@ func serveDNS(t *testing.T, service string, addresses []string, defaultRCode dns
 	}}
 }
 
-// Three members find each other through a discovery service, which is a member of another cluster. A fourth member
-// is refused, and so are members that share a name.
+// Three members find each other through a separate cluster that acts as the discovery service. A fourth member is
+// refused, and so are members that share a name.
 func TestDiscoveryService(t *testing.T) {
 	_, addr := startSingle(t)
 	for token, size := range map[string]string{"new": "3", "unnamed": "2"} {

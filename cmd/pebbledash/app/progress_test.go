@@ -33,8 +33,7 @@ func TestBarFitsTerminal(t *testing.T) {
 	}
 }
 
-// TestWrappedStatus shows a status that has no progress bar and wraps over several rows. The whole status must
-// be shown, and the next status must replace all of these rows.
+// A long status text wraps over several rows of the terminal. The next status must erase all of these rows.
 func TestWrappedStatus(t *testing.T) {
 	screen, terminal := openTerminal(t)
 	require.NoError(t, unix.IoctlSetWinsize(int(terminal.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Col: 10, Row: 24}))

@@ -283,8 +283,7 @@ func TestRunDoesNotStart(t *testing.T) {
 	require.NoDirExists(t, filepath.Join(crowded, "fixtures"))
 }
 
-// An existing member may restart with the flags that it joined with, even with flags that would be invalid for a new
-// member.
+// Some --initial-cluster* values are errors for a new member. A member that already has data must accept them.
 func TestRunExistingMember(t *testing.T) {
 	for _, flag := range []string{"--initial-cluster-state=existing", "--initial-cluster=default=http://10.0.0.1:2380"} {
 		cfg := testConfig(t, flag)

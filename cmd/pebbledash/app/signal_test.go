@@ -14,8 +14,8 @@ import (
 
 const signalHelper = "PEBBLEDASH_TEST_SIGNAL_HELPER"
 
-// TestSignals sends signals to a process that waits like main. The first signal cancels the context, and the
-// second exits the process.
+// TestSignals sends two signals to a child process that uses StopOn. The first signal cancels the context, and the
+// second ends the process.
 func TestSignals(t *testing.T) {
 	if os.Getenv(signalHelper) != "" {
 		ctx := StopOn(context.Background(), os.Interrupt, syscall.SIGTERM)

@@ -113,7 +113,8 @@ func TestRestoreSkipsExisting(t *testing.T) {
 	require.Equal(t, exitFailed, code)
 	require.NoError(t, os.Remove(stray))
 
-	// The files of a restore that is still running are kept, too. The files that a killed restore left are removed.
+	// While one restore is running, a second restore must fail and delete nothing. After the first is killed, a new
+	// restore cleans up the leftover files.
 	kill, err := emptyAndLock(dir + restoringSuffix)
 	require.NoError(t, err)
 	require.NoError(t, os.Mkdir(dir+restoringSuffix+"/state", 0o700))

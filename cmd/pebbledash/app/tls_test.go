@@ -180,7 +180,7 @@ func TestPeerTLS(t *testing.T) {
 	_, err = greet(t, ls[0].Addr().String(), dial())
 	require.ErrorContains(t, err, "signed by unknown authority")
 
-	// Add the new CA first, and then replace the certificate. Both sides use the new files.
+	// Add the new CA first, and then replace the certificate. Both the listener and the dialer must reload the files.
 	renewed := p.issue(t, "renewed")
 	ca(cert, renewed)
 	for _, kind := range []string{".crt", ".key"} {

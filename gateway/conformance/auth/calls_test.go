@@ -388,8 +388,7 @@ func keeping(lease int64) call {
 		&pb.LeaseKeepAliveRequest{ID: lease})
 }
 
-// forOthers returns a call that is like c, but is skipped if the caller is root. Use it for calls that cannot
-// be undone once they succeed.
+// forOthers wraps c so that it is skipped for the root user. Use it for irreversible calls that only root may make.
 func forOthers(c call) call {
 	do := c.do
 	c.do = func(ctx context.Context, conn *grpc.ClientConn) string {

@@ -63,7 +63,7 @@ func TestCluster(t *testing.T) {
 	for i, m := range members {
 		conns[i] = dial(t, m, nil)
 	}
-	// The other members have had no request yet, so they learn of the users only through the log.
+	// Create the users through the first member. All members must then enforce their permissions.
 	fill(t, conns[0])
 	for i, conn := range conns {
 		requireIs(t, rpctypes.ErrGRPCUserEmpty, write(t, conn, "", "k"))

@@ -15,9 +15,9 @@ import (
 
 // TestSession runs testdata/session.txt. The commands of the script:
 //
-//	etcdctl   each line of the input is a command line for etcdctl; a line
-//	          that begins with "<" is a line of its standard input
-//	kill      the server is killed and started again
+//	etcdctl   runs etcdctl with the arguments on each input line. Lines that begin
+//	          with "<" instead supply standard input to the preceding command
+//	kill      kills the server and starts it again
 func TestSession(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds etcdctl where it is not cached")

@@ -111,7 +111,7 @@ func testObjects(t *testing.T, b *Bucket) {
 	require.Greater(t, proxy.Failed(), 5)
 }
 
-// testPages lists more objects than fit in a page. A list that is cancelled must not look complete.
+// testPages checks a listing that spans several pages. A cancelled listing must not look complete.
 func testPages(t *testing.T, b *Bucket) {
 	t.Helper()
 	const n = 1010
@@ -162,8 +162,8 @@ func testLocks(t *testing.T, b *Bucket) {
 	require.Empty(t, left)
 }
 
-// testCredentials runs the command with each source of credentials. A mock replaces the services that
-// issue the credentials of roles.
+// testCredentials runs a backup command with each source of S3 credentials. A mock replaces the AWS services that issue
+// credentials for IAM roles.
 func testCredentials(t *testing.T, b *Bucket) {
 	t.Helper()
 	roles := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

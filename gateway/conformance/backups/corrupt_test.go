@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// "backup create" avoids a member that a CORRUPT alarm names, and uses it only if no other listed member can
-// serve. A backup from such a member never becomes the base of an incremental backup.
+// "backup create" uses a member with a CORRUPT alarm only as a last resort. A backup from such a member never becomes
+// the base of an incremental backup.
 func TestBackupDuringCorruptAlarm(t *testing.T) {
 	t.Parallel()
 	members, err := server.StartCluster(t.Context(), server.Config{Binary: program(t), DataDir: filepath.Join(t.TempDir(), "data")}, 2)

@@ -84,8 +84,8 @@ func load(ctx context.Context, c *clientv3.Client) {
 	}
 }
 
-// testFollow runs "backup follow" on three members under load, and injects faults. It restores random moments, and
-// compares the results with the cluster's history. Finally, it restores the cluster after the loss of all members.
+// testFollow backs up a busy three-member cluster with "backup follow", and injects faults. It restores random moments,
+// and compares the results with the cluster's history. Finally, it restores the cluster after the loss of all members.
 func testFollow(t *testing.T, b *Bucket) {
 	t.Helper()
 	members := server.RunCluster(t, server.Config{Binary: program(t), Args: []string{WholeHistory}}, 3)
@@ -115,7 +115,7 @@ func testFollow(t *testing.T, b *Bucket) {
 	defer stopLoad()
 	loading.Go(func() { load(ctx, witness) })
 
-	// Turn pruning off. A follower that is killed while it prunes leaves a lock that blocks backups for minutes.
+	// Turn pruning off. Killing "backup follow" during a prune would leave a lock that blocks backups for minutes.
 	noPrune := []string{"--keep-within=0", "--keep-hourly=0", "--keep-daily=0", "--keep-weekly=0"}
 	first, second := follow(noPrune...), follow(noPrune...)
 	awaitBackup()
@@ -198,7 +198,7 @@ func TestGapsAndLines(t *testing.T) {
 	red := object("shop", "red")
 	r.WaitFor(t, red)
 	green := object("shop", "green")
-	// The follower stores the last changes before it exits. On a very slow machine it may time out instead.
+	// "backup follow" stores the last changes before it exits. On a very slow machine it may time out instead.
 	stored := green
 	if strings.Contains(f.End(t, syscall.SIGTERM), "could not store the last changes before shutdown: timed out") {
 		stored = r.WaitFor(t, red)[0].To.Revision
@@ -249,7 +249,7 @@ func TestGapsAndLines(t *testing.T) {
 	require.NotContains(t, log, "yellow")
 }
 
-// If all backups of the current line are removed, the follower takes a new backup ahead of schedule.
+// If someone removes its base backup, "backup follow" takes a new backup ahead of schedule.
 func TestLineIsRemoved(t *testing.T) {
 	t.Parallel()
 	member := server.Run(t, server.Config{Binary: program(t)})
@@ -266,8 +266,7 @@ func TestLineIsRemoved(t *testing.T) {
 	require.Contains(t, f.End(t, syscall.SIGTERM), "the base backup is missing from the repository")
 }
 
-// TestFullDisk checks that a follower's lag grows while the repository's disk is full, and that the follower then
-// catches up without a gap.
+// "backup follow" falls behind while the repository's disk is full. Afterwards it must catch up without a gap.
 func TestFullDisk(t *testing.T) {
 	member := server.Run(t, server.Config{Binary: program(t)})
 	c, dir, registry := connect(t, clientv3.Config{}, member), filepath.Join(t.TempDir(), "r"), prometheus.NewRegistry()
@@ -312,8 +311,8 @@ func TestFullDisk(t *testing.T) {
 		return nil
 	})
 	full.Store(false)
-	// The follower may store a full backup before it stores the changes that it missed. Until then the coverage shows a
-	// gap.
+	// The restorable revisions may have a gap for a short time, because "backup follow" may store a full backup before
+	// the missed changes.
 	Eventually(t, "the coverage has no gap", func(context.Context) error {
 		if spans := r.WaitFor(t, during); len(spans) != 1 {
 			return fmt.Errorf("the coverage is %v", spans)

@@ -62,7 +62,7 @@ func TestPut(t *testing.T) {
 	for length() == 0 {
 		put()
 	}
-	// Record an idle second first, so that background work can be filtered out of the puts below.
+	// Record the idle server for one second, so that its background work can be filtered out of the puts below.
 	rest(100 * time.Millisecond)
 	marks := []int64{length()}
 	rest(time.Second)
@@ -102,7 +102,7 @@ type call struct {
 	goroutine, stack string
 	// function is a name such as storage/group.Group.run.
 	function string
-	// depth is the number of this module's frames that enclose the call.
+	// depth is the number of callers on the stack that belong to this Go module.
 	depth int
 }
 

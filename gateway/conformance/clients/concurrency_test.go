@@ -109,10 +109,10 @@ func TestIsolation(t *testing.T) {
 	for _, l := range []struct {
 		name  string
 		level concurrency.Isolation
-		// These fields hold the expected number of attempts when a concurrent write changes:
-		changedRead    int // a key that the transaction has already read
-		changedUnread  int // a key that the transaction has yet to read
-		changedWritten int // the key that the transaction writes
+		// Each field is the expected number of attempts if another client writes a key during the transaction.
+		changedRead    int // attempts if the transaction has already read the key
+		changedUnread  int // attempts if the transaction reads the key later
+		changedWritten int // attempts if the transaction only writes the key
 	}{
 		{"serializable snapshot", concurrency.SerializableSnapshot, 2, 2, 2},
 		{"serializable", concurrency.Serializable, 2, 2, 1},

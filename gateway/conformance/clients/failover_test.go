@@ -217,7 +217,7 @@ func electionPart(ctx context.Context, _ *play, c *clientv3.Client, round func()
 		}
 		candidates.Go(func() error {
 			for {
-				// Use a new Election for each campaign. After resigning, an Election does not notice a later win.
+				// Use a new Election for each campaign, because an Election is not reliable after Resign.
 				e := concurrency.NewElection(s, "/election")
 				if err := persist(ctx, func(ctx context.Context) error { return e.Campaign(ctx, strconv.Itoa(i)) }); err != nil {
 					return err
@@ -497,7 +497,7 @@ func orderingPart(ctx context.Context, p *play, c *clientv3.Client, round func()
 	return nil
 }
 
-// lockServicePart is like mutexPart for the Lock service.
+// lockServicePart runs several clients of the Lock service, and checks that only one holds the lock at a time.
 func lockServicePart(ctx context.Context, _ *play, c *clientv3.Client, round func() bool) error {
 	locks := lockpb.NewLockClient(c.ActiveConnection())
 	var inside atomic.Int32

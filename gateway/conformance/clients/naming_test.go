@@ -18,7 +18,7 @@ import (
 
 func key(i int) string { return fmt.Sprintf("k%05d", i) }
 
-// service starts a gRPC server that a client can find, and returns its address.
+// service starts a gRPC server that answers health checks, and returns its address.
 func service(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

@@ -128,7 +128,7 @@ func TestElectionService(t *testing.T) {
 	require.Equal(t, codes.Canceled, status.Code(err))
 }
 
-// TestUsersGiveUpTheirPlaces checks that an authenticated waiter leaves the queue when it gives up.
+// If an authenticated client cancels a waiting Lock call, its key must be removed from the lock's queue.
 func TestUsersGiveUpTheirPlaces(t *testing.T) {
 	t.Parallel()
 	if target.Target == server.Etcd {

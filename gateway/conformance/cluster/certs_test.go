@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
 )
 
-// authority is a CA with one certificate, which all members use as servers and as clients.
+// authority is a test CA. It issues a single certificate, which all members share.
 type authority struct{ *certs.Authority }
 
 // newAuthority creates ca.crt, member.crt and member.key in a new subfolder of the given folder.

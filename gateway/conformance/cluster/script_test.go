@@ -16,17 +16,16 @@ import (
 // started. In the input of a command, $m1 is a member's ID, $m1.peer its peer URL, and $m1.client its client URL.
 // $leader and $follower are the results of the last `leader` command. The commands are:
 //
-//	cluster    n=3 [tls] [without=m3]: m1 to mn form a new cluster. The member that
-//	           without= names belongs to the cluster, but is not started. The input has
-//	           further flags, which also apply to members that are started later
-//	start      m4...: starts members that were added, or that have exited. The
-//	           input has further flags. says=text: the member must not serve,
-//	           and its log must contain the text, in which _ stands for
-//	           a space. strange: its certificates are from another CA.
-//	           new: it starts with --initial-cluster-state=new
-//	etcdctl    at=m1,...: each line of the input is a command line for etcdctl.
-//	           It contacts the members that at= names, or else all running members.
-//	           retry=text: the line is tried again while its output contains the text
+//	cluster    n=3 [tls]: starts a new cluster of n members. The input lists extra
+//	           server flags, which also apply to members that start later. Option:
+//	             without=m3   m3 belongs to the cluster, but is not started
+//	start      m4...: starts new or stopped members. The input lists extra server flags. Options:
+//	             says=TEXT    expects the member to log TEXT and not serve; write _ for a space
+//	             strange      uses certificates from another CA
+//	             new          passes --initial-cluster-state=new
+//	etcdctl    runs etcdctl once for each input line. Options:
+//	             at=m1,...    contacts these members instead of all running members
+//	             retry=TEXT   repeats a line while its output contains TEXT
 //	leader     waits until all running members report the same leader, which must
 //	           be a running voter
 //	hashes     compares the hash of all members at the current revision
@@ -35,8 +34,8 @@ import (
 //	wipe       m1...: removes the data of members that have exited
 //	move       m1...: gives members another peer URL, for their next start
 //	exits      m1: waits until a member has exited by itself
-//	handover   stops the leader, and measures the time until the others report a new
-//	           leader and until it has exited; needs --election-timeout
+//	handover   restarts the leader, and checks that it exits and is replaced within half
+//	           an election timeout; needs --election-timeout
 //	fill       key=/registry/pods/ size=100000: puts keys with this prefix until a put is refused,
 //	           and prints the error
 //	shrink     deletes what fill has put, compacts at the newest revision, and defragments

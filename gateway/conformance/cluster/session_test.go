@@ -116,7 +116,7 @@ func list(members []*member) string {
 	return strings.Join(all, ", ")
 }
 
-// each calls fn concurrently for the named members. It returns one line per member: the name, followed by result.
+// each calls fn concurrently for the named members. It returns one line per member: "<name> <result>".
 func (s *session) each(names []string, result string, fn func(*member) error) string {
 	s.t.Helper()
 	var out strings.Builder

@@ -123,7 +123,8 @@ func TestLeaderFailsNoWrite(t *testing.T) {
 		leader, _, others := roles(t, members)
 		require.Empty(t, writesDuring(t, others, func() {
 			require.NoError(t, leader.Signal(syscall.SIGSTOP))
-			<-clock.Real{}.After(4200 * time.Millisecond) // Longer than four pings between members.
+			// The leader misses four pings, but the pause is too short for an election.
+			<-clock.Real{}.After(4200 * time.Millisecond)
 			require.NoError(t, leader.Signal(syscall.SIGCONT))
 		}))
 	})

@@ -96,7 +96,7 @@ func (b *browser) note(trouble string) {
 	b.troubles = append(b.troubles, trouble)
 }
 
-// forgive discards the recorded errors that contain text.
+// forgive discards the recorded errors that contain the given substring.
 func (b *browser) forgive(text string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -132,7 +132,7 @@ func quoted(text string) string {
 	return `concat("", "` + strings.ReplaceAll(text, `"`, `", '"', "`) + `")`
 }
 
-// click clicks the link or button labelled text, and waits for the expected text to appear on the page.
+// click clicks the link or button with the given label. It then waits until the page shows the second argument.
 func (b *browser) click(text, seen string) {
 	b.t.Helper()
 	b.do(chromedp.Click(`(//a[not(ancestor::details[not(@open)])]|//button|//summary)[normalize-space()=`+quoted(text)+`]`, chromedp.NodeVisible))
@@ -163,8 +163,8 @@ func (b *browser) hides(texts ...string) {
 	}
 }
 
-// fill fills in a form, submits it, and waits for the page to show the text passed as seen. fields holds
-// alternating names and values.
+// fill fills in a form from pairs of field names and values, and submits it. It then waits until the page shows the
+// first argument.
 func (b *browser) fill(seen string, fields ...string) {
 	b.t.Helper()
 	for i := 0; i < len(fields); i += 2 {
@@ -243,7 +243,7 @@ func (b *browser) judge(name string) {
 	}
 }
 
-// without runs fn with scripts disabled.
+// without disables JavaScript while fn runs.
 func (b *browser) without(fn func()) {
 	b.t.Helper()
 	call(b, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: true})

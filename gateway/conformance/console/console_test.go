@@ -47,7 +47,7 @@ func TestConsole(t *testing.T) {
 
 	b := open(t, chromium, urls[0])
 	b.see("Last backup")
-	b.see("events")                                                           // the name of a raft group
+	b.see("events")                                                           // "events" is a raft group
 	b.do(chromedp.WaitReady(chromedp.CSS(`[data-plot=revision] path[d*=L]`))) // the plot has two points
 	b.look("overview")
 	// The page's numbers change all the time, but the text for screen readers must change only with the cluster's
@@ -155,7 +155,8 @@ func TestConsole(t *testing.T) {
 	// A date that the user types is converted with the UTC offset of that date, not today's. The test uses a winter
 	// date and a summer date, so one of them always has a different offset than today.
 	call(b, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Europe/Berlin"})
-	b.do(chromedp.Navigate(b.base + "/console/keys")) // Unlike a click, Navigate waits for the deferred script.
+	// Unlike a click, Navigate waits until the page's JavaScript has run.
+	b.do(chromedp.Navigate(b.base + "/console/keys"))
 	for typed, want := range map[string]string{"2020-01-15 12:00": "2020-01-15T11:00:00Z", "2020-07-15": "2020-07-14T22:00:00Z"} {
 		require.Equal(t, want, get(b, chromedp.Evaluate[string](
 			`(e => (e.value = `+strconv.Quote(typed)+`, new FormData(e.form).get("at")))(document.querySelector("main [name=at]"))`)))

@@ -22,8 +22,7 @@ const (
 	// A cluster grows and shrinks between these sizes.
 	initialMembers, maxMembers = 3, 5
 
-	// killsPerOutage converts kills to outages: one outage of the cluster counts as this many kills.
-	// TestKillCluster divides the requested number of kills by killsPerOutage.
+	// killsPerOutage scales down TestKillCluster, which runs one cluster outage for this many requested kills.
 	killsPerOutage = 3
 
 	// minorityDuration is how long a minority runs alone after an outage. It is long enough for an election.
@@ -162,8 +161,8 @@ func (s *session) clusterRound(t *testing.T) {
 	s.verify(t)
 }
 
-// changeMembers shrinks the cluster to initialMembers by removing the oldest members. It then usually grows the cluster
-// to maxMembers.
+// changeMembers shrinks the cluster to initialMembers by removing the oldest members. It then grows the cluster to
+// maxMembers, but sometimes skips this step at random.
 func (s *session) changeMembers(ctx context.Context, t *testing.T) error {
 	t.Helper()
 	c := s.cluster

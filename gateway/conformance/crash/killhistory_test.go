@@ -32,8 +32,7 @@ type phase struct {
 	beginLog, endLog string
 	members          int
 	shortLogs        bool
-	// restartFlags holds extra flags for the restart that triggers the phase. It is nil if the phase needs no
-	// restart.
+	// restartFlags is non-nil if the test triggers the operation by restarting the member. It holds any extra flags.
 	restartFlags []string
 	// keepsAll is set if the history must still have every version after the kill.
 	keepsAll bool
@@ -74,7 +73,8 @@ func TestKillHistory(t *testing.T) {
 	}
 }
 
-// A past holds a cluster and the writes that it has acknowledged. The test kills the first member repeatedly.
+// past holds the state of one test run: a cluster and all acknowledged writes. The test kills the first member
+// repeatedly.
 type past struct {
 	phase
 	t      *testing.T
@@ -89,7 +89,7 @@ type past struct {
 	written []change
 
 	mu sync.Mutex // guards the fields below
-	// active counts the phases in progress.
+	// active counts the running operations that the test wants to interrupt, such as compactions.
 	active int
 	// signal receives a value when a phase begins.
 	signal chan struct{}
@@ -225,7 +225,7 @@ func (s *past) newest() int64 { return s.written[len(s.written)-1].rev }
 func (s *past) round() {
 	t := s.t
 	t.Helper()
-	s.write(400) // too many changes for a small history or a short raft log
+	s.write(400) // Write enough to overflow a small history or a short raft log.
 	started := make(chan error, 1)
 	if s.restartFlags == nil {
 		s.arm()
@@ -259,7 +259,8 @@ func (s *past) round() {
 	case <-late.C():
 		require.Fail(t, "the phase did not begin", "no %s within a minute; end of the log:\n%s", s.name, s.victim.LogTail())
 	}
-	<-clock.Real{}.NewTimer(time.Duration(s.random.Int64N(int64(5 * time.Millisecond)))).C() // a random point in the phase
+	// Wait, so that the kill hits a random point of the operation.
+	<-clock.Real{}.NewTimer(time.Duration(s.random.Int64N(int64(5 * time.Millisecond)))).C()
 	require.NoError(t, s.victim.Kill())
 	err := <-started // the kill may have caused an error
 	s.t.Logf("killed during %s: %v", s.name, err)

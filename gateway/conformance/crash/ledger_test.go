@@ -15,8 +15,8 @@ type life struct {
 	mark int64
 	// maxSeen is the highest revision that any client had seen when the server died.
 	maxSeen int64
-	// hadFailure is set if a request failed during this life. A failure is allowed only in a cluster, during a leader
-	// change.
+	// hadFailure is set if a request failed during this run of the server. Requests may fail only while a cluster
+	// changes its leader.
 	hadFailure bool
 }
 
@@ -56,9 +56,9 @@ type ledger struct {
 	// mu guards the fields below.
 
 	maxSeen int64          // the highest revision in any answer
-	seenIn  string         // describes the response or the watcher that reported maxSeen
+	seenIn  string         // where maxSeen came from, for error messages
 	down    bool           // the server is being killed, so errors are expected
-	open    map[string]*op // ops that the checker has yet to find, by ID
+	open    map[string]*op // ops not yet found in the server's history, by ID
 	writes  map[int64]*op  // acknowledged ops that made a revision, by revision
 	revokes map[int64][]*op
 	looks   []look
@@ -218,8 +218,8 @@ func (l *ledger) isDown() bool {
 	return l.down
 }
 
-// recordFailure records that a request has failed. It reports whether failures are allowed, which is true only in a
-// cluster.
+// recordFailure records that a request has failed. It returns true if the test has several members, because a leader
+// change can then excuse the failure.
 func (l *ledger) recordFailure() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -68,7 +68,8 @@ const (
 	refused // the guard was not satisfied
 )
 
-// changed reports whether the response shows that the op created a revision. It is always false for a lease revocation.
+// changed reports whether the response proves that the op created a revision. The response to a lease revocation never
+// proves this.
 func (o *op) changed() bool {
 	if o.outcome != applied {
 		return false

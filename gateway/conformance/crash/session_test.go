@@ -27,10 +27,10 @@ const (
 
 	maxMarks = 10 // maximum number of attempts at the first write after a start
 
-	// Before the kill, a round waits for a random number of responses. That number is normally chosen below
-	// maxAcks, but some rounds choose it below fewAcks.
+	// Each round kills the server after a random number of responses: up to maxAcks in most rounds, and up to fewAcks
+	// in the others.
 	maxAcks, fewAcks = 1500, 20
-	// maxDelay bounds the random delay between the last response that a round waits for and the kill.
+	// maxDelay is the longest random pause just before a kill.
 	maxDelay = 20 * time.Millisecond
 )
 
@@ -56,7 +56,8 @@ type session struct {
 
 	verified int64 // the revision up to which watchers have been checked
 	figures  figures
-	spans    map[string]time.Duration // maps a task's name to the longest delay before a kill; see killAmid
+	// spans limits how long killAmid lets each kind of task, such as a backup, run before it kills the server.
+	spans map[string]time.Duration
 }
 
 func newSession(t *testing.T, seed uint64) *session {

@@ -52,9 +52,8 @@ var tasks = []task{
 	}},
 }
 
-// killAmid starts the next task, and tries to kill the server before the task ends. It kills the server after a
-// random delay, which is shorter than the limit s.spans[task.name]. If the kill interrupts the task, killAmid
-// doubles the limit. Otherwise it sets the limit to half of the elapsed time.
+// killAmid starts the next task, such as a backup, and kills the server after a random delay. The kill should interrupt
+// the task. So killAmid shortens future delays if the task finished first, and lengthens them otherwise.
 func (s *session) killAmid(ctx context.Context, t *testing.T) {
 	t.Helper()
 	task := tasks[s.figures.kills%len(tasks)]

@@ -37,7 +37,7 @@ type watcher struct {
 	pending  []notice  // revisions that were received but not yet checked
 	streams  int       // number of streams opened
 	progress int       // number of progress notifications received
-	advanced chan bool // capacity 1; signals that reached may have changed
+	advanced chan bool // capacity 1; signaled when watcher.reached may have changed
 }
 
 // notice holds the events of one revision, as a watcher received them.

@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// The keys are few, so that writers often collide.
+// The writers use only a few keys under these prefixes, so that their writes often collide.
 const (
 	root       = "/crash/"
 	sharedRoot = root + "shared/"

@@ -50,7 +50,6 @@ func isMajority(some, voters []*member) bool {
 	return n > len(voters)/2
 }
 
-// without returns a copy of members with m removed.
 func without(members []*member, m *member) []*member {
 	return slices.DeleteFunc(slices.Clone(members), func(o *member) bool { return o == m })
 }
@@ -86,13 +85,13 @@ func (s *session) perform(ctx context.Context, acts []act) error {
 	return nil
 }
 
-// vacant returns the places in the cluster that have no member at present; see [member].
+// vacant returns the members that are outside the cluster: removed, or not yet added.
 func (s *session) vacant() []*member {
 	return slices.DeleteFunc(slices.Clone(s.members), func(m *member) bool { return !m.leaving.Load() })
 }
 
-// admit returns the steps that add a new member in the vacant place m. If learner is set, the steps add a learner and
-// then promote it.
+// admit returns the steps that add m to the cluster as a new member. If learner is true, m joins as a learner and is
+// then promoted.
 func (s *session) admit(m *member, learner bool) []act {
 	var id uint64
 	acts := []act{{memberAdded, func(ctx context.Context) error {
@@ -140,7 +139,7 @@ func (s *session) dismiss(m *member) []act {
 		err := s.reconfigure(ctx, "", func(ctx context.Context, c pb.ClusterClient) error {
 			_, id, err := s.joinConfig(ctx, m, c)
 			if err != nil || id == 0 {
-				return err // An earlier attempt has removed the member, but its response was lost.
+				return err // Without an error, id 0 means that an earlier attempt has already removed the member.
 			}
 			_, err = c.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: id})
 			return err
@@ -158,8 +157,8 @@ func (s *session) destroy(m *member) error {
 	return errors.Join(s.kill(m), os.RemoveAll(m.srv.DataDir()))
 }
 
-// reconfigure tries call on each running voter in turn, until it succeeds. An error that ends with doneSuffix counts as
-// success: it shows that an earlier attempt took effect.
+// reconfigure tries the given call on each running voter in turn, until it succeeds. An error that ends with doneSuffix
+// counts as success, because it shows that an earlier attempt took effect.
 func (s *session) reconfigure(ctx context.Context, doneSuffix string, call func(context.Context, pb.ClusterClient) error) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
@@ -181,7 +180,9 @@ func (s *session) reconfigure(ctx context.Context, doneSuffix string, call func(
 // agree waits until all members know of the last membership change, and checks that the cluster lists the expected
 // voters.
 func (s *session) agree(ctx context.Context) error {
-	for range 2 { // The second round makes the logs record that the change is committed.
+	for range 2 {
+		// Write twice, so that every log on disk shows the membership change as committed. A member saves its commit
+		// index only together with later entries.
 		if err := s.ensureAll(ctx); err != nil {
 			return err
 		}

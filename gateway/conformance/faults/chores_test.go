@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// troubleTime is how long a chore keeps a member paused or slow. awayTime is how long a chore keeps a member down.
+	// troubleTime is how long the test keeps a member paused or slow. awayTime is how long it keeps a member down.
 	troubleTime, awayTime = 5 * time.Second, 10 * time.Second
 	// slowRate is the bandwidth of a slow link in each direction.
 	slowRate = "2mbit"

@@ -45,8 +45,7 @@ var memberArgs = []string{
 	"--initial-cluster-token=faults",
 }
 
-// member is a place in the cluster: a network namespace, an address, and possibly a disk. When a member is replaced,
-// its successor runs in the same place.
+// member holds a server and its network namespace, address and optional disk. A replacement server reuses the struct.
 type member struct {
 	node int // from 1
 	name string
@@ -58,8 +57,7 @@ type member struct {
 	up atomic.Bool
 	// full is set if the disk was full at any time in this run of the process. A full disk may make the process exit.
 	full atomic.Bool
-	// leaving is set while the member is being removed. It also stays set as long as the member's place in the
-	// cluster is vacant. The member must not be started while leaving is set.
+	// leaving is set while the member is being removed or is outside the cluster. Such a member must not be started.
 	leaving atomic.Bool
 	witness *witness
 	// generation counts the members that have held this position in the cluster, including the current one.
@@ -76,7 +74,7 @@ type cluster struct {
 	folder  string
 	logs    string
 	members []*member // members[i] is node i+1
-	// founders is the number of initial members. The remaining nodes in members are vacant until they are added.
+	// founders is the number of initial members. The others may join later.
 	founders int
 	disks    bool
 }
@@ -207,7 +205,7 @@ func (c *cluster) argsOf(m *member) []string {
 	return slices.Clone(c.args)
 }
 
-// together calls do for several members concurrently.
+// together runs the given function concurrently, once for each member.
 func (c *cluster) together(members []*member, do func(*member) error) error {
 	errs := make([]error, len(members))
 	var all sync.WaitGroup

@@ -22,7 +22,7 @@ const (
 	// throttleFile is the file that sets a device's limit of writes per second. It exists only with cgroup v1.
 	throttleFile = "/sys/fs/cgroup/blkio/blkio.throttle.write_iops_device"
 
-	// The ioctl requests FIFREEZE and FITHAW, from linux/fs.h.
+	// These are the ioctl numbers FIFREEZE and FITHAW from linux/fs.h.
 	freezeRequest, thawRequest = 0xc0045877, 0xc0045878
 
 	diskSuffix = ".disk"

@@ -24,12 +24,13 @@ type fault struct {
 	disks bool
 	// calm is set if nothing fails: every request must be answered, and revisions have no gaps.
 	calm bool
-	// stages names the operations that the fault interrupts, if any. A fault with stages runs with short raft logs.
+	// stages names the operations that the fault interrupts. If there are any, the members keep short raft logs, so
+	// that a lagging member soon needs a snapshot.
 	stages []string
-	// spares is the number of members that the fault adds. The cluster starts with a vacant place for each of them;
-	// see [member]. Every round ends with all places occupied.
+	// spares is the number of extra members that join the cluster during the test. They must all be in the cluster when
+	// runOnce returns.
 	spares int
-	// outages is set if the fault kills members whose state on disk still lacks recent membership changes.
+	// outages is set if the fault kills members right after a membership change, before they have flushed their state.
 	outages bool
 	// long is set if the fault runs only with -duration.
 	long bool

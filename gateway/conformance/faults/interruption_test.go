@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// interruption is a failure that is injected during a rare operation, such as a restore; see stage.
+// interruption is a failure that the test injects in the middle of an operation, such as a snapshot restore.
 type interruption struct {
 	name string
-	// leader is set if the interruption hits the leader instead of the member that runs the stage.
+	// leader is set if the failure hits the leader. Otherwise it hits the member that runs the operation.
 	leader bool
 	// slow is set if the interruption needs a long time to take effect.
 	slow       bool
@@ -21,7 +21,6 @@ type interruption struct {
 // briefDuration is the length of a brief interruption, which the other members might not notice.
 const briefDuration = 300 * time.Millisecond
 
-// interruptions lists the failures that the test can inject during a rare operation (see stage).
 var interruptions = []interruption{
 	{name: "kill -9", lasts: briefDuration, begin: killed, end: alive},
 	{name: "kill -9 leader", leader: true, lasts: briefDuration, begin: killed, end: alive},

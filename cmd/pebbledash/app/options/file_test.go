@@ -70,7 +70,7 @@ client-transport-security:
 	}
 }
 
-// For every kind of value, null, an empty value and an absent key all mean the same.
+// A setting that is null or empty counts as absent, whatever its type.
 func TestEmptyValuesCountAsNone(t *testing.T) {
 	want := config(t, "")
 	require.Equal(t, []string{"the configuration file is empty: all settings have their defaults"}, want.Warnings)
@@ -91,7 +91,7 @@ func TestEmptyValuesCountAsNone(t *testing.T) {
 		file.WriteString("discovery-config: {}\nsocket-options:\n")
 		require.Equal(t, want, config(t, file.String()), empty)
 	}
-	// An empty resource-groups string means that there is only the core group, as in released versions.
+	// The exception is resource-groups. For backward compatibility, an empty string means "only the core group".
 	require.Equal(t, "core=1", config(t, `resource-groups: ""`).Routes.String())
 	require.Equal(t, want.Routes.String(), config(t, "resource-groups:").Routes.String())
 }

@@ -22,7 +22,7 @@ import (
 //
 //	parse   One flag or ETCD_ variable per line, as a shell would pass it. Prints
 //	        every error, or each setting that is not the default.
-//	help    Prints the flags by section. width=n is the terminal's width, or 0.
+//	help    Prints the flags by section. width=n wraps at n columns; 0 turns wrapping off.
 func TestDataDriven(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {

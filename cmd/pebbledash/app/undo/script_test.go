@@ -29,8 +29,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
-// TestScripts plans undos and carries them out against a model of kube-apiserver. The model uses Kubernetes' own field
-// management. Each line of a command's input is one of
+// TestScripts tests undo against a model of kube-apiserver. The model uses Kubernetes' own field management.
+// Each line of a command's input is one of
 //
 //	MANAGER API-VERSION KIND [NAMESPACE/]NAME [YAML]   creates the object, or merges the YAML into it
 //	delete NAME...
@@ -40,7 +40,7 @@ import (
 // The commands are
 //
 //	plan [named=(NAME,...)] [resources] [managers=(...)]   applies the input to a new cluster, and plans an undo
-//	again [no-claims]                                      plans once more, perhaps without the rights for claims
+//	again [no-claims]                                      plans again; no-claims denies access to PVCs
 //	do [refuse=NAME]                                       applies the input, carries out the plan, shows the writes
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
@@ -76,10 +76,10 @@ type model struct {
 	t        *testing.T
 	mu       sync.Mutex // held while a request is served
 	live     map[Ref]*unstructured.Unstructured
-	changes  map[Ref]*Change // changes since the target time; nil before the "moment" command
+	changes  map[Ref]*Change // changes since the script's "moment" line; nil before that line
 	revision int
 	refused  string
-	// raced holds the objects whose first dry run was answered with a conflict.
+	// raced holds the objects that have had a conflict. The model simulates a conflict on each object's first dry run.
 	raced []Ref
 	log   []string
 }
