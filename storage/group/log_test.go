@@ -487,8 +487,8 @@ func (h *logHistory) forget(index uint64) {
 	}
 }
 
-// restarted starts the log after it has been reopened, and checks its initial state. If a crash has undone the
-// last truncation, restarted first truncates the log again.
+// restarted prepares a reopened log for use, and checks its initial state. It repeats the last truncation if a crash
+// has undone that truncation.
 func (h *logHistory) restarted() {
 	first, err := h.log.FirstIndex()
 	require.NoError(h.t, err)

@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLentEntriesOfADeposedLeader deposes a leader while raft still holds a placeholder for a long entry. The old
-// leader's messages must contain the real entry, because replicas that have not heard of the new leader will accept
-// them.
+// TestLentEntriesOfADeposedLeader deposes a leader right after it has proposed a long entry. To save a copy, a leader
+// gives raft only a short placeholder for such an entry. The deposed leader must send the real entry, because some
+// followers may still accept its messages.
 func TestLentEntriesOfADeposedLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

@@ -23,7 +23,7 @@ func remote(t *testing.T) (c *cluster, sequencer, leader *node) {
 	return c, sequencer, leader
 }
 
-// forwarded removes the proposals addressed to a replica from the network, and returns them.
+// forwarded intercepts and returns the proposals that are on their way to the given replica.
 func (c *cluster) forwarded(to uint64) (ps []packet) {
 	var rest []packet
 	for _, p := range c.net {
@@ -165,8 +165,8 @@ func TestLeaderOfTheGroupLost(t *testing.T) {
 	c.judge()
 }
 
-// TestSequencerUnderAnotherLeader checks that a sequencer keeps its role when it loses the raft leadership. It must
-// propose its unreplicated entry to the new leader.
+// TestSequencerUnderAnotherLeader moves the leadership of a non-core group away from the sequencer. The sequencer must
+// keep its role, and propose its unreplicated entry to the group's new leader.
 func TestSequencerUnderAnotherLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.end()

@@ -77,7 +77,7 @@ func idleWriter(logs Logs) *LogWriter {
 	return w
 }
 
-// seen records the calls of an Observer, and tracks the leases.
+// seen is an Observer that records its calls and tracks which leases exist.
 type seen struct {
 	mu     sync.Mutex // guards the fields below
 	events []*mvccpb.Event
@@ -157,7 +157,7 @@ type testSequencer struct {
 	// applied is an optional hook that runs in Applied.
 	applied func(index uint64)
 
-	mu    sync.Mutex // guards epoch. The locks of the inbox and the line may be taken while it is held
+	mu    sync.Mutex // mu guards epoch. Lock it before the locks of the group's inbox and of revline.Line.
 	epoch uint64
 }
 
@@ -202,7 +202,8 @@ func (c *testSequencer) Fenced(epoch, completed uint64) {
 	case c.epoch == 0 || epoch < c.epoch:
 	case epoch > c.epoch:
 		c.endLocked()
-	case c.line.Epoch() == epoch: // This epoch has already begun; a snapshot repeated its fence.
+	case c.line.Epoch() == epoch:
+		// The epoch has already begun. Restoring a snapshot has reported the same fence again.
 	case c.line.Begin(epoch):
 		c.group.Begin(epoch)
 	}

@@ -110,9 +110,8 @@ func (s *script) put(d *datadriven.TestData, m *member, keys []string) {
 	s.calls = append(s.calls, &scriptCall{k, "put " + strings.Join(keys, " ")})
 	if m := s.member(busy); m != nil {
 		k.task.run()
-		// Deliver the busy member's pending messages right after the put is evaluated. To do so, queue a second
-		// proposal with a special context, whose Err method delivers the messages. The loop calls Err when it reaches
-		// the second proposal.
+		// Deliver m's pending messages right after the put is evaluated. A dummy proposal serves as the hook: the
+		// group's loop checks the dummy's context next, and that check runs the callback below.
 		g, _ := m.needs(op).Only()
 		m.groups[g-mvcc.CoreGroup].Propose(givenUp{context.Background(), func() {
 			s.receive(&datadriven.TestData{}, []*member{m})

@@ -47,7 +47,7 @@ func (w *scriptTeller) take() string {
 	return w.out.String()
 }
 
-// forget drops a member's printed state.
+// forget discards the status that was last printed for a member.
 func (w *scriptTeller) forget(member uint64) {
 	for r := range w.known {
 		if r.member == member {
@@ -209,8 +209,8 @@ func (s *script) entry(m *member, g int, index uint64) group.Described {
 	return group.Describe(entries[0], s.keys)
 }
 
-// applied describes the entries that a replica has applied or dropped. It also checks the replica's epoch and number
-// against the rules in section 2 of docs/protocol.md.
+// applied describes the entries that a replica has applied or dropped. It also checks that the replica has followed the
+// rules for dropping entries (docs/protocol.md, section 2).
 func (s *script) applied(m *member, g int, before, now replicaState) (all []string) {
 	at := before
 	var done runs

@@ -24,7 +24,7 @@ import (
 // A step consists of one or more commands, one per line. The step's output lists the changes, by member and
 // group:
 //
-//	m1 core: proposes 2.1 a   m1 gives raft the first entry of epoch 2, which changes the key a
+//	m1 core: proposes 2.1 a   m1 proposes entry 1 of epoch 2; the entry changes the key "a"
 //	m1 core: logs 4 (2.1 a)   the entry is durable at index 4 of core's log on m1
 //	m1 core: commits 4        m1 knows that a majority has the entry
 //	m1 core: applies 4        the change can be read at m1 ("drops 4" if the entry has no effect)
@@ -107,7 +107,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 	case "run":
 		s.act(members, func(a action) bool { return !d.HasArg("but") || a.kind != applies && a.kind != appliesOn })
 
-	// receive, turn, write and apply are the single steps of the command "run".
+	// Each of the next four commands does one part of the work of "run".
 	//
 	// receive [MEMBER...] [from=MEMBER] [n=N]: the members get all pending messages, or N from each sender.
 	case "receive":
@@ -127,8 +127,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		groups := s.places(args)
 		s.act(members, func(a action) bool { return a.kind == applies && slices.Contains(groups, a.i) })
 
-	// put MEMBER KEY... [bytes=N] [busy=MEMBER]: a client puts the keys in one request, with values of N bytes. The
-	// busy member receives its pending messages after the request is evaluated and before it is proposed.
+	// put MEMBER KEY... [bytes=N] [busy=MEMBER]: a client puts the keys in one request, with values of N bytes. With
+	// busy=m1, m1 receives its pending messages between evaluating and proposing the request.
 	case "put":
 		s.put(d, members[0], args)
 
@@ -235,7 +235,7 @@ func (s *script) places(names []string) (all []int) {
 
 func everything(action) bool { return true }
 
-// act runs the members' pending actions until none is left. It skips an action a if may(a) returns false.
+// act runs the members' pending actions until none is left. It skips actions for which the callback returns false.
 func (s *script) act(members []*member, may func(action) bool) {
 	for range 100_000 {
 		s.c.look()

@@ -12,7 +12,8 @@ type logPosition struct {
 	index, term uint64
 }
 
-// noteAbandoned records the entries that --force-new-cluster would find uncommitted, if it ran now on any member.
+// noteAbandoned records the log entries that --force-new-cluster would discard right now. It checks every running
+// member.
 func (c *cluster) noteAbandoned() {
 	for _, m := range c.members {
 		replicas, ok := m.storedReplicas()
@@ -55,7 +56,7 @@ func (c *cluster) judgeAbandoned() {
 	c.tally.Abandoned += len(c.truth.abandoned)
 	for e := range c.truth.abandoned {
 		for _, applied := range c.truth.groups[e.group].places {
-			// A leader never changes its own log. So if a later entry of the same term was applied, then so was e.
+			// A leader only appends to its log. So if a later entry of the same term was applied, then so was e.
 			if applied.Term == e.term && applied.Index >= e.index {
 				violated("group %d: entry %d of term %d was found abandoned, but is committed", e.group, e.index, e.term)
 			}

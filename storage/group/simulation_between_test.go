@@ -7,7 +7,7 @@ import (
 )
 
 // In production, loops, appliers and callers run concurrently, and messages arrive at any time. To imitate this, the
-// simulation runs other actions in the middle of a turn, at these points:
+// simulation interrupts a loop or an applier at these points, and runs other actions:
 //
 //   - when a loop sends messages;
 //   - during an evaluation;
@@ -15,10 +15,9 @@ import (
 //
 // At each point the production code calls into the simulation, and holds no lock that other actions need.
 
-// busy records whether a group's loop and its applier are in the middle of a turn.
+// busy holds two flags for a group: whether its loop is running, and whether its applier is running.
 type busy struct{ loop, applier bool }
 
-// within runs a turn of a loop or an applier, and keeps *busy true during the turn.
 func within(busy *bool, turn func()) {
 	*busy = true
 	turn()
@@ -28,18 +27,18 @@ func within(busy *bool, turn func()) {
 // noGroup is passed in place of a group index for a multi-group request.
 const noGroup = -1
 
-// between is called in the middle of a turn of group g on member m. Sometimes, chosen at random, it runs other
-// actions of the simulation before the turn continues. For a multi-group request, g is noGroup.
+// between simulates concurrency. It is called while group g of member m is at work, and sometimes lets other parts of
+// the cluster run before it returns. For a multi-group request, g is noGroup.
 func (c *cluster) between(m *member, g int) {
-	// Do nothing while the group's applier runs on its own goroutine, because the simulation is waiting for that
-	// goroutine.
+	// If m.waits[g] is set, this call may come from the applier's own goroutine. Only the main goroutine is allowed to
+	// drive the simulation.
 	if c.inside || !m.up || g != noGroup && m.waits[g] != nil {
 		return
 	}
 	if c.faults.between == 0 || c.rng.IntN(c.faults.between) != 0 {
 		return
 	}
-	c.waitIdle() // The loop may just have unblocked an applier.
+	c.waitIdle() // If the group's loop has woken an applier, let that applier run first.
 	c.inside = true
 	defer func() { c.inside = false }()
 	can := c.can
@@ -60,9 +59,9 @@ func (c *cluster) between(m *member, g int) {
 	}
 }
 
-// beforePieces is called when a group's loop is about to split an entry into pieces and propose them. If m is
-// the deposed leader, beforePieces may now release the delayed messages from m's successor. The loop handles
-// raft messages between pieces, so the successor's entries may replace the pieces that m has just proposed.
+// beforePieces runs just before m proposes a large entry in pieces. If m has lost the leadership without noticing,
+// beforePieces lets the new leader's delayed messages through. The new leader's entries may then overwrite m's first
+// pieces while m is proposing the rest.
 func (c *cluster) beforePieces(m *member, g int) group.Formats {
 	if m == c.deposed && c.delayNews && slices.ContainsFunc(c.members, func(o *member) bool { return o.up && o.supersedes(m, g) }) {
 		c.hearNews()
@@ -76,8 +75,8 @@ func (m *member) supersedes(oldLeader *member, g int) bool {
 	return now.Leader == m.id && old.Leader == oldLeader.id && now.Term > old.Term
 }
 
-// mayBeWithin reports whether the action may run while other turns are in progress. A group's loop or applier
-// cannot begin a new turn until its current turn has ended.
+// mayBeWithin reports whether the action can run nested inside another action. A group's loop or applier must not be
+// entered while it is already running.
 func (a action) mayBeWithin() bool {
 	switch a.kind { //nolint:exhaustive // The other kinds are not turns.
 	case turns:

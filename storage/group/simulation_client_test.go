@@ -21,9 +21,9 @@ type call struct {
 	cancel context.CancelFunc
 	// began is the step in which the call began.
 	began int
-	// maxAnswered is the greatest revision in any answer before the call.
+	// maxAnswered is the highest revision that any client had received when this call began.
 	maxAnswered int64
-	// maxExposed is the greatest revision exposed in any way before the call.
+	// maxExposed is the highest revision that was visible to clients at any member when this call began.
 	maxExposed int64
 	// compacted is the revision of the highest compaction acknowledged before the call.
 	compacted int64
@@ -49,8 +49,7 @@ const (
 	readsSerializable
 	// probes are writes that are retried until they succeed.
 	probes
-	// writesBriefly is the kind for writes that have a limit on the size of their answer. Some answers exceed
-	// the limit.
+	// writesBriefly marks a write whose answer is limited to a tiny size. Some answers exceed the limit.
 	writesBriefly
 )
 

@@ -59,27 +59,27 @@ type cluster struct {
 	deposing *member
 	// deposed is the most recently deposed member. It might not have noticed yet.
 	deposed *member
-	// delayNews is set if messages to the deposed member are delayed rather than lost. They may then arrive in the
-	// middle of a turn, while the member still acts as the sequencer.
+	// delayNews is set if messages to the deposed member are delayed rather than lost. They may then arrive while that
+	// member is evaluating or proposing a request.
 	delayNews bool
-	// noMultiGroup is set if the simulation sends no multi-group requests to the deposed member. Such a request
-	// would pause that member's groups until its epoch is confirmed, which would block all its other requests.
+	// noMultiGroup stops clients from sending multi-group requests to a deposed sequencer. Such a request would hang
+	// there, and block all other requests.
 	noMultiGroup bool
 	// overtaken is a sequencer whose core loop is paused while another member takes over (see cluster.overtake).
 	overtaken *member
 	// calmUntil is the step before which no further fault is injected.
 	calmUntil int
-	// inside is set while cluster.between is running actions.
+	// inside is set while actions run nested inside another action (see cluster.between).
 	inside bool
 	// laggard is a member that stays cut off until it needs a snapshot.
 	laggard *member
 	// restoring is a member that is restoring a snapshot.
 	restoring *member
-	// failedProbes lists the members at which a probe must be retried.
+	// failedProbes lists the members at which a write to test availability has failed and must be retried.
 	failedProbes []*member
 	// watched is the most recently proposed membership change.
 	watched watchedChange
-	// answers holds the successful calls of this schedule.
+	// answers holds the successful calls of the current simulation round.
 	answers []*call
 	// owners maps a revision to the write that was answered with that revision.
 	owners map[int64]*call
@@ -116,13 +116,13 @@ type tally struct {
 	Staged int
 	// RestoresCrashed counts the crashes during a snapshot restore.
 	RestoresCrashed int
-	// Abandoned counts the log entries from which --force-new-cluster would have discarded a log.
+	// Abandoned counts the log tails that --force-new-cluster would have discarded.
 	Abandoned int
 	// Bulk counts the bulk deletes that members have applied.
 	Bulk int
 	// Recounted counts the retries after an evaluate.UncountedError.
 	Recounted int
-	// Outages counts the schedules with a power failure during membership changes.
+	// Outages counts the simulation rounds with a power failure during membership changes.
 	Outages int
 	// FirstBack counts the members that restarted ahead of the others after an outage.
 	FirstBack int
@@ -130,9 +130,9 @@ type tally struct {
 	LostForGood int
 	// These count the power failures right after each step of a membership change.
 	FailedProposed, FailedLogged, FailedCommitted, FailedApplied, FailedAnswered int
-	// ReadsOfOwn counts the serializable reads that a former sequencer served at a revision from its own epoch.
+	// ReadsOfOwn counts the serializable reads that former sequencers served above their closed revision.
 	ReadsOfOwn int
-	// ConfNotes counts the membership changes after which every group ran Group.SpreadCommitIndex.
+	// ConfNotes counts how often all groups were asked to save their commit indexes after a membership change.
 	ConfNotes int
 	// Overthrown counts the members that still acted as the sequencer after another member had replaced them.
 	Overthrown int
@@ -141,18 +141,18 @@ type tally struct {
 	// LateNews counts how often a deposed leader learned of its successor while a group's loop was in the middle of
 	// a turn.
 	LateNews int
-	// Between counts the actions that ran in the middle of a turn.
+	// Between counts how often the simulation interrupted a group's loop or applier to run something else.
 	Between     int
 	LongestHeal int
 }
 
-// faults sets the rates of faults in a schedule. A rate of n means a probability of 1/n. A rate of 0 means never.
+// faults configures how often faults occur. Each rate is given as "one in n", and 0 means never.
 type faults struct {
 	// tick is the rate of clock ticks, and request is the rate of client requests. Both apply at each step.
 	tick, request int
-	// fault is the rate per step of the larger faults, which faults.kinds lists.
+	// fault is the rate at which a step injects one of the faults in faults.kinds, such as a crash.
 	fault int
-	// between is the rate at which other actions run in the middle of a turn.
+	// between sets how often the simulation interrupts a group's loop or applier to run something else.
 	between                  int
 	lose, duplicate, reorder int
 	// guided makes core's leader take over the leadership of the other groups.

@@ -80,9 +80,8 @@ func (c *cluster) leads(g int, term, leader uint64) {
 	}
 	e.leaders[term] = leader
 	c.votes(g, term, leader, leader)
-	// A leader proposes a configuration change only after it has applied the previous change. So an up-to-date
-	// candidate knows that all changes but the last are committed. The winner must therefore have used one of the
-	// last two configurations, and needs a majority in one of them.
+	// Accept a majority in either of the last two configurations. Raft changes the membership one step at a time, so
+	// the winner of an election is at most one configuration behind.
 	for _, voters := range e.confs[max(0, len(e.confs)-2):] {
 		n := 0
 		for _, v := range voters {

@@ -210,7 +210,7 @@ func (c *cluster) pauseMember() {
 	}
 }
 
-// pauseSome pauses one part of a member.
+// pauseSome pauses one part of a member: its disk, its callers, or a group's loop or applier.
 func (c *cluster) pauseSome() {
 	m := c.likely()
 	if m == nil {
@@ -286,8 +286,8 @@ func (c *cluster) depose() {
 		return
 	}
 	c.noMultiGroup = c.rng.IntN(2) == 0
-	// In most cases, first stop the clients' writes and wait until no entry is in flight. Such an entry would never
-	// commit, so the old sequencer could not answer any further request.
+	// Usually let the sequencer finish its writes before deposing it. An unfinished write would never commit, and would
+	// block the answers to all later requests.
 	if c.rng.IntN(4) > 0 {
 		c.trace("member %d is deposed when nothing is in flight", m.id)
 		c.deposing = m
@@ -331,8 +331,8 @@ func (c *cluster) deposeNow(m *member) {
 			c.net.cutOff(o.id, m.id, true)
 		}
 	}
-	// Usually make the chosen member the leader of every group. Its epoch cannot begin until every group has a
-	// reachable leader.
+	// The successor's epoch can begin only when every group has a reachable leader. So in most runs, make the successor
+	// the leader of all groups.
 	all := c.rng.IntN(4) > 0
 	for g, h := range other.groups {
 		if all || g == 0 || c.rng.IntN(2) == 0 {
@@ -376,8 +376,8 @@ func (c *cluster) overthrow() {
 	}
 }
 
-// overtake makes another member the leader of all groups while the sequencer's core loop is paused. The sequencer keeps
-// working in the other groups, and learns of its successor from their fences.
+// overtake pauses the core group on the sequencer m, and makes another member the leader of all groups. m's other
+// groups keep running, so m learns of its successor from a fence in one of them.
 func (c *cluster) overtake(m *member) {
 	other := c.randomMember(func(o *member) bool {
 		return o.up && o != m && slices.Contains(m.core().Replicas().Voters, o.id)

@@ -23,7 +23,8 @@ type task struct {
 	ready func() bool
 	// next is the task's continuation. It is nil once the task is finished.
 	next func()
-	// timedOut is set if a read timed out before the member's closed revision had reached Line.Present.
+	// timedOut is set if a serializable read gave up waiting for the member to catch up. The read may then return an
+	// older revision than earlier answers did.
 	timedOut bool
 }
 
@@ -192,11 +193,11 @@ func (m *member) readRevision(t *task, groups mvcc.GroupSet, serializable bool, 
 	m.confirmed(t, groups, done)
 }
 
-// shownRevision mirrors member.readPath.serializableRevision, for a caller without a deadline.
+// shownRevision chooses the revision for a serializable read. It imitates serializableRevision in storage/member.
 func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, error)) {
 	closed := func() {
-		// A former sequencer has applied every write that it acknowledged, even those above its closed revision. So
-		// this member may be able to serve the read at a revision above the closed one.
+		// If this member used to be the sequencer, it may have applied its own writes beyond the closed revision. It
+		// can then serve the read at that newer revision.
 		if rev := m.line.Present(); rev > m.line.Closed() && rev >= m.space.Compacted() &&
 			m.line.HasAppliedOwnChanges(groups, rev) {
 			m.c.tally.ReadsOfOwn++
@@ -272,8 +273,8 @@ func (m *member) hasPoint(groups mvcc.GroupSet, p revline.Point) bool {
 	return m.line.WaitPoint(gaveUp, groups, p) == nil
 }
 
-// A points fetches read points from the sequencer. All reads that arrive while a request is in flight share the
-// next request.
+// points holds the linearizable reads that are waiting to get their revision from the sequencer. All waiting reads
+// share one request.
 type points struct {
 	waiting []*pointWait
 	asking  bool
@@ -301,7 +302,7 @@ func (m *member) point(t *task, groups mvcc.GroupSet, done func(revline.Point, e
 	t.wait(func() bool { return w.over }, func() { done(w.point, w.err) })
 }
 
-// askPoints keeps requesting read points from the sequencer until no read is waiting.
+// askPoints asks the sequencer at which revision to serve the waiting reads. It repeats this until no read is waiting.
 func (m *member) askPoints(t *task) {
 	waiting := m.points.waiting
 	m.points.waiting = nil

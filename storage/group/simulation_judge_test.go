@@ -99,7 +99,7 @@ func (c *cluster) revoker(r *revision, seen []*call) *call {
 		if !ok {
 			continue
 		}
-		// The response does not show whether keys were deleted, so compare the lease's keys with r's events.
+		// The call is a match if the revision deleted exactly the lease's keys.
 		_, keys, err := c.model.Lease(op.ID)
 		if err == nil && slices.EqualFunc(keys, r.events(), func(key []byte, e *mvccpb.Event) bool {
 			return e.Type == mvccpb.Event_DELETE && bytes.Equal(key, e.Kv.Key)
@@ -209,10 +209,8 @@ func (c *cluster) compare(k *call, want evaluate.Result) {
 	}
 }
 
-// stripNestedRevisions returns a copy of res with the revisions of its nested responses cleared.
-//
-// The model cannot predict these revisions. Before a transaction's first write, they depend on how much had been
-// applied at the time of evaluation.
+// stripNestedRevisions returns a copy of res with the revisions of its nested responses cleared. The model cannot
+// predict these revisions, because they can depend on timing.
 func stripNestedRevisions(res evaluate.Result) evaluate.Result {
 	res.Responses = slices.Clone(res.Responses)
 	for i := range res.Responses {

@@ -26,8 +26,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
-// member is built from the same parts as a member of storage/member, but has no goroutines, sockets
-// or clocks. The cluster schedules every step.
+// member is a simulated member. It is built from the production components, but has no goroutines, sockets or clocks.
+// The cluster schedules every step.
 type member struct {
 	c  *cluster
 	id uint64
@@ -61,16 +61,15 @@ type member struct {
 	// firstPromise is the first closed revision that a sequencer announced to this member.
 	firstPromise int64
 	ready        bool
-	// news counts changes of the leaders, the sequencer and the connections. Tasks poll this counter, whereas the real
-	// member.Member waits on a channel.
+	// news is incremented whenever a leader, the sequencer or a connection changes. Waiting requests poll it.
 	news int
-	// confSteps counts the steps of membership changes. Tasks poll it, as they poll m.news.
+	// confSteps is incremented whenever a membership change makes progress.
 	confSteps int
 	ticks     int
 	points    points
 	guide     guide
-	// removed marks the members that core lists as removed. connected marks the members that have a connection to this
-	// one.
+	// These flags record, by member ID, which members were removed from the cluster and which are connected to this
+	// member.
 	removed, connected [maxMembers + 1]bool
 	// campaignTicks is the number of ticks for which this member will keep campaigning for core.
 	campaignTicks int
@@ -91,12 +90,11 @@ type member struct {
 
 	// pos counts the revisions that the member has applied, by group.
 	pos []int
-	// published is the last revision passed to the sink.
+	// published is the last revision published to watchers.
 	published int64
 	// answered is the highest revision in a response of this member.
 	answered int64
-	// denseUpTo is the last revision that checkDense has checked. While the member is the sequencer, all later
-	// revisions belong to the member's epoch.
+	// denseUpTo is the revision up to which this member's epoch has been checked for skipped revisions.
 	denseUpTo int64
 	// told holds the calls to the sink that have not been checked yet.
 	told []told
@@ -110,7 +108,7 @@ type pause struct {
 	loops, appliers  []int
 }
 
-// told records one call to the sink.
+// told is one update that a member has published to its watchers.
 type told struct {
 	events   []*mvccpb.Event
 	revision int64
@@ -171,8 +169,8 @@ func (c *cluster) openLogs(fs engine.FS) logStore {
 func (c *cluster) openDB(fs engine.FS, dir string) *engine.DB {
 	db, err := engine.Open(engine.Config{
 		Dir: dir, FS: fs, Log: dir == "log", CacheBytes: 8 << 10, Logger: quietLog, Fatal: c.fatal,
-		// NB: the simulation flushes the memtable itself, before the memtable is full. Otherwise Pebble would start
-		// a flush, at a time that depends on random numbers.
+		// NB: the memtable must never fill up between the simulation's own flushes. Pebble would then flush at an
+		// unpredictable time, and runs would not be repeatable.
 		MemTableBytes: 1 << 20,
 	})
 	must(err)
@@ -322,9 +320,8 @@ func (m *member) ended() {
 // needs returns the groups that a request touches.
 func (m *member) needs(op evaluate.Op) mvcc.GroupSet { return evaluate.Needs(op, m.space, &m.leases) }
 
-// loadMembers is the simulation's counterpart of member.membership.load. It updates m.removed, the set of
-// removed members whose messages m refuses. A removed member is added to the set only when no group needs that
-// member any more.
+// loadMembers updates m.removed, the set of members whose messages m refuses. A removed member enters the set only
+// after it has left every group. This imitates membership.load in storage/member.
 func (m *member) loadMembers() {
 	removed := m.removed
 	must(m.stores[0].Members(func(id uint64, row []byte) { removed[id] = len(row) == 0 }))
@@ -365,8 +362,8 @@ func (m *member) close(keptLog, keptState bool) {
 	crash := func(fs *engine.MemFS, kept bool) *engine.MemFS {
 		cfg := engine.CrashCloneCfg{}
 		if kept {
-			// NB: keep either all unsynced data or none. With any other percentage, map iteration order would decide
-			// which data survives. Give the clone a random source of its own.
+			// NB: keep all unsynced data, so that runs are repeatable. If only a part were kept, map iteration order
+			// would decide which part.
 			cfg.UnsyncedDataPercent, cfg.RNG = 100, rand.New(rand.NewPCG(0, 0))
 		}
 		return fs.CrashClone(cfg)
@@ -456,8 +453,8 @@ func (m *member) check() {
 	m.checkOwn()
 }
 
-// checkOwn verifies the result of Line.HasAppliedOwnChanges on a member whose epoch has ended. Such a member uses that
-// result to decide whether it can serve serializable reads at the revision Line.Present.
+// checkOwn covers a former sequencer that offers reads above its closed revision. It checks that the member has applied
+// every change that such a read must see.
 func (m *member) checkOwn() {
 	rev := m.line.Present()
 	if rev <= m.line.Closed() {
@@ -470,8 +467,7 @@ func (m *member) checkOwn() {
 	}
 }
 
-// checkDense checks that the sequencer's revisions have no gaps up to the closed revision. When an epoch ends,
-// only revisions above the closed revision may be lost.
+// checkDense checks that the sequencer's revisions have no gaps up to the closed revision.
 func (m *member) checkDense() {
 	if m.line.Epoch() == 0 || !m.isSequencer {
 		return
@@ -510,8 +506,8 @@ func (m *member) checkTold(t told) {
 	m.published = t.revision
 }
 
-// checkChanges checks the store's events for the revisions in (after, upTo]. Watchers read the events of a snapshot or
-// a bulk delete from the store, because the member does not publish them.
+// checkChanges checks the store's events for the revisions in (after, upTo]. Watchers depend on these stored events
+// after a snapshot or a bulk delete, because neither publishes any events.
 func (m *member) checkChanges(after, upTo int64, want []*mvccpb.Event) {
 	var got []*mvccpb.Event
 	from := after + 1
@@ -657,8 +653,8 @@ func (o observer) Restored(mvcc.Applied) {
 // LeadershipChanged implements group.Observer.
 func (o observer) LeadershipChanged(term uint64) {
 	if term != 0 {
-		// The simulation usually detects a leader by the messages that it sends. A group's only replica sends no
-		// messages, so check the leader here too.
+		// Leaders are normally detected by their messages. Report the leader here as well, because a group with a
+		// single replica sends no messages.
 		o.m.c.leads(o.place, term, o.m.id)
 		o.m.c.tally.Elections++
 		o.m.c.trace("member %d leads group %d in term %d", o.m.id, o.place, term)
@@ -692,8 +688,8 @@ type waitingApplier struct {
 	open   chan struct{}
 }
 
-// A gate is a group's clock. The applier calls Now just before each commit, so the simulation can pause the
-// applier by blocking in Now.
+// gate lets the simulation pause an applier just before it writes to the state. The applier reads the time at that
+// point, so gate wraps the group's clock and blocks in Now.
 type gate struct {
 	clock.Clock
 	m     *member
@@ -706,7 +702,7 @@ func (g gate) Now() time.Time {
 		w.atGate.Store(true)
 		select {
 		case <-w.open:
-			w.atGate.Store(false) // Before its next commit, the applier may block on the loop again.
+			w.atGate.Store(false)
 		case <-g.m.dead:
 			runtime.Goexit()
 		}

@@ -206,7 +206,8 @@ func stepTo(from, to group.Replicas) (memberChange, bool) {
 // forever is the deadline, in ticks, of a caller that never gives up.
 const forever = math.MaxInt
 
-// until is the simulation's version of member.reconfig.proposeUntil. It times out when m.ticks reaches tick.
+// until calls propose repeatedly, and stops when the given condition holds. It times out when m.ticks reaches tick.
+// This imitates proposeUntil in storage/member.
 func (m *member) until(t *task, tick int, is func() bool, propose func(), done func(error)) {
 	switch {
 	case is():

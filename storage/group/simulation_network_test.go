@@ -30,7 +30,7 @@ type link struct {
 	promise *packet
 	// cut makes the link drop all packets.
 	cut bool
-	// heldUntil is the step before which the link delivers nothing.
+	// heldUntil delays all packets until this simulation step.
 	heldUntil int
 }
 
@@ -203,7 +203,7 @@ type remoteCall struct {
 	life   int
 	server uint64
 	ctx    context.Context
-	// op is the request. If it is nil, the call asks for a read point (revline.Point).
+	// op is the request. If it is nil, the call asks for a read point: the revision at which to serve a read.
 	op evaluate.Op
 	// groups are the groups that the read point must cover.
 	groups mvcc.GroupSet

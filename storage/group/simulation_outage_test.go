@@ -28,7 +28,7 @@ type watchedChange struct {
 	index uint64
 }
 
-// proposes is called when a member proposes a change to a group. It is also called for repeated proposals.
+// proposes starts tracking a membership change that m is proposing in group g. It is also called for retries.
 func (c *cluster) proposes(m *member, g int) {
 	if w := &c.watched; w.m == m && w.g == g && w.index == 0 {
 		return
@@ -93,8 +93,8 @@ func (c *cluster) outage() {
 	}
 	c.changeMembers(c.rng.IntN(3))
 	c.failInChange()
-	// Restart the least up-to-date members first: either those that were already down before the outage, or a
-	// majority of the original voters.
+	// First restart only some members: either those that were already down before the outage, or a majority of the
+	// original voters. They may have missed the membership changes.
 	first := away
 	if len(away) == 0 || c.rng.IntN(2) == 0 {
 		// Pick a majority of the original voters.
@@ -134,8 +134,8 @@ func (c *cluster) changeOn() {
 	c.step()
 }
 
-// failInChange waits until a change has reached a randomly chosen step. It then cuts the power of all members,
-// or of only the sequencer.
+// failInChange cuts the power at a random stage of a membership change. Either all members crash, or only the
+// sequencer.
 func (c *cluster) failInChange() {
 	step, g := changeStep(c.rng.IntN(int(changeSteps))), c.rng.IntN(len(c.groups))
 	c.watched = watchedChange{}

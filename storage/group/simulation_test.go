@@ -62,11 +62,11 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-// enoughClusters is the number of clusters in a full run. A run with at least this many clusters must produce
-// each kind of event in the tally at least once.
+// enoughClusters is the number of clusters in a full run. A full run fails if any counted event, such as a crash or a
+// snapshot, never occurs.
 const enoughClusters = 25
 
-// simulate runs one cluster through its schedules.
+// simulate runs one cluster through several rounds of random faults. Each round is called a schedule.
 func simulate(t *testing.T, seed uint64) tally {
 	t.Helper()
 	var c *cluster

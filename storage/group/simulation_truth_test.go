@@ -15,9 +15,8 @@ import (
 // replicas are checked against this record. The rules are:
 //
 //   - All replicas of a group apply the same entries once, in the same order, with the same revisions.
-//   - A revision is shown only after some replica has applied it or a higher one. A revision counts as shown
-//     if it appears in a header, a promise, a progress notification, or a row that is read at a restart.
-//   - Once a revision has been shown, all later changes get higher revisions.
+//   - A member reports a revision to clients or peers only after some replica has reached that revision.
+//   - Once a revision has been reported, all later changes get higher revisions.
 //   - No gap below a closed revision is filled later.
 type truth struct {
 	groups []groupTruth
@@ -27,9 +26,9 @@ type truth struct {
 	revisions []int64
 	// shown is the greatest revision that any client has seen.
 	shown int64
-	// closed is the greatest revision that was declared closed.
+	// closed is the highest closed revision that any member has reported.
 	closed int64
-	// abandoned holds the entries that a member has found to be abandoned during this schedule.
+	// abandoned holds the log entries that --force-new-cluster would have discarded. They must never commit.
 	abandoned map[logPosition]bool
 }
 
@@ -37,10 +36,10 @@ type truth struct {
 type groupTruth struct {
 	// revisions holds the revisions of the group's changes, in log order.
 	revisions []int64
-	// places maps a log index to the applied state that a replica had after that entry. Not every index is
-	// present.
+	// places maps a log index to the mvcc.Applied value that a replica reported at that index. Some indexes are
+	// missing.
 	places map[uint64]mvcc.Applied
-	// closed is the highest revision that any member has declared closed in this group.
+	// closed is the revision up to which some member has claimed to have all of this group's changes.
 	closed    int64
 	elections elections
 }
@@ -86,8 +85,8 @@ func (g *groupTruth) upTo(rev int64) int {
 	return n
 }
 
-// applied records the changes that a replica of group g has just applied. pos is the number of revisions that
-// the replica had applied before these changes. The result is pos plus the number of revisions in out.
+// applied takes note of the latest changes on a replica of group g. pos is the number of revisions that the replica had
+// before, and the result is the number that it has now.
 func (t *truth) applied(g, pos int, place mvcc.Applied, out *mvcc.Outcome) int {
 	gt := &t.groups[g]
 	for i := 0; i < len(out.Events); pos++ {
@@ -236,7 +235,7 @@ func (t *truth) count(from, to int64) int {
 // violation describes a failed check.
 type violation string
 
-// violated reports a failed check by panicking, which ends the schedule.
+// violated aborts the simulation with a panic that describes the failed check.
 func violated(format string, args ...any) { panic(violation(fmt.Sprintf(format, args...))) }
 
 // must reports a violation if err is not nil.

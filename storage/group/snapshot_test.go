@@ -160,9 +160,8 @@ func TestUnwantedSnapshots(t *testing.T) {
 	require.Equal(t, counted{dropped: 2}, *rows)
 }
 
-// TestSnapshotAnswers covers a sequencer whose replica lags, and so receives the sequencer's own entries as
-// part of a snapshot. The sequencer must still answer the waiting callers, and close the revisions of those
-// entries.
+// TestSnapshotAnswers makes the sequencer lag so far that its own writes come back to it in a snapshot. It must answer
+// the callers of those writes, and advance its closed revision.
 func TestSnapshotAnswers(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()
@@ -253,8 +252,8 @@ func TestStalled(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestAppendsAmongSnapshots: a second snapshot arrives while the first is being restored, with appends before and after
-// it. The log gets them all in order.
+// TestAppendsAmongSnapshots sends a replica new entries, a second snapshot and more entries while it is restoring a
+// first snapshot. Everything must reach the log in order.
 func TestAppendsAmongSnapshots(t *testing.T) {
 	c, leader, lags := lagging(t)
 	defer c.end()
@@ -264,7 +263,7 @@ func TestAppendsAmongSnapshots(t *testing.T) {
 		c.calm(c.nodes[0], c.nodes[1])
 		p.succeeded(t)
 	}
-	// step delivers the entry that follows a snapshot at index, as the leader would.
+	// step sends the leader's entry index+1 to the lagging replica.
 	step := func(index uint64) {
 		before, err := leader.log.Term(index)
 		require.NoError(t, err)
@@ -368,11 +367,8 @@ func (c *cluster) calmBut(but *node) {
 	}
 }
 
-// TestConfChangeBehindSnapshot checks that a removed learner does not reappear in raft or in the state.
-//
-// A lagging replica has committed the entry that adds the learner, but has not applied it. The replica then
-// receives a snapshot in which the learner is already removed. The test also checks the state that a crash
-// would leave after the entry is applied, but before the snapshot is restored.
+// TestConfChangeBehindSnapshot adds a learner and removes it again. A lagging replica learns of the removal from a
+// snapshot, before it has applied the addition. Applying the addition late must not bring the learner back.
 func TestConfChangeBehindSnapshot(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -410,7 +406,7 @@ func TestConfChangeBehindSnapshot(t *testing.T) {
 	lags.take(c.snapshot(leader, lags))
 	lags.turn()
 	require.Equal(t, 1, lags.group.restoring)
-	// Apply only the configuration change, not the snapshot. A crash at this point would leave the same state.
+	// Apply the configuration change but hold back the snapshot, to see what a crash between the two would leave.
 	tasks := lags.group.applier.queue
 	last := len(tasks) - 1
 	require.NotNil(t, tasks[last].snapshot)

@@ -38,7 +38,7 @@ func BenchmarkVersions(b *testing.B) {
 					if with != "none" {
 						limits := history.Limits{Retention: day, MaxBytes: 1 << 40}
 						if with == "full" {
-							// The history reaches this limit, and must then delete parts of its only slot.
+							// The limit is low, so that the history must delete versions during the benchmark.
 							limits.MaxBytes = 64 << 20
 						}
 						a, err = history.Open(history.Config{Dir: dir + "/history", Prefix: "/registry", Limits: limits})

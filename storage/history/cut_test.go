@@ -29,7 +29,7 @@ func (c *endsLater) Err() error {
 	return nil
 }
 
-// current returns the value of each key at the given time, according to the history and the state.
+// current returns the values that were current at the given time. It reads both the history and the state.
 func (m *member) current(at time.Time) map[string]string {
 	m.t.Helper()
 	made := map[int64]time.Time{}
@@ -53,8 +53,8 @@ func (m *member) current(at time.Time) map[string]string {
 	return now
 }
 
-// TestCutEndsEarly interrupts a cut (the partial deletion of a slot) between a key's tombstone and the key's
-// previous version. The deleted key must not reappear.
+// TestCutEndsEarly interrupts the history while it is dropping old versions to save space. The interruption falls
+// between a deleted key's tombstone and its last value. The key must not reappear.
 func TestCutEndsEarly(t *testing.T) {
 	const rowsPerRead = 1 << 12
 	h := newTimeline(6)
@@ -133,7 +133,8 @@ func (m *member) storm(n int) {
 	m.scrub(1000, nil)
 }
 
-// TestCutWhereClocksDiffer cuts a slot in which the times of revisions often go backwards.
+// TestCutWhereClocksDiffer trims the history to its size limit while timestamps often jump backwards. The remaining
+// history must have no gaps.
 func TestCutWhereClocksDiffer(t *testing.T) {
 	h := newTimeline(7)
 	m := newMember(t, h, func(cfg *history.Config) { cfg.Limits.MaxBytes = 100 << 10 })
@@ -165,7 +166,7 @@ func (unmeasuredDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{}, errorfs.ErrInjected
 }
 
-// A failure to measure the free space must neither cost versions nor lift the size limit.
+// If the free disk space cannot be measured, the history must keep storing versions and obeying its size limit.
 func TestUnknownFreeSpace(t *testing.T) {
 	m := newMember(t, newTimeline(8), nil)
 	m.close()
@@ -181,8 +182,8 @@ func TestUnknownFreeSpace(t *testing.T) {
 	require.LessOrEqual(t, int64(used), m.cfg.Limits.MaxBytes)
 }
 
-// TestNoCut checks that Trim deletes a whole slot if it cannot cut the slot. A cut is impossible if the disk is
-// too full or the slot is unreadable.
+// TestNoCut covers a slot (ten minutes of history) that exceeds the size limit. Trim normally deletes only the oldest
+// part of the slot. If the disk is too full or the slot is unreadable, Trim must delete the whole slot.
 func TestNoCut(t *testing.T) {
 	for name, left := range map[string]uint64{"small disk": 512<<20 + 50<<10, "bad sectors": 1 << 30, "nothing": 1 << 30} {
 		t.Run(name, func(t *testing.T) {

@@ -12,7 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/history"
 )
 
-// checkReplaced damages each table of a history, and checks that the next start moves it aside and begins a new one.
+// checkReplaced damages every SSTable of a history. The next start must move the history's directory aside and create
+// an empty history.
 func checkReplaced(t *testing.T, damage func(path string) error) {
 	t.Helper()
 	h, dir := newTimeline(3), filepath.Join(t.TempDir(), "history")

@@ -35,7 +35,8 @@ func (m *member) checkCovered() (missing int) {
 	return missing
 }
 
-// TestBegunLater checks that a history does not claim to cover versions that were deleted before it was created.
+// TestBegunLater creates a history after some versions have already been scrubbed. The history must not claim to have
+// those versions.
 func TestBegunLater(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -57,8 +58,8 @@ func TestBegunLater(t *testing.T) {
 	require.Len(t, m.history.Covered(mvcc.CoreGroup), 1)
 }
 
-// TestPartFails scrubs one revision in several parts, and makes the history fail to store one of them. Storing
-// the later parts must not mark the revision as covered.
+// TestPartFails scrubs one revision in several parts, and makes the history fail to store one part. The history must
+// report the revision as incomplete, although the later parts succeed.
 func TestPartFails(t *testing.T) {
 	h := newTimeline(1)
 	m := newMember(t, h, nil)
@@ -101,7 +102,7 @@ func TestClocksDiffer(t *testing.T) {
 		h.write(time.Minute, "/registry/pods/a", "/registry/pods/b")
 		h.write(8*time.Minute, "/registry/pods/b")
 		h.write(2*time.Minute, "/registry/pods/a")
-		h.time = h.time.Add(-90 * time.Second) // The member's clock is still in the previous slot.
+		h.time = h.time.Add(-90 * time.Second) // For the member, the last write now lies in the future.
 		h.compact(h.rev)
 		m.apply()
 		m.scrub(1000, nil)
@@ -123,7 +124,7 @@ func TestClocksDiffer(t *testing.T) {
 		m.apply()
 		m.scrub(1000, nil)
 		require.Zero(t, m.checkCovered())
-		// ReadSince must find each version when it starts reading just before that version was replaced.
+		// ReadSince must find each version when it is given a time just before the version was replaced.
 		for _, v := range h.all[:len(h.all)-1] {
 			found := false
 			require.NoError(t, m.history.ReadSince(t.Context(), all, v.replacedAt.Add(-time.Second), func(r *mvcc.Version) error {

@@ -287,7 +287,7 @@ func TestWhole(t *testing.T) {
 			}
 			for _, m := range members {
 				m.scrub(1000, nil)
-				// Crash once more, so that the reads below can find the scrubbed versions only in the history.
+				// Crash once more, to check that the scrubbed versions were stored durably in the history.
 				m.crash(m.crashed())
 				m.scrub(1000, nil)
 				is := func(prefix string) func(*version) bool {
@@ -371,7 +371,7 @@ func (m *member) checkComplete(key string) (since time.Time, got []string) {
 	require.True(m.t, ok)
 	got = m.read(mvcc.SpanOf([]byte(key), nil), time.Time{}, always, true)
 	for _, v := range m.h.want(func(v *version) bool {
-		// An old tombstone may be missing, because the next version implies the deletion.
+		// Tombstones from before the start of the history are not required.
 		return v.key == key && (v.replacedAt.IsZero() || v.replacedAt.After(since)) && (v.value != deleted || v.at.After(since))
 	}) {
 		require.Contains(m.t, got, v)
@@ -396,7 +396,7 @@ func (m *retaining) checkAge(key string, ago time.Duration) {
 	}
 }
 
-// retentions holds the retention period of each key that the method retaining.simulate writes.
+// retentions maps each test key to its expected retention period.
 var retentions = map[string]time.Duration{
 	"/registry/pods/a": 2 * time.Hour, "/registry/secrets/a": 3 * day, "/registry/nodes/a": day,
 	"/registry/nodes/slow": day, "/registry/pods/slow": 2 * time.Hour, "/registry/secretsx/a": day,
@@ -409,8 +409,8 @@ func (m *retaining) check() {
 	}
 }
 
-// TestRetentionKilled kills a member before each file operation of a trim. After each crash, Store.Since must still be
-// correct, and the next trim must finish the deletion.
+// TestRetentionKilled kills a member at each file operation while Trim deletes expired versions. After each crash, the
+// history must report correctly how far back it reaches. The next Trim must finish the deletion.
 func TestRetentionKilled(t *testing.T) {
 	m := newRetaining(t)
 	m.simulate(8)
@@ -545,12 +545,12 @@ func (h *timeline) randomDigits(n int) string {
 	return b.String()
 }
 
-// TestStorm exceeds the size limit within a single ten-minute slot. The newest versions must stay, and Store.Since must
-// be correct.
+// TestStorm exceeds the size limit with a short burst of writes. The history must keep the newest versions, and report
+// correctly how far back it reaches.
 func TestStorm(t *testing.T) {
 	const most = 400 << 10
 	for name, keys := range map[string]int{"few objects": 3, "many objects": 1000} {
-		// Test both the common limit and a resource's own limit.
+		// Test the overall size limit, and then a size limit for pods alone.
 		for _, own := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/own=%t", name, own), func(t *testing.T) {
 				h := newTimeline(4)
@@ -593,7 +593,7 @@ func TestStorm(t *testing.T) {
 						size += len(v)
 					}
 					require.Greater(t, size, most/2)
-					require.Less(t, size, 3*most) // The limit is on compressed data, and hex digits compress to half their size.
+					require.Less(t, size, 3*most) // Allow a wide margin, because the limit applies after compression.
 				}
 				require.Greater(t, cuts, 3)
 				require.Less(t, h.time.Sub(begin), history.Step)
@@ -612,8 +612,8 @@ func TestStorm(t *testing.T) {
 	}
 }
 
-// TestMakeRoom checks that disk usage stays near the size limit, even during one scrub that is far larger than the
-// limit.
+// TestMakeRoom has one scrub copy far more data into the history than the size limit allows. Disk usage must stay near
+// the limit throughout.
 func TestMakeRoom(t *testing.T) {
 	const most = 400 << 10
 	h := newTimeline(5)
@@ -637,8 +637,8 @@ func TestMakeRoom(t *testing.T) {
 	m.checkComplete("/registry/pods/1")
 }
 
-// TestFailure makes all writes fail from some point on. Scrubs must continue, and the history must report its
-// gaps.
+// TestFailure makes the history's disk writes fail from some point on. Scrubs must continue, and the history must
+// report its gaps.
 func TestFailure(t *testing.T) {
 	for fails := range 60 {
 		h := newTimeline(uint64(fails))

@@ -225,8 +225,9 @@ func TestUnfinished(t *testing.T) {
 	require.False(t, groups[1].Unfinished)
 }
 
-// A migration skips versions that its source has compacted, and logs the compaction in core. A follower may stop after
-// another group has applied its part of that change, and before core has. The missing versions are not damage then.
+// A migration can leave a gap in a key's versions. Such a gap is valid if core records a compaction that explains it.
+// But a member may stop before core has applied that compaction. So if core is behind the key's group, the gap must not
+// be reported as damage.
 func TestGapAheadOfCore(t *testing.T) {
 	fs := filledFS(t, 0)
 	openState := func(fs engine.FS) *engine.DB {
@@ -242,7 +243,8 @@ func TestGapAheadOfCore(t *testing.T) {
 	_, err := m.WriteRecords(t.Context(), member.MirrorTable, 0,
 		[]mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte("{}")}})
 	require.NoError(t, err)
-	// The request omits the compaction, so that the older version is not scrubbed.
+	// Create a gap by making the key jump to version 5. A real migration would also compact, but the test needs the
+	// versions before the gap to stay.
 	_, err = m.Do(t.Context(), &evaluate.Mirror{After: 9, Revisions: []evaluate.MirrorRevision{
 		{Revision: 11, Changes: []evaluate.MirrorChange{{Key: []byte("/registry/pods/p"), Create: 2, Version: 5}}},
 		{Revision: 12},
@@ -316,7 +318,8 @@ func get(t *testing.T, db *engine.DB, key []byte) []byte {
 
 // Every kind of damage is found, with no false reports.
 func TestDamage(t *testing.T) {
-	// With BulkFormats the raft logs are rows in a database, so the test can damage them just like the state.
+	// Use an older format level, which keeps the raft logs in Pebble. The test can then damage log rows just like state
+	// rows.
 	sound := filledFS(t, group.BulkFormats)
 	for _, c := range []struct {
 		name string

@@ -9,7 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Whatever the order of the versions, a window holds the oldest ones without a gap, and stays within its limit.
+// TestVersionWindow adds versions to a versionWindow in random order. The window must stay within its size limit by
+// keeping only the oldest versions.
 func TestVersionWindow(t *testing.T) {
 	const versions, limit, longest = 50, 40, 10
 	for seed := range uint64(100) {

@@ -382,7 +382,7 @@ func TestReadsEnd(t *testing.T) {
 	require.EqualValues(t, 3, count)
 }
 
-// clearOut deletes every key written by the helper filled. It then compacts, and scrubs the compacted versions.
+// clearOut deletes all test keys. It then compacts, and scrubs the compacted versions.
 func clearOut(t *testing.T, n int, space *keyspace.Space, stores map[mvcc.GroupID]*mvcc.Store) {
 	t.Helper()
 	deleted := int64(4*n + 2)

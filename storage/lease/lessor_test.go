@@ -54,7 +54,7 @@ func TestRenewWaits(t *testing.T) {
 		{"revoked", func(le *Lessor, _ context.CancelFunc) { le.Revoked(1) }, ErrNotFound},
 		{"demoted", func(le *Lessor, _ context.CancelFunc) { le.Demote() }, ErrNotPrimary},
 		{"canceled", func(_ *Lessor, cancel context.CancelFunc) { cancel() }, context.Canceled},
-		// The renewal keeps waiting after a failed revocation, until the retry succeeds.
+		// The first revocation fails, so the renewal must wait for the second revocation.
 		{"failed", func(le *Lessor, _ context.CancelFunc) {
 			le.RevokeFailed(1)
 			synctest.Wait()
@@ -92,8 +92,8 @@ func TestRenewWaits(t *testing.T) {
 	}
 }
 
-// If a checkpoint of the lease is in flight, Renew waits for it, but must extend the lease before it waits. The
-// renewal makes the checkpoint out of date, so Renew must return reset=true.
+// TestRenewWaitsForCheckpoint renews a lease while a checkpoint is in flight. Renew must extend the lease immediately,
+// and then wait for the checkpoint. Finally it must tell its caller to reset the checkpoint, which is now out of date.
 func TestRenewWaitsForCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clk := clock.NewManual(time.Unix(0, 0))

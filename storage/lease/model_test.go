@@ -30,7 +30,7 @@ type modelLease struct {
 	ttl, remaining int64
 	expiry         time.Duration
 	lost           bool          // Expired has returned this lease
-	retry          time.Duration // when Expired returns this lease again; forever while it is being revoked
+	retry          time.Duration // time of the next attempt to revoke; infinite during an attempt
 	checkpoint     time.Duration // when the next checkpoint is due; forever if none is scheduled
 	out, unsettled bool
 	// promised is the earliest time at which the lease may expire, given its last acknowledged renewal.
@@ -225,7 +225,7 @@ func runModel(t *testing.T, seed uint64) bool {
 
 		case op < 30:
 			// NB: Do not reuse an ID while its checkpoint is pending, or the new lease would inherit the checkpoint.
-			// The Lessor cannot prevent this, so real callers must propose checkpoints at once.
+			// Real callers keep this window short by proposing checkpoints without delay.
 			if l == nil && !slices.ContainsFunc(batch, func(r Remaining) bool { return r.ID == id }) {
 				ttl := 1 + rng.Int64N(60)
 				le.Granted(id, ttl)
@@ -260,8 +260,8 @@ func runModel(t *testing.T, seed uint64) bool {
 				require.Nil(t, wait)
 				require.Equal(t, l.ttl, ttl)
 				require.Equal(t, l.remaining > 0 || l.unsettled, reset)
-				// If Renew returned reset == true, its caller must apply a checkpoint of 0. Sometimes simulate that
-				// this step fails. The client then gets an error, so the renewal guarantees nothing.
+				// If reset is true, the caller must clear the lease's checkpoint. One time in three, the test pretends
+				// that clearing fails. The client then gets an error, so it is promised no new expiry time.
 				if reset && rng.IntN(3) == 0 {
 					break
 				}
@@ -304,8 +304,8 @@ func runModel(t *testing.T, seed uint64) bool {
 			settle(failed, !failed || rng.IntN(2) == 0)
 
 		case op < 97:
-			// End the checkpoint that is in flight before the demotion. A real member likewise applies its log before
-			// a new primary starts.
+			// Finish any pending checkpoint first. In a real cluster, a checkpoint is either applied or lost by the
+			// time a new primary starts.
 			settle(true, rng.IntN(2) == 0)
 			le.Demote()
 			m.demote()

@@ -10,7 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestPause: no lease expires during a pause, even if the primary changes. After the pause each lease has its full TTL.
+// TestPause pauses lease expiry. The pause must outlast a change of the primary. Afterwards each lease must have its
+// full TTL.
 func TestPause(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	le := New(Config{Clock: clk})
@@ -58,7 +59,8 @@ func TestPauseDuringRevocation(t *testing.T) {
 	require.Zero(t, left)
 }
 
-// A revocation that began before a pause may still commit after it. So the end of the pause does not revive the lease.
+// Resuming lease expiry normally restarts every lease's countdown. A lease that is being revoked must stay expired,
+// because the revocation may yet commit.
 func TestResumeDuringRevocation(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	le := New(Config{Clock: clk})
@@ -83,7 +85,8 @@ func TestResumeDuringRevocation(t *testing.T) {
 	require.Equal(t, []int64{1}, le.Expired(2))
 }
 
-// A checkpoint that began before a pause may still commit after it. A later renewal must clear that checkpoint.
+// TestResumeDuringCheckpoint pauses and resumes lease expiry while a checkpoint is in flight. The checkpoint may yet
+// commit, so the next renewal must reset the remaining time that the checkpoint saves.
 func TestResumeDuringCheckpoint(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	le := New(Config{Clock: clk})
@@ -108,8 +111,8 @@ func TestResumeDuringCheckpoint(t *testing.T) {
 	require.True(t, reset, "a checkpoint with an unknown outcome must be cleared")
 }
 
-// A renewal clears the lease's checkpoint through the log. If the pause ends first, the old checkpoint must not
-// shorten the renewed lease.
+// TestResumeDuringRenewal renews a lease while expiry is paused. Expiry resumes before the renewal has cleared the
+// lease's old checkpoint. That checkpoint must not shorten the renewed lease.
 func TestResumeDuringRenewal(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	le := New(Config{Clock: clk})

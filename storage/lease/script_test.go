@@ -67,7 +67,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.lessor.Granted(id, ttl)
 		return fmt.Sprintf("ttl %d", ttl)
 
-	// load id=N ttl=SECONDS remaining=SECONDS reads a lease from the store.
+	// "load id=N ttl=SECONDS remaining=SECONDS" adds a lease as if it had been read from the store.
 	case "load":
 		s.lessor.Load(id, ttl, remaining)
 		return ""
@@ -112,7 +112,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return fmt.Sprintf("ttl %d", ttl)
 
-	// settled id=N reports whether the waiting renewal may try again.
+	// "settled id=N" follows a renewal that was told to wait. It reports whether the wait is over.
 	case "settled":
 		select {
 		case <-s.waits[id]:

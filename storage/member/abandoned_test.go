@@ -43,14 +43,14 @@ func TestChangeAfterAbandonedChange(t *testing.T) {
 		return leader.HasUnsettledChange()
 	}, "the first change does not reach the log")
 
-	// A member's ID is a hash of its URLs and the current second. Add a second URL, so that this request gets a
-	// different ID, as a later retry would.
+	// A later retry would get a different member ID, because the ID is a hash of the URLs and the time. Imitate that
+	// with an extra URL.
 	added := make(chan error, 1)
 	go func() {
 		_, _, err := leader.MemberAdd(member.WithoutTimeout(t.Context()), []string{"unix://nowhere:1", "unix://nowhere:2"}, true)
 		added <- err
 	}()
-	<-clock.Real{}.After(300 * time.Millisecond) // simulates the latency of the disks
+	<-clock.Real{}.After(300 * time.Millisecond) // Keep the disks stalled while the request arrives.
 	resume()
 	require.ErrorIs(t, <-added, member.ErrPeerURLExists)
 	require.Len(t, leader.Members(), 4)
@@ -79,9 +79,9 @@ func TestAbandonedMoveLeader(t *testing.T) {
 	require.Equal(t, leader.id(), c.leader().id())
 }
 
-// The caller of MemberRemove gives up after the member has left all groups except core. While core's entry for
-// the removal is pending, the other groups must not add the member back. Otherwise, in a cluster of two, those
-// groups would wait forever for the removed member, which has stopped.
+// TestAbandonedRemoval cancels MemberRemove after the member has left all groups except core. Groups normally copy
+// core's membership, but they must not add this member back. The member is about to stop, so in a cluster of two they
+// would lose their quorum.
 func TestAbandonedRemoval(t *testing.T) {
 	stalled, release := make(chan struct{}), make(chan struct{})
 	resume := sync.OnceFunc(func() { close(release) })
@@ -101,7 +101,9 @@ func TestAbandonedRemoval(t *testing.T) {
 	c.open(other)
 	_, err = leader.MemberPromote(t.Context(), info.ID)
 	require.NoError(t, err)
-	leader.put("core", "v") // Wait until any duplicate promotion is applied, or raft would drop the removal.
+	// Raft drops a membership change while another is pending. This put waits until core has applied all earlier
+	// entries, so that raft accepts the MemberRemove below.
+	leader.put("core", "v")
 	go func() { _, _ = leader.WriteRecords(t.Context(), "stall", 0, nil) }()
 	<-stalled // The leader applies nothing more in core.
 

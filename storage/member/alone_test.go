@@ -29,8 +29,8 @@ func TestRestartAlone(t *testing.T) {
 		return m
 	}
 	m := open(clock.Real{})
-	// A new commit index is written to the log only along with a later entry. Put concurrently, so that new entries
-	// are still being appended when earlier ones commit.
+	// The test needs a recent commit index on disk, but that index is saved only along with new entries. Concurrent
+	// puts ensure that new entries keep arriving while earlier ones commit.
 	var puts sync.WaitGroup
 	for range 20 {
 		puts.Go(func() {

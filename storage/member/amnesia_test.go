@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// A member that was restored with different routes than its peers must not take part in the cluster. It would
-// store the Secrets that its peers replicate in one group, but look for them in another group.
+// A restored member must not take part in the cluster if it routes keys to groups differently from its peers. Here it
+// would look for Secrets in the wrong group.
 func TestRestoredWithOtherRoutes(t *testing.T) {
 	t.Parallel()
 	usual, err := route.Parse("pods#pods", "/registry")

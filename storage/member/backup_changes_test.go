@@ -38,7 +38,7 @@ func changesAfter(t *testing.T, m *member.Member, after backup.Mark, allowGap bo
 	return &changes, head, nil
 }
 
-// addIncrement adds an incremental backup, and reports whether it has a gap.
+// addIncrement adds an incremental backup. It reports whether the backup lacks some changes because of a compaction.
 func addIncrement(t *testing.T, m *member.Member, r *backup.Repository) (*backup.Manifest, bool) {
 	t.Helper()
 	to, err := r.Create(t.Context())
@@ -239,9 +239,9 @@ func (c changesClock) Now() time.Time {
 	return c.Real.Now()
 }
 
-// TestLeaseDuringChanges grants a lease while a change set is being written. Both that change set and the next
-// one must contain the lease. The next one needs it because a full backup may be taken at the same time as the
-// first set. A restore from that backup would skip the first set.
+// TestLeaseDuringChanges grants a lease while change set A is being written. The lease must appear both in A and in the
+// next set, B. This is because a full backup taken at the same time as A may lack the lease, and a restore from that
+// backup continues with B.
 func TestLeaseDuringChanges(t *testing.T) {
 	var m *member.Member
 	grant := sync.OnceFunc(func() { do(t, m, &evaluate.LeaseGrant{ID: 1, TTL: 100}) })
@@ -313,7 +313,8 @@ func TestMarks(t *testing.T) {
 	require.NoError(t, m.CheckMark(t.Context(), base.Mark))
 	require.ErrorIs(t, one.CheckMark(t.Context(), base.Mark), member.ErrDiverged, "another origin")
 
-	// A cluster that first ran under an older release has no description of its initial state (origin.go).
+	// Imitate a mark from an older release, whose "origin" field is empty. CheckMark must still tell the clusters
+	// apart.
 	bumped, older := fromPlan(t, r, base.Plan(), 1000), base.Mark
 	older.Lineage = regexp.MustCompile(`"origin":\{.*?\}`).ReplaceAllString(older.Lineage, `"origin":{}`)
 	require.NotEqual(t, base.Mark, older)

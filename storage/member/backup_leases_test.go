@@ -76,14 +76,14 @@ func TestSegmentsCarryChangedLeases(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
-// TestRestoredKeysHaveTheirLeases checks that restored keys have their leases, even if the last complete
-// segment does not list those leases.
+// TestRestoredKeysHaveTheirLeases checks that a restore brings back the lease of every restored key. It covers a lease
+// whose grant is missing from the backup, and a very short-lived lease.
 func TestRestoredKeysHaveTheirLeases(t *testing.T) {
 	fs := engine.NewMem()
 	m, r := start(t, engine.NewMem(), nil), repositoryOn(t, fs)
 	mark := backUp(t, m, fs).Mark
-	// Simulate the loss of the segment that contains this grant. A grant does not create a revision, so the loss
-	// leaves no gap in the revisions.
+	// Simulate losing the backup file that contains this grant. The loss goes unnoticed, because a grant creates no
+	// revision.
 	do(t, m, &evaluate.LeaseGrant{ID: 1, TTL: 1000})
 	_, lost := leasesAfter(t, m, mark)
 	mark = lost.To

@@ -13,9 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// TestBulkDeletes checks that large deletions are carried out as bulk deletes, and that the members stay
-// identical. Each member receives a range delete, a transaction and a lease revocation, all of which delete
-// keys in several groups. Right after the range delete, the test puts deleted keys again.
+// TestBulkDeletes checks that large deletions are carried out as bulk deletes, and that the members stay identical. It
+// deletes keys across groups in three ways: by range, in a transaction, and by revoking a lease.
 func TestBulkDeletes(t *testing.T) {
 	const keys = 400
 	c := newCluster(t, 3, func(cfg *member.Config) {

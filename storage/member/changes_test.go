@@ -101,7 +101,8 @@ func (c *mortals) kill(nodes ...*node) {
 	ended.Wait()
 }
 
-// requireKeys checks that a linearizable read on the member returns exactly the given keys, one per letter.
+// requireKeys checks that a linearizable read on the member returns exactly the given keys. For example, "kl" means the
+// keys k and l.
 func (n *node) requireKeys(keys string) {
 	n.c.t.Helper()
 	n.c.eventually(func() bool {
@@ -141,8 +142,8 @@ var crashes = map[string]int{"killed": 0, "power lost": 100}
 func TestMajorityBehindAPromotion(t *testing.T) {
 	for name, lost := range crashes {
 		t.Run(name, func(t *testing.T) {
-			// Use a long election timeout. reconfig.commitExtraEntry gives up after one such timeout, and must have
-			// time to finish.
+			// A promotion waits at most one election timeout for the members to save their commit indexes. The test
+			// needs those indexes on disk, so it uses a long timeout.
 			c := newMortals(t, lost, 1, steady)
 			a := c.nodes[0]
 			b := c.joined(a, true)

@@ -163,8 +163,8 @@ func TestStopOnASilentDisk(t *testing.T) {
 	<-quiet.hung
 }
 
-// A member stops if its state cannot be flushed, even while writers wait for a flush. The database must not keep
-// retrying the flush.
+// If the state cannot be flushed, the member must report a fatal error, and blocked writers must not prevent its
+// shutdown. The database must not keep retrying the flush.
 func TestStopWhileFlushesFail(t *testing.T) {
 	var full atomic.Bool
 	var tries atomic.Int64
@@ -180,8 +180,8 @@ func TestStopWhileFlushesFail(t *testing.T) {
 		c.Fatal = func(err error) { failed <- err }
 	})
 	full.Store(true)
-	// Write more data than fits in the memtables. The values are large enough that Pebble stores them apart from
-	// their keys. This matters because Pebble retries a failed flush that contains such values.
+	// Overfill the memtables to force a flush. To provoke retries of that flush, the values must be large enough that
+	// Pebble stores them apart from their keys.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var writers sync.WaitGroup
@@ -206,7 +206,7 @@ func TestStopWhileFlushesFail(t *testing.T) {
 // Every read during a stop returns, and none uses a closed database.
 func TestReadsWhileStopping(t *testing.T) { bothRoutes(t, testReadsWhileStopping) }
 
-// A read in progress keeps the databases open, and ends when the member stops.
+// Close must cancel a running read, and wait for the read to return before closing the databases.
 func TestStopWaitsForReads(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	for i := range 3000 {
@@ -244,7 +244,7 @@ func TestStopWaitsForReads(t *testing.T) {
 	require.ErrorIs(t, <-read, group.ErrStopped)
 }
 
-// evaluationBlocker is a context that blocks the sequencer when it evaluates the context's request.
+// evaluationBlocker is a context for requests. It makes the sequencer block in the middle of evaluating the request.
 type evaluationBlocker struct {
 	context.Context //nolint:containedctx // It wraps a context.
 	*silence
@@ -272,13 +272,13 @@ func TestStopWaitsForEvaluation(t *testing.T) {
 	select {
 	case err := <-closed:
 		t.Fatalf("the databases were closed under an evaluation: %v", err)
-	case <-clock.Real{}.After(300 * time.Millisecond): // simulates the latency of the disk
+	case <-clock.Real{}.After(300 * time.Millisecond): // Close is still waiting, as it should.
 	}
 	close(reads.over)
 	require.NoError(t, <-closed)
 }
 
-// If Open gives up waiting, it must return an error, even if the member's data opens a moment later.
+// A cancelled Open must return an error, even if the startup then succeeds in the background.
 func TestOpenGivesUpAtTheLastMoment(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -411,7 +411,7 @@ func TestHandOverWaits(t *testing.T) {
 	case err := <-closed:
 		t.Errorf("Close did not wait for the pending write: %v", err)
 		closed <- err
-	case <-clock.Real{}.After(time.Second): // simulates the latency of the disks
+	case <-clock.Real{}.After(time.Second): // Close is still waiting, as it should.
 	}
 	for _, n := range others {
 		disks[n.name].on.Store(false)

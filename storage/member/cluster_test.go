@@ -136,7 +136,7 @@ func (s *sink) from(revision int64) (out []string) {
 	return out
 }
 
-// logged records a member's log messages.
+// logged is a slog.Handler that collects a member's log messages.
 type logged struct {
 	slog.Handler
 	mu       *sync.Mutex // guards messages

@@ -56,7 +56,8 @@ func TestCompactionsOneAfterAnother(t *testing.T) {
 	require.EqualValues(t, 20, l.Compacted(), "a compaction at a closed revision must take effect at once")
 }
 
-// Core applies two compactions in one batch. The first must take effect without waiting for the second.
+// A compaction takes effect once its revision is closed. Here core applies compactions at 10 and 20 in one batch. When
+// revision 14 is closed, the compaction at 10 must take effect.
 func TestCompactionsInOneBatch(t *testing.T) {
 	l := newLagging(t)
 	l.apply(0, 20, &mvcc.Outcome{})

@@ -175,8 +175,8 @@ func TestCompareSelfAcrossCompactions(t *testing.T) {
 	}
 }
 
-// Two members disagree, and the third has a different compacted revision from theirs. The third member must
-// still break the tie.
+// Two members have different hashes. The third member must break the tie, although it has compacted at a different
+// revision.
 func TestCompareBreaksATie(t *testing.T) {
 	c := newDamagedCluster(t)
 	bad, healthy, third := c.nodes[0], c.nodes[1], c.nodes[2]

@@ -376,8 +376,8 @@ func TestDataDirLeftovers(t *testing.T) {
 	}
 }
 
-// TestDataDirLeftoverLogs joins a cluster from a directory with leftovers of an attempt to create a cluster.
-// The leftovers must not affect where the member keeps its logs.
+// TestDataDirLeftoverLogs joins a cluster after a failed start has left a "raft" directory behind. The member must not
+// conclude from that directory that its logs are in the newer file format.
 func TestDataDirLeftoverLogs(t *testing.T) {
 	fsys := engine.NewMem()
 	require.NoError(t, fsys.MkdirAll(testDir+"/raft", 0o700))
@@ -393,7 +393,8 @@ func TestDataDirLeftoverLogs(t *testing.T) {
 	require.NoError(t, d.Close())
 }
 
-// A failed Stat must not count as proof that the logs have been moved.
+// If Stat fails on the directory of the log files, LogFiles must return the error instead of assuming that the
+// directory exists.
 func TestLogFilesAfterFailedStat(t *testing.T) {
 	failing := false
 	fsys := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -411,8 +412,8 @@ func TestLogFilesAfterFailedStat(t *testing.T) {
 	require.NoError(t, d.Close())
 }
 
-// TestDataDirCrash cuts the power at each step of creating a directory, and keeps none, some or all of the unsynced
-// data. The next start must find the directory either new or complete. If Bind had returned, it must be complete.
+// TestDataDirCrash cuts the power at each step of creating a data directory. The next start must either begin from
+// scratch or find a complete directory. If the creation had finished, the directory must be complete.
 func TestDataDirCrash(t *testing.T) {
 	type crash struct {
 		at  string

@@ -39,8 +39,8 @@ func (m *Member) GroupLeaders() (ids []uint64) {
 // IsSilent reports whether another member has sent nothing for an election timeout.
 func (m *Member) IsSilent(id uint64) bool { return m.network.isSilent(id) }
 
-// CompactUnnoticed compacts core without waking the [scrubber], which deletes compacted versions. A received snapshot
-// has the same effect.
+// CompactUnnoticed compacts core but does not start a scrub. This imitates a compaction that arrives in a raft
+// snapshot.
 func (m *Member) CompactUnnoticed(rev int64) { m.backend.core.store.Compact(rev) }
 
 // Scrubbed returns the revision up to which core has deleted its compacted versions.
@@ -104,7 +104,7 @@ func (m *Member) LeadsAreSettled() bool {
 	return true
 }
 
-// NoteLeaving notifies the member that the member with the given ID is stopping.
+// NoteLeaving tells m that the given peer is stopping.
 func (m *Member) NoteLeaving(ctx context.Context, id uint64) error {
 	return m.handover.serveLeaving(ctx, id)
 }
@@ -123,8 +123,8 @@ func (m *Member) ReadyRevision() int64 { return m.readiness.firstPromise.Load() 
 // IsBehind reports whether the member knows that it lags too far behind to become the sequencer.
 func (m *Member) IsBehind() bool { return m.promises.isBehind() }
 
-// AbortAfterOpen simulates an Open that gives up just before the member finishes opening. It returns the error
-// that Open would return.
+// AbortAfterOpen runs the cleanup of a cancelled Open whose startup has meanwhile succeeded. It returns the error that
+// Open would return.
 func AbortAfterOpen(ctx context.Context, cfg Config) error {
 	opened := startTask(func() error { return nil })
 	<-opened.done
@@ -137,7 +137,7 @@ func (m *Member) ForgetMessagesFrom(id uint64) { m.network.lastHeard.Delete(id) 
 // InFlightInCore returns the number of entries that this member has proposed to core and not yet applied.
 func (m *Member) InFlightInCore() int64 { return m.backend.core.InFlight() }
 
-// RevokeExpired revokes the leases that choose returns, as if they had expired when choose was called.
+// RevokeExpired revokes leases as if they had just expired. The callback supplies their IDs.
 func (m *Member) RevokeExpired(ctx context.Context, choose func(context.Context) []int64) {
 	m.leaseKeeper.revokeExpired(ctx, choose)
 }
@@ -147,7 +147,9 @@ func (m *Member) RevokeExpired(ctx context.Context, choose func(context.Context)
 func (m *Member) TermAfterHeartbeat(from, term uint64) (uint64, error) {
 	payload, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), From: &from, To: &m.id.MemberID, Term: &term})
 	handler{m}.Raft(from, uint16(mvcc.CoreGroup), payload)
-	for range 2 { // Wait for two turns: the loop publishes its term at the end of a turn.
+	for range 2 {
+		// Core's loop publishes its term at the end of an iteration. So call into the loop twice: the second reply
+		// proves that the first iteration has ended.
 		handled := make(chan struct{})
 		if err := m.backend.core.Progress(func(map[uint64]group.Progress) { close(handled) }); err != nil {
 			return 0, err
@@ -185,7 +187,7 @@ func (m *Member) LastDecision() uint64 {
 	return id
 }
 
-// PublishAgain repeats the last step before readiness, and reports whether it has succeeded.
+// PublishAgain stores the member's name and client URLs in the member list again, and reports whether that succeeded.
 func (m *Member) PublishAgain(ctx context.Context) bool {
 	m.readiness.published.Store(false)
 	m.publish(ctx)

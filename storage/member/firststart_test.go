@@ -38,8 +38,8 @@ func TestFirstStartBesideAStranger(t *testing.T) {
 	require.NotEqual(t, c.nodes[0].Status().ClusterID, second.Status().ClusterID)
 }
 
-// A member restored from a snapshot may start later than the others. But if it has served clients and is then
-// restored again, it must refuse to start.
+// TestRestoredTwice restores a cluster from a snapshot, and later restores one member again. That member must refuse to
+// start, because the second restore has erased its votes and writes.
 func TestRestoredTwice(t *testing.T) {
 	source := newCluster(t, 1, nil)
 	file := save(t, source.nodes[0].Member)
@@ -66,12 +66,14 @@ func TestRestoredTwice(t *testing.T) {
 	late.close()
 	restore(late)
 
-	// A cancelled start has not asked the other members, so the next start must ask them.
+	// A restored member asks its peers whether it has run before. Cancel one start, to verify that the next start does
+	// not skip this check.
 	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
 	cfg := late.config()
 	cfg.PeerListeners = nil
-	cfg.Clock = clock.NewManual(clock.Real{}.Now()) // Open must not time out before it has unlocked the directory.
+	// Freeze the clock, so that the cancelled Open has unlimited time to clean up and unlock the data directory.
+	cfg.Clock = clock.NewManual(clock.Real{}.Now())
 	_, err := member.Open(cancelled, cfg)
 	require.ErrorIs(t, err, context.Canceled)
 

@@ -24,9 +24,8 @@ import (
 // podsIndex is the position of the group "pods" in Member.Groups.
 const podsIndex = 3
 
-// --force-new-cluster is refused if some groups have applied a snapshot but core has not. The reason is that a
-// multi-group change uses its index in core's log as its ID. Core is behind, so it would hand out IDs that the
-// other groups have already seen.
+// --force-new-cluster is refused if some groups have applied a snapshot but core has not. Core would otherwise reuse
+// the IDs of multi-group changes that those groups have already seen, because the IDs are indexes in core's log.
 func TestForceNewClusterAmidRestore(t *testing.T) {
 	txn := func(c *cluster) {
 		c.nodes[0].do(&evaluate.Txn{Success: []evaluate.Op{
@@ -74,8 +73,8 @@ func testForceAmidRestore(t *testing.T, before, after func(*cluster)) {
 const groupLagged = "a raft group on this member has missed changes, so some keys might never expire and " +
 	"compactions might fail; to repair this, save a snapshot and restore it"
 
-// If core is ahead of another group, the member logs a warning but still serves requests. Saving a snapshot of
-// the member and restoring it repairs the damage.
+// After --force-new-cluster, a group that lagged behind core has lost changes for good. The member must log a warning
+// and serve requests. Saving and restoring a snapshot must make the groups consistent again.
 func TestForceNewClusterWithCoreAhead(t *testing.T) {
 	const key = "/registry/pods/leased"
 	put := func(c *cluster, key string, lease int64) {
@@ -85,7 +84,9 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 	for name, miss := range map[string]func(*cluster){
 		"a revocation": func(c *cluster) {
 			c.nodes[0].do(&evaluate.LeaseRevoke{ID: 7})
-			put(c, "/registry/pods/other", 8) // This becomes the last multi-group change.
+			// A member can recover the latest multi-group change from core. To make the revocation unrecoverable,
+			// follow it with another such change: the first use of a lease.
+			put(c, "/registry/pods/other", 8)
 		},
 		"a compacted revision": func(c *cluster) {
 			c.nodes[0].do(&evaluate.Compact{Revision: c.nodes[0].put("/registry/pods/other", "v")})
@@ -117,8 +118,8 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 	}
 }
 
-// The survivor was once the sequencer, and logged writes that never reached a quorum. The next sequencer reused their
-// revisions. The survivor must not commit these writes.
+// A sequencer logs writes that never reach a quorum, and its successor reuses their revisions. When the old sequencer
+// restarts with --force-new-cluster, it must discard those writes.
 func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
 	const kept, abandoned = "/registry/pods/kept", "/registry/pods/abandoned"
 	for held, c := range map[string]struct{ ahead, key string }{"pods": {"core", abandoned}, "core": {"pods", "abandoned"}} {
@@ -130,10 +131,13 @@ func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
 					put := &evaluate.Put{Key: []byte(c.key), Value: []byte("v")}
 					abandonWrites(cl, held, 1, put, put)
 					txn := &evaluate.Txn{Success: []evaluate.Op{&evaluate.Put{Key: []byte("/registry/pods/later"), Value: []byte("v")}}}
-					if held == "pods" { // The survivor must complete this multi-group change in pods.
+					if held == "pods" {
+						// Add a key in core, so that the lagging group "pods" can recover the transaction from core's
+						// decision.
 						txn.Success = append(txn.Success, &evaluate.Put{Key: []byte("later"), Value: []byte("v")})
 					}
-					require.GreaterOrEqual(t, cl.nodes[0].do(txn).Revision, reused) // It is greater after a retry.
+					// The revisions are equal unless the transaction had to be retried.
+					require.GreaterOrEqual(t, cl.nodes[0].do(txn).Revision, reused)
 				},
 			})
 			n.c.open(n)
@@ -147,11 +151,14 @@ func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
 	}
 }
 
-// The survivor logged a split decision that never reached a quorum. The next sequencer logged another decision at the
-// same index, and the survivor has its part in pods. The survivor must not silently serve half of each.
+// A sequencer logs the multi-group transaction A in core, but fails to commit it. Its successor commits transaction B
+// at the same index. The old sequencer ends up with A in core and B in the group "pods". With --force-new-cluster, it
+// must refuse to start or log a warning.
 func TestForceNewClusterWithReplacedDecision(t *testing.T) {
 	t.Parallel()
-	const pieces = 12 // The next epoch needs a few of these indexes to begin.
+	// Split the first transaction into many log entries. This leaves the next sequencer room to begin its epoch before
+	// it reaches the transaction's last index.
+	const pieces = 12
 	txn := func(inCore []byte, inPods string) evaluate.Op {
 		return &evaluate.Txn{Success: []evaluate.Op{
 			&evaluate.Put{Key: []byte("core"), Value: inCore},
@@ -184,9 +191,11 @@ func TestForceNewClusterWithReplacedDecision(t *testing.T) {
 	})
 }
 
-// abandonWrites makes the third member log the writes while it leads alone. It then stops that member, and starts the
-// others. Each write takes the given number of entries in the log of the named group. abandonWrites returns the last
-// index in the third member's log of core.
+// abandonWrites leaves ops uncommitted in the log of c.nodes[2]. It makes that member the leader, stops the other
+// members, and submits ops. It then stops the leader and restarts the others.
+//
+// Each op must produce the given number of entries in the given group. The result is the last index of core's log on
+// c.nodes[2].
 func abandonWrites(c *cluster, group string, entries uint64, ops ...evaluate.Op) uint64 {
 	t, last := c.t, c.nodes[2]
 	if leader := c.leader(); leader != last {
@@ -230,9 +239,9 @@ type restoreSteps struct {
 	afterRestore func(*cluster)
 }
 
-// halfRestored returns the only survivor of a three-member cluster, stopped and configured with
-// --force-new-cluster. The survivor has restored one group (ahead) from a raft snapshot. It has not restored
-// the other group (held).
+// halfRestored returns the only survivor of a three-member cluster, stopped and configured with --force-new-cluster.
+// The parameter "ahead" names a group that the survivor has restored from a raft snapshot. The parameter "held" names a
+// group whose snapshot was held back.
 func halfRestored(t *testing.T, held, ahead string, steps restoreSteps) *node {
 	t.Helper()
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
@@ -327,8 +336,8 @@ func TestForceNewClusterWithShortLog(t *testing.T) {
 	}
 }
 
-// A group can have the fence of an epoch that this member's replica of core has never heard of. The forced member must
-// begin a higher epoch, or the group would drop its entries. That also holds if the member has no others to remove.
+// TestForceNewClusterWithGroupInNewerEpoch gives one group a much higher epoch than core. After --force-new-cluster,
+// the member must begin an epoch above that group's, because a group drops entries from older epochs.
 func TestForceNewClusterWithGroupInNewerEpoch(t *testing.T) {
 	for name, tc := range map[string]struct {
 		members int

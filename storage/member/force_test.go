@@ -65,7 +65,8 @@ func TestForceNewCluster(t *testing.T) {
 			require.Empty(t, left.get("leased"))
 			id := left.id()
 
-			// Restart once with --force-new-cluster, which has no effect now, and once without it.
+			// Restart once with --force-new-cluster and once without. The member is already alone, so nothing must
+			// change.
 			for _, force = range []string{left.name, ""} {
 				left.close()
 				c.open(left)
@@ -91,7 +92,7 @@ func TestForceNewCluster(t *testing.T) {
 	}
 }
 
-// A member that was removed, or never had a replica, cannot continue alone.
+// A member that was removed from its cluster must refuse --force-new-cluster.
 func TestForceNewClusterIsRefused(t *testing.T) {
 	force := ""
 	c := newCluster(t, 2, func(cfg *member.Config) { cfg.ForceNewCluster = cfg.Name == force })
@@ -119,9 +120,9 @@ func TestForceNewClusterNeedsData(t *testing.T) {
 	}
 }
 
-// After --force-new-cluster, the old members may still be running, with longer logs than the forced member. Each
-// [revline.Promise] from them refers to log indexes at which the forced member writes different entries. If the forced
-// member accepted such a promise, it would close revisions that it later assigns to new writes.
+// A member that starts with --force-new-cluster must ignore its old peers, which may still be running. Their promises
+// ([revline.Promise]) describe the old cluster's logs. Accepting one would make the member close revisions that it has
+// yet to assign.
 func TestForceNewClusterIgnoresRunningMembers(t *testing.T) {
 	var force atomic.Pointer[node]
 	c := newCluster(t, 3, func(cfg *member.Config) {

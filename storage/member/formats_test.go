@@ -37,7 +37,7 @@ func TestFormats(t *testing.T) {
 		for _, n := range c.nodes {
 			c.eventually(func() bool { return n.Formats() == older }, "the level does not rise")
 		}
-		asked := func() (times int) { // counts the attempts of all leaders
+		asked := func() (times int) { // counts the failed attempts to raise the format level
 			for _, n := range c.nodes {
 				times += n.log.count(levelStays)
 			}
@@ -50,7 +50,7 @@ func TestFormats(t *testing.T) {
 		}
 	}
 	a, b, d := c.nodes[0], c.nodes[1], c.nodes[2]
-	for _, n := range c.nodes { // First wait for the newest format level that all members can read.
+	for _, n := range c.nodes { // The cluster first settles on the older format level.
 		c.eventually(func() bool { return n.Formats() == older }, "the level does not rise")
 	}
 

@@ -44,7 +44,8 @@ func (n *node) together(ctx context.Context, c *crowd, ops ...evaluate.Op) []*gr
 	for i, op := range ops {
 		p := &group.Proposal{}
 		p.Set(ctx, op, c)
-		// If the process has stalled, the sequencer refuses batches for one election timeout (see mayBeDeposed).
+		// Retry, because the sequencer briefly refuses batches after its process has stalled, as can happen on a busy
+		// machine.
 		if add := func() bool { return all.Add(p, member.TableVersion{}) }; !add() {
 			n.c.eventually(add, "the batch does not accept the request")
 		}
@@ -190,8 +191,8 @@ func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
 	c.same()
 }
 
-// TestAbandonedWritesAreDropped checks that a member with a stalled disk answers no forwarded write, and retains
-// only the writes whose callers still wait.
+// TestAbandonedWritesAreDropped stalls the disk of a member that forwards writes to the sequencer. The member cannot
+// apply the writes, so it must hold back their answers. When callers give up, it must free their writes.
 func TestAbandonedWritesAreDropped(t *testing.T) {
 	var stalls atomic.Bool
 	release := make(chan struct{})

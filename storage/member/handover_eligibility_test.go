@@ -31,7 +31,6 @@ func TestNoLeadDuringRestore(t *testing.T) {
 	open()
 	l.lags.ready()
 	require.Equal(t, "written at once", l.lags.get("k"))
-	// Retry MoveLeader: the lagging member may begin to serve before its snapshot transfer has ended, but it can
-	// become the leader only afterwards.
+	// Retry, because MoveLeader fails until the snapshot transfer to the lagging member has fully ended.
 	l.eventually(func() bool { return other.MoveLeader(t.Context(), l.lags.id()) == nil }, "the leadership did not move")
 }

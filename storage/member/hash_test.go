@@ -46,7 +46,7 @@ func TestHashOfMuch(t *testing.T) {
 
 	compacted := hash(0)
 	require.NotEqual(t, head.Hash, compacted.Hash)
-	// HashKV must return the same hash even if it cannot copy the state.
+	// HashKV normally reads a Pebble checkpoint of the state. Make checkpoints fail, and expect the same hash.
 	require.NoError(t, n.fs.RemoveAll("data/checkpoints"))
 	f, err := n.fs.Create("data/checkpoints", "")
 	require.NoError(t, err)
@@ -56,8 +56,8 @@ func TestHashOfMuch(t *testing.T) {
 	require.Equal(t, compacted, read)
 }
 
-// TestHashAtTheCompactedRevision checks that compacting, and deleting the compacted versions, do not change the hash at
-// the compacted revision.
+// TestHashAtTheCompactedRevision checks that the hash at a revision stays the same after the store is compacted at that
+// revision and scrubbed.
 func TestHashAtTheCompactedRevision(t *testing.T) {
 	bothRoutes(t, func(t *testing.T, routes *route.Table) {
 		t.Helper()
@@ -81,7 +81,7 @@ func TestHashAtTheCompactedRevision(t *testing.T) {
 			_, err = m.HashKV(t.Context(), rev-1)
 			require.ErrorIs(t, err, mvcc.ErrCompacted)
 		}
-		// From the second round on, some versions are older than the previous compaction.
+		// Run several rounds, to cover versions that have survived an earlier compaction.
 		for round := range 3 {
 			for i := range 60 {
 				key := fmt.Appendf(nil, "%s%d", prefixes[i%4], i%7)
@@ -92,7 +92,7 @@ func TestHashAtTheCompactedRevision(t *testing.T) {
 			}
 			compact()
 		}
-		// The same must hold if no key remains.
+		// Finally, check the hash with all keys deleted.
 		do(t, m, &evaluate.DeleteRange{Key: []byte{0}, End: []byte{0xff}})
 		compact()
 		require.NoError(t, m.Close())

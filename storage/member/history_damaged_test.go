@@ -9,7 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestDamagedHistoryIsDeleted checks that turning off the audit log or the history also deletes its damaged copy.
+// A member moves a damaged history to history.damaged, together with the audit log. Turning off either feature must
+// delete that feature's files from this directory.
 func TestDamagedHistoryIsDeleted(t *testing.T) {
 	const aside, audit = "data/history.damaged", "data/history.damaged/audit"
 	disk := engine.NewMem()

@@ -22,7 +22,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// versions calls Member.Versions, and returns the head and the formatted versions.
+// versions calls Member.Versions, and returns the response header and each version as text.
 func (n *node) versions(r *member.VersionsRequest) (h member.VersionsHead, all []string, err error) {
 	err = n.Versions(n.c.t.Context(), r,
 		func(head *member.VersionsHead) error {
@@ -185,7 +185,8 @@ func TestEachVersion(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, names)
 
-	// The scan must also work if the state cannot be copied.
+	// A scan normally reads a Pebble checkpoint of the state. Make checkpoints fail, and check that the scan works
+	// without one.
 	require.NoError(t, n.fs.RemoveAll("data/checkpoints"))
 	f, err := n.fs.Create("data/checkpoints", "")
 	require.NoError(t, err)
@@ -246,8 +247,8 @@ type frozen struct {
 
 func (c *frozen) Now() time.Time { return c.now }
 
-// TestSinceWithinASecond checks that VersionsHead.Since is later than every version that the history has
-// dropped. This must hold even if all versions have the same timestamp, so the test freezes the clock.
+// TestSinceWithinASecond freezes the clock, so that all versions get the same timestamp. After dropping some of them,
+// the history must report correctly from which revision it is complete.
 func TestSinceWithinASecond(t *testing.T) {
 	now := &frozen{now: clock.Real{}.Now()}
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Clock = now })
@@ -294,8 +295,8 @@ func (n *node) compact(rev int64) {
 	require.NoError(n.c.t, n.CompactWait(n.c.t.Context(), rev))
 }
 
-// TestDeletedDuringAGap deletes keys while the member keeps no history. Their older versions are still in the history,
-// and must not be shown as current after the gap.
+// TestDeletedDuringAGap turns the history off, deletes some keys, and turns it on again. The history has missed the
+// deletions, but must not show the keys as still existing.
 func TestDeletedDuringAGap(t *testing.T) {
 	c := newCluster(t, 1, withHistory)
 	n := c.nodes[0]
@@ -345,8 +346,8 @@ func TestSinceWithoutRetention(t *testing.T) {
 		require.Equal(t, since, h.Since, resource)
 	}
 
-	// A read of several resources fails if a compaction frees versions of Secrets during the read. The next read
-	// lists "secrets" in NotKept.
+	// This history does not keep Secrets. So a read of all resources must fail if Secrets are compacted during the
+	// read. The next read succeeds, and lists "secrets" in NotKept.
 	all := &member.VersionsRequest{Key: []byte("/registry/"), End: []byte("/registry0"), From: member.Moment{Revision: last}}
 	err := n.Versions(t.Context(), all, func(h *member.VersionsHead) error {
 		require.Empty(t, h.NotKept)
@@ -382,8 +383,8 @@ func TestTimeBeforeTheTimestamps(t *testing.T) {
 	require.True(t, isComplete(30))
 }
 
-// The revisions in a restored snapshot have no timestamps. A group without writes since the restore must not
-// shorten the history of the other groups.
+// After a snapshot restore, a group has no timestamps until its first write. The member must not mistake such a group
+// for a gap in the history: a read of all keys must return every version.
 func TestHistoryWithQuietRestoredGroup(t *testing.T) {
 	routes, err := route.Parse(route.DefaultResourceGroups, "/registry")
 	require.NoError(t, err)
