@@ -116,7 +116,7 @@ func (s *cachedStore) open(t *testing.T) {
 	})
 	s.Interface = delegator
 
-	// The setup above makes the cache's first list fail. Wait until the cache has recovered, as the test suites expect.
+	// The cache's first list may fail on purpose. Wait until the cache has recovered, as the test suites expect.
 	ctx, cancel := context.WithTimeout(context.Background(), wait.ForeverTestTimeout)
 	defer cancel()
 	eventually(ctx, t, func() bool {
