@@ -8,11 +8,13 @@ import (
 // Remaining is the checkpoint of one lease: its ID, and the number of seconds that it has left.
 type Remaining struct{ ID, Seconds int64 }
 
-// Renew gives a lease its full TTL again, and returns that TTL. The renewal happens only in memory. Before answering
-// the client, the caller must make sure that the renewal survives a leader change:
+// Renew gives a lease its full TTL again, and returns that TTL. The renewal happens only in memory. A new leader
+// restarts each lease from its checkpoint, or else from its full TTL. So the caller must do one of two things before
+// answering the client:
 //
-//   - If Renew returns reset == true, apply a checkpoint of 0. This clears any remaining time that was saved earlier.
-//   - Otherwise, have a quorum confirm that this member still leads core. Start that check after Renew has returned.
+//   - If reset is true, clear the lease's outdated checkpoint, by applying one with Seconds set to 0.
+//   - Otherwise, have a quorum confirm that this member still leads core, because another leader would not know of the
+//     renewal. Start that check after Renew has returned.
 //
 // If the lease is already being revoked, Renew waits for the revocation and returns ErrNotFound. It returns
 // ErrNotPrimary if this member loses the leadership meanwhile.
@@ -152,8 +154,7 @@ func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
 		case left <= 0:
 			// Do nothing: the lease is about to be revoked. If a renewal saves it, le.renew schedules a checkpoint.
 		case left >= l.effectiveTTL():
-			// The lease has at least as much time left as is stored on disk. Checkpoints only lower the stored time, so
-			// try again later.
+			// A checkpoint is useful only if it lowers the TTL that is saved on disk. Try again later.
 			le.planCheckpointLocked(l, now)
 		default:
 			l.checkpointing = true

@@ -82,8 +82,9 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer says that we are new, but the peer's own disk may have been wiped. Trust the peer if it remembers
-		// any member serving clients, which rules out a wipe. Otherwise wait until a quorum agrees, counting ourselves.
+		// The peer says that we are new, but it may have lost its data and forgotten us. Trust the peer if it remembers
+		// that some member has served clients, because then it has kept its data. Otherwise wait until a quorum agrees,
+		// counting ourselves.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil

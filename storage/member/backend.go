@@ -76,8 +76,8 @@ func (be *backend) openDatabases() error {
 		return err
 	}
 	be.logs = logs
-	// Pebble counts memtables against the cache. Enlarge the cache if necessary, so that two memtables leave at least
-	// half of CacheBytes for blocks.
+	// Pebble takes the memory for its memtables out of the cache. So make room for two memtables, plus at least
+	// CacheBytes/2 for cached blocks.
 	be.cache = engine.NewCache(max(be.cfg.CacheBytes, be.cfg.CacheBytes/2+2*int64(be.cfg.MemTableBytes)))
 	defer be.cache.Unref()
 	be.state, err = engine.Open(engine.Config{

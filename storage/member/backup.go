@@ -126,8 +126,8 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	}
 }
 
-// maxBulkTries limits how often a checkpoint is retaken because it may contain an unfinished bulk delete. The last
-// attempt is used regardless. This release restores it correctly, but older releases may delete too many keys.
+// maxBulkTries limits the attempts to take a checkpoint while no bulk delete is in progress. The last attempt accepts
+// an unfinished bulk delete. Older releases may delete too many keys when they restore such a checkpoint.
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

@@ -39,8 +39,8 @@ type lineage struct {
 // mark returns the [backup.Mark] that identifies revision rev. If rev is compacted, it returns mvcc.ErrCompacted along
 // with a Mark whose Sum is unset.
 //
-// journalPos is where the next backup starts reading lease changes. The caller must get it before choosing rev, so that
-// no lease change is skipped.
+// The caller must read journalPos before choosing rev. Otherwise the next backup would miss the lease changes made
+// between these two steps.
 //
 // REQUIRES: rev is closed, and the caller keeps the databases open with [env.hold].
 func (bk *backups) mark(ctx context.Context, rev int64, journalPos leaseCursor) (backup.Mark, error) {
@@ -130,11 +130,11 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 }
 
 // WriteChanges writes an incremental backup to out. It covers all changes after the given mark, including every write
-// acknowledged before the call.
-//
-// It returns ErrDiverged if the mark does not match this cluster, and mvcc.ErrCompacted if some changes are compacted.
-// In both cases it writes nothing. If allowGap is set, it skips compacted changes instead of failing, and sets
+// acknowledged before the call. With allowGap, it skips any compacted changes, and reports this in
 // [backup.ChangesHead.Gap].
+//
+// Without allowGap, compacted changes cause mvcc.ErrCompacted. A mark that does not match this cluster causes
+// ErrDiverged. With either error, nothing is written.
 func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
 		leases := m.backups.leases.journal.cursor()

@@ -125,8 +125,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			// Our peer URL belongs to an established member, so we are not a newly added member that should join. The
-			// operator is probably rebuilding the cluster at the same addresses. Allow the start.
+			// An established member already has our peer URL. The operator is probably rebuilding the cluster at the
+			// same addresses, so allow the start.
 			return nil
 		}
 		for _, u := range m.PeerURLs {

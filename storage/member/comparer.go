@@ -100,8 +100,7 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 		// Some members have compacted at a different revision, so their checksums cannot be compared with ours. For
 		// them, compare only the keys that exist at rev.
 		//
-		// The first pass of this loop waits only for a majority of the members. If they do not all agree, a second pass
-		// waits for everyone.
+		// If a checksum differs or too few members answer, repeat the loop once, this time waiting for all members.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, again, err
@@ -147,8 +146,7 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Give the other members twice our hashing time, plus the request timeout. They started when we did, so the timer
-	// excludes the time that has already passed.
+	// Allow the other members to be slower than us: wait as long again as our hashing took, plus the request timeout.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())

@@ -215,8 +215,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // Normalize an empty list to nil, so that the identity is the same after a restart.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// The members of a new cluster start at LogFileFormats. A joining member starts at the lowest level, so that an
-	// operator can downgrade the member to the release that its peers run.
+	// A member of a new cluster starts at the format level LogFileFormats. A joining member starts at the lowest level,
+	// so that it can be downgraded to the release that its peers run.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -336,8 +336,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Check whether the raft logs use their old location, log/. An empty log/ counts only if state/ is also empty,
-		// as on a member that is just joining.
+		// Older formats keep the raft logs in log/. If log/ is empty although state/ has data, the logs are elsewhere
+		// or lost.
 		hasPebbleLog := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {

@@ -80,10 +80,10 @@
 //     read arrived.
 //  4. A forwarded write is answered once this member's closed revision has reached the answer's revision.
 //  5. A compaction takes effect in all groups at once, when its revision is closed and published to the watchers. The
-//     member first stops serving the old versions, and then lets a scrub or a snapshot remove them.
-//  6. Only the sequencer changes the members of a running cluster, one change at a time. It answers once
-//     every group has the same replicas as core. A member makes a removal durable in its own state before it
-//     refuses connections from the removed member.
+//     member stops serving the old versions before they are deleted.
+//  6. Only the sequencer changes the members of a running cluster, one change at a time. It answers the request once
+//     all groups have made the change. A member makes a removal durable in its own state before it refuses
+//     connections from the removed member.
 //  7. The databases are closed only when no goroutine uses them any more. A goroutine must call env.hold to
 //     keep them open, unless it is one of the member's background workers (env.workers). Close does not wait
 //     for calls that hang on a failed disk. They keep the directory locked until the process ends (closing.go).

@@ -87,7 +87,7 @@ func (m *Member) mightBeInOldCluster(id uint64) bool {
 		// Suspect every peer for now, because the removal of the old members might not be applied yet.
 		return true
 	}
-	// Suspect any unknown peer, because it may have joined the old cluster while we were down. A caller with ID 0 is
+	// Suspect any unknown peer, because it may have joined the old cluster while we were down. A peer with ID 0 is
 	// harmless, because it belongs to no cluster yet.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)

@@ -168,8 +168,8 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	return group.Formats(theirs), nil
 }
 
-// serve answers a request for the newest format level that this member can read. If the request names a new level,
-// serve first records it in the data directory.
+// serve returns the newest format level that this member can read. The payload is the level that the cluster is about
+// to switch to, or 0 for none. serve first records that level in the data directory.
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {

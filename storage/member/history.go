@@ -152,8 +152,8 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// This group's oldest timestamp is later than t. That is fine if the group was simply idle before. But if its
-		// earlier timestamps may have expired or were never recorded, report the history as incomplete.
+		// This group has no timestamp as old as t. Report the history as incomplete if timestamps may be missing. That
+		// is the case if h.From has no known time, or if m is old enough that earlier timestamps have expired.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -210,8 +210,8 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	return e
 }
 
-// completeFrom returns a revision rev such that this member has all later changes of group g. It also returns the time
-// of rev, if known. If the member has older changes that are separated from rev by a gap, afterGap is true.
+// completeFrom returns the revision after which this member has every change of group g, and that revision's time, if
+// known. afterGap is true if the history also has an older part, followed by a gap.
 //
 // historyStore may be nil.
 func completeFrom(
@@ -228,8 +228,8 @@ func completeFrom(
 	return rev, revTime, len(all) > 0
 }
 
-// checkNotDropped returns ErrVersionsDropped if requested versions were deleted while span was being read. It takes the
-// history's extent from before the read, and the header that was sent to the client.
+// checkNotDropped returns ErrVersionsDropped if requested versions were deleted while span was being read. oldExtent
+// describes the history before the read, and h is the header that was sent to the client.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {

@@ -100,9 +100,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// The header tells the client how far back the history reaches. If versions expire between sending the header and
-	// reading them, the request fails. A single key usually takes just one read, so avoid this race by reading first
-	// and sending the header afterwards.
+	// The begin callback tells the client how far back the history reaches. If some of the announced versions then
+	// expire before we read them, the request fails. To avoid this for a single key, call begin after reading the first
+	// page, which usually holds the whole answer.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -299,8 +299,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes from w the leftover versions of keys that were deleted by revision w.head.From. Normally a
-// tombstone hides these versions, but an incomplete history may lack the tombstone.
+// hideStale removes the versions that wrongly make a deleted key appear to exist at revision w.head.From. This happens
+// if the key's tombstone was lost in a gap in the history.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -308,8 +308,8 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// The history lacks some revisions after v, so the key's tombstone may be lost. Check the key's next
-				// version. If it is missing or has a different create revision, the key was deleted.
+				// v was either overwritten or deleted, and the history has a gap after v. An overwrite leaves a later
+				// version with the same create revision. If there is none, the key was deleted.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},
@@ -335,8 +335,8 @@ func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		// ErrBulkDiffers is not a read failure. It comes from a bulk delete that the store finished before reading. So
-		// log the error and retry.
+		// The store finished a pending bulk delete, and found different keys than expected. Log the mismatch and retry.
+		// That delete is now done, so it cannot fail again.
 		_ = kh.backend.logMismatch(r, err)
 	}
 }

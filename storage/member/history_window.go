@@ -41,8 +41,8 @@ type window struct {
 
 	// lastKey is the key that the scan visited last.
 	lastKey []byte
-	// sawNewer is set once the scan has seen a version of lastKey in (head.From, head.To]. sawOlder is set once it has
-	// seen an older version.
+	// sawNewer and sawOlder record which versions of lastKey the scan has seen. "Newer" means in (head.From, head.To],
+	// and "older" means at or below head.From.
 	sawNewer, sawOlder bool
 }
 
@@ -117,8 +117,8 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts the collected versions, and removes duplicate and outdated ones. It keeps the first w.limit bytes, and
-// leaves the rest for the next page of results.
+// shrink sorts the collected versions. It drops duplicates, and versions that were replaced before the requested range
+// begins. It keeps the first w.limit bytes, and leaves the rest for the next page.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]
@@ -134,8 +134,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// Leave all versions of this key to the next page. Otherwise a version older than v could be added to
-				// this page later, and be mistaken for the key's value at w.head.From.
+				// v is the key's value at the start of the requested range, so older versions must stay hidden. Move
+				// the whole key to the next page, so that this page cannot collect them.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

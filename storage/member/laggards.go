@@ -23,8 +23,7 @@ const (
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// maxCostlyPause replaces maxPause after a slow attempt. For example, a snapshot that fails after 30 seconds is
-	// followed by a pause of 30 seconds.
+	// After a failed snapshot, the leader pauses at least as long as the attempt took. maxCostlyPause caps this pause.
 	maxCostlyPause = time.Minute
 )
 

@@ -105,8 +105,7 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == p.id.MemberID:
 	case leaderless:
-		// Start an election. Our log may be too old to win, so give other members a chance: the negative tick count
-		// delays our next attempt.
+		// Run for leader. Our log may be too old to win, so delay our next attempt to let other members run.
 		p.ticksSinceMove[i] = -2 * p.cfg.ElectionTicks
 		if !p.promises.lagsIn(i) {
 			r.RequestLeadership(true)

@@ -21,7 +21,7 @@ type leases struct {
 	// pauseMu guards leases.released, and serializes the pausing of lease expiry. Take it before the locks of
 	// Member.records and the Lessor.
 	pauseMu sync.Mutex
-	// released is set once Member.ReleaseLeases has ended the initial pause in lease expiry.
+	// released is set by Member.ReleaseLeases. Until then, Config.HoldLeases keeps leases from expiring.
 	released bool
 
 	mu     sync.RWMutex // guards the map below; no other lock is taken while it is held

@@ -16,10 +16,10 @@ import (
 )
 
 // This file sends "long messages": raft messages that exceed the transport's size limit. Large entries are normally
-// split into pieces, but a log from Pebbledash's first release may contain unsplit entries.
+// split into pieces, but a log from Pebbledash's first release may contain unsplit entries. Only later releases can
+// receive long messages.
 //
-// Each long message gets its own connection, so that it does not delay other messages. Sending fails until the receiver
-// has been upgraded from the first release.
+// Each long message gets its own connection, so that it does not delay other messages.
 
 // maxLongMessage limits the size of a raft message. Protobuf supports nothing larger.
 const maxLongMessage = math.MaxInt32

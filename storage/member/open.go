@@ -126,7 +126,7 @@ func (m *Member) openReplicas(ctx context.Context) error {
 		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
 	}
 	m.backend.core = m.backend.replicas[0]
-	// Create a marker file once core has data. The marker lets a later start tell a wiped database from a new member.
+	// Create a marker file once core has data, so that a wiped database is never mistaken for a new member.
 	if m.backend.core.store.Applied().Index > 0 {
 		if err := m.backend.dir.markStarted(); err != nil {
 			return err

@@ -95,8 +95,8 @@ func (be *backend) loadOrigin(core *replica) (err error) {
 	if be.origin, found, err = be.dir.readOrigin(); found || core.log.Bootstrapped() || be.id.Joined {
 		return err
 	}
-	// An older release restored this member without writing the ORIGIN file, which identifies the restored data. The
-	// member has not run since, so derive the file from core's state.
+	// An older release restored this member without writing the ORIGIN file, which identifies the restored data. This
+	// is the first start after the restore, so the file can be derived from core's state.
 	be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.DecidedCompaction()}
 	return be.dir.writeOrigin(be.origin)
 }

@@ -13,8 +13,8 @@ type pauses struct {
 
 	// lastTick is the time of the last call of pauses.tick, as a duration since env.began.
 	lastTick atomic.Int64
-	// After a suspension, this member may have missed an election. So it distrusts its own leadership until doubtUntil,
-	// a duration since env.began.
+	// If the process was suspended, this member may have missed an election. So it distrusts its own leadership until
+	// doubtUntil, a duration since env.began.
 	doubtUntil atomic.Int64
 }
 

@@ -43,8 +43,8 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 		// A heartbeat with a non-empty Context must not be delayed, because linearizable reads wait for it.
 		return len(msg.GetContext()) == 0
 	case raftpb.MsgApp:
-		// An append without entries only announces the commit index. It is urgent only if it goes to the sequencer,
-		// which needs that index to answer requests. If we are the sequencer, the receiver is not.
+		// An append without entries only announces the commit index. Only the sequencer needs that index urgently, so
+		// the sequencer's own announcements can wait.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// A duplicate acknowledgment can wait, because it tells the leader nothing new.

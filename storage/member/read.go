@@ -23,7 +23,7 @@ type readPath struct {
 	health      *health
 	compactions *compactions
 
-	// reader reads keys for clients, possibly through a cache. It prevents Pebble from being closed during a read.
+	// reader reads keys for clients, and keeps Pebble open during each read.
 	reader evaluate.Reader
 	points pointQueue
 }

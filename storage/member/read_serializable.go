@@ -27,8 +27,7 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 			return 0, rp.cause(wait)
 		}
 	}
-	// Clients should not see the revision decrease, so try to read at the highest revision that they may have seen. On
-	// a former sequencer, that revision can be above the closed revision.
+	// Clients should not see the revision decrease, so try to read at the highest revision that they may have seen.
 	shown := rp.backend.line.Present()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil

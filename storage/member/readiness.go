@@ -90,8 +90,7 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Wait without a timeout. After each timeout the caller would retry with a later index, so a lagging member might
-	// never finish.
+	// Use no timeout here. A retry would aim at a later log index, so a lagging member might never catch up.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }
 

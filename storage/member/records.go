@@ -121,7 +121,8 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 }
 
 func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// The cached rows cannot stay stale: a concurrent writer waits for rs.mu, and then invalidates the cache.
+	// A concurrent write may change the rows that we are about to cache. That is safe, because the writer invalidates
+	// the cache after we release rs.mu.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err

@@ -30,11 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	hasNewRefusal := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// Flush the removal to disk before blocking a member, because a blocked member shuts down. Otherwise we could
-	// forget the removal in a crash, and wait forever for that member's vote.
+	// A removed member shuts down once we refuse its connections. So flush the removal to disk first. Otherwise we
+	// could forget the removal in a crash, and wait forever for that member's vote.
 	//
-	// NB: flush no earlier than this. A removal also deletes the member's address, which a restart needs until every
-	// group has removed the member.
+	// NB: do not flush while a group still needs the member. The flush erases the member's address from disk, so we
+	// could not reach it after a restart.
 	if hasNewRefusal {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -76,8 +76,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// A removed member shuts down when it is blocked, but the voters may need its vote until they have saved
-			// the removal. So if we are not a voter, leave the blocking to them.
+			// The voters may need the removed member until they have saved its removal. If we are not a voter, we
+			// cannot tell when that is, so we always count the member as needed.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}

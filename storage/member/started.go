@@ -14,7 +14,7 @@ import (
 // file.
 const startedName = "STARTED"
 
-// markStarted creates the file STARTED, unless it exists. The file tells later starts to expect core's state on disk.
+// markStarted creates the file STARTED, unless it exists. The file records that core's state has reached the disk.
 //
 // REQUIRES: core's state is durable.
 func (d *DataDir) markStarted() error {

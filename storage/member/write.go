@@ -125,7 +125,7 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 	return res, err
 }
 
-// unsettledPause is the delay before counting keys again, after a large write or a compaction prevented the count.
+// unsettledPause is the delay between attempts to count the keys of a large delete.
 const unsettledPause = 10 * time.Millisecond
 
 // count counts the keys of a large delete that has failed with an UncountedError. The caller then retries the delete

@@ -23,12 +23,11 @@ func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
 
 func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
-// Add tries to add a request to the batch. It returns false if the request may block, as a range delete does. The
-// caller must then use [Member.Do] instead. The second argument is the version of the auth data that authorized the
-// request.
+// Add tries to add a request to the batch. If it returns false, as it does for a range delete, the caller must use
+// [Member.Do] instead. The second argument is the version of the auth data that authorized the request.
 //
-// If Add returns true, the caller must check the outcome with [MustRetry], and call either [Member.ObserveWrite] or
-// [Member.ObserveAbandonedWrite].
+// When an added request finishes, the caller must check the outcome with [MustRetry]. It must also report each added
+// request to [Member.ObserveWrite] or [Member.ObserveAbandonedWrite].
 func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) (ok bool) {
 	wp := b.writes
 	switch {

@@ -17,8 +17,8 @@ type Adoption struct {
 	// Revision and Compacted are the restored cluster's initial and compacted revisions.
 	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep reports whether to restore a record, such as a user or an alarm. Keep(table, "") reports whether to restore
-	// the table's version number. If Keep is nil, all records are dropped.
+	// Keep selects the rows to restore from the tables of cluster data, such as users and alarms. The row "" stands for
+	// the table's version number. If Keep is nil, no rows are restored.
 	Keep func(table, row string) bool
 }
 
@@ -30,8 +30,8 @@ type Adopted struct {
 	Revoked int64
 }
 
-// revokedTTL is the TTL, in seconds, of a replacement lease. If a lease was revoked during the backup, its restored
-// keys need a replacement in order to expire.
+// revokedTTL is the TTL, in seconds, of a lease that Adopt recreates. A restore can bring back keys whose lease was
+// revoked during the backup. The short TTL makes these keys expire promptly.
 const revokedTTL = 1
 
 // adopter holds the state of one call of Adopt. It writes in batches of limited size.
@@ -149,8 +149,8 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// applied.Written has counted all of d's tombstones in advance. The written ones were subtracted above, so
-		// subtract the rest.
+		// The bulk delete is being undone, so subtract its tombstones from the store's byte count. The count includes
+		// the tombstones that are not on disk yet, and only these remain to be subtracted.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
 	}
@@ -167,8 +167,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach removes the stale rows that the unfinished bulk delete d has left in the lease index. A row is stale if its
-// key was not attached to d.Lease at the backup's revision.
+// detach cleans up the lease index after the unfinished revocation d. It leaves d.Lease with only the keys that were
+// attached to it at the backup's revision.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
@@ -263,8 +263,8 @@ func (ad *adopter) repairLeases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Record in core that group g has keys with this lease. Core lacks this information if the lease was revoked
-		// during the backup, even if it was then granted again.
+		// Record in core that group g uses this lease. A revocation after the backup's revision may have erased this
+		// row.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

@@ -11,8 +11,7 @@ import (
 
 // Replay applies the changes from incremental backups on top of a full backup. It is not safe for concurrent use.
 //
-// The caller must run [Adopt] both before the replay and after [Replay.Finish]. Adopt resets the database to a clean
-// state at a given revision.
+// The caller must run [Adopt] twice: first on the full backup, and again on the result after [Replay.Finish].
 type Replay struct {
 	// rows writes the replayed versions in batches. It also counts their bytes, to keep each group's size up to date.
 	rows      *Restore

@@ -86,16 +86,16 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 // head returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
 func (s *Store) head() int64 {
-	// In an idle group, the compacted revision can be the higher of the two. Returning it is safe, because a compaction
-	// waits until all earlier changes are applied.
+	// An idle group can be compacted past its last write. The compacted revision counts as applied, because a
+	// compaction waits until all earlier changes are applied.
 	return max(s.Revision(), s.Compacted())
 }
 
 // selectAttached counts a lease's keys. It always counts at the newest applied revision, because the lease index is not
 // versioned.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
-	// The result is labeled with the applied or the compacted revision, whichever is higher. Load the compacted
-	// revision first, so that the iterator sees all changes up to that revision.
+	// The result may claim to be valid at the compacted revision. So read that revision before opening the iterator,
+	// which then sees all changes up to it.
 	compacted := s.Compacted()
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

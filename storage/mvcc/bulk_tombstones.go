@@ -25,10 +25,10 @@ type bulkKeys struct {
 	// earlier holds the unfinished bulk deletes that precede this one.
 	earlier bulkDeletes
 	begun   bool
-	// visitSpared makes the iterator also return the keys that the bulk delete spares (see the next field).
+	// visitSpared makes the iterator also return keys that the lease index lists, but that must not be deleted.
 	visitSpared bool
-	// spared is set if the current key must not be deleted. This happens if a revocation finds the key through a stale
-	// row of the lease index.
+	// spared is set if the current key must not be deleted, because it did not have the lease at the time of the
+	// revocation.
 	spared bool
 
 	key  []byte
@@ -36,10 +36,10 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys of the bulk delete d that lack tombstones. The new iterator shares the
-// read view of the given iterator.
+// bulkKeys returns an iterator over the keys for which d has yet to write tombstones. The new iterator shares the read
+// view of the given iterator.
 //
-// REQUIRES: unfinishedDeletes includes all bulk deletes that precede d and are unfinished in that read view.
+// REQUIRES: unfinishedDeletes includes every earlier bulk delete that the read view shows as unfinished.
 func (s *Store) bulkKeys(
 	ctx context.Context, it *engine.Iterator, d *bulkDelete, unfinishedDeletes bulkDeletes,
 ) (*bulkKeys, error) {
@@ -190,9 +190,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: hold s.commitMu from this scan until d.at is updated. Batch.Commit assumes that the scan has yet to visit
-		// the keys after d.at, and will remove them from the lease index. If d.at lagged behind the scan, a key could
-		// stay in the index forever.
+		// NB: hold s.commitMu until the scan's position is saved in d.at. Batch.Commit relies on this scan to clean up
+		// the lease index beyond d.at. If Commit saw an outdated position, a key could stay in the index forever.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -284,8 +283,8 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	return nil
 }
 
-// detachDeleted removes the keys that d has deleted from the lease index. A key may have been recreated with the same
-// lease since. So a key stays in the index if it has that lease now, or if a later bulk delete is revoking that lease.
+// detachDeleted removes the given deleted keys from the lease index. It skips a key that has been recreated with the
+// same lease. It also skips a key that a later revocation may need to find through the index.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
@@ -328,9 +327,9 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether a key that was deleted at revision minRev has been recreated with the given lease.
 // seekKey is the Pebble key at which to find the key's newest version.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
-	// Usually only the key's newest version matters. But a very large log entry may be half written, and its second
-	// half may need the lease of an older version. So check all versions back to the last fully applied one (see
-	// TestTombstonesAmidLongEntry).
+	// Check every version from the newest back to the last fully applied one. Versions above the applied revision come
+	// from a partly written log entry. That entry may also revoke the lease, so the key must stay in the lease index
+	// for the revocation to find (see TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

@@ -216,7 +216,7 @@ type keyChanges struct {
 	key      []byte
 	from, to int64
 	fn       func(*mvccpb.Event) error
-	// bulk holds the bulk deletes that may cover the key and have unwritten tombstones.
+	// bulk holds the unfinished bulk deletes that may cover the key.
 	bulk bulkDeletes
 	// last is the most recently read version of the key. It is nil before the first version and after a tombstone.
 	last *Head

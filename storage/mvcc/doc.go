@@ -31,18 +31,18 @@
 // Every Pebble key begins with the group's ID (2 bytes) and the letter of one of the tables below (1 byte). The
 // engine's version suffix is shown here as @main.sub (storage/engine/key.go).
 //
-//	table     key                         value
-//	'k' data  user key @main.sub          create revision, version, lease ID, value; empty for a tombstone
-//	'r' revs  main (8 bytes), sub (4)     user key
-//	'l' lease lease id (8)                granted TTL, remaining TTL
-//	'j' join  lease id (8), group (2)     empty; the group is allowed to attach keys to the lease
-//	'a' attach lease id (8), user key     empty; the key is attached to the lease
-//	'c' member member id (8)              see storage/member; empty if it was removed
-//	'm' meta  name                        see meta.go
-//	'n' record table, 0x00, name          see records.go
-//	's' staged number (8)                 a piece of an incomplete entry
-//	't' time   main (8)                   when that revision was made (times.go)
-//	'b' bulk   main (8), sub (4)          a bulk delete with unwritten tombstones (bulk.go)
+//	table        key                       value
+//	'k' data     user key @main.sub        create revision, version, lease ID, value; empty for a tombstone
+//	'r' revs     main (8 bytes), sub (4)   user key
+//	'l' lease    lease id (8)              granted TTL, remaining TTL
+//	'j' join     lease id (8), group (2)   empty; the group is allowed to attach keys to the lease
+//	'a' attach   lease id (8), user key    empty; the key is attached to the lease
+//	'c' member   member id (8)             see storage/member; empty if it was removed
+//	'm' meta     name                      see meta.go
+//	'n' record   table, 0x00, name         see records.go
+//	's' staged   number (8)                a piece of an incomplete entry
+//	't' time     main (8)                  when that revision was made (times.go)
+//	'b' bulk     main (8), sub (4)         a bulk delete with unwritten tombstones (bulk.go)
 //
 // The 'r' table is called the revision index, and the 'a' table the lease index. The layout is part of the file format,
 // and should not be changed.
@@ -52,7 +52,7 @@
 //  1. A Pebble batch holds whole raft entries together with the applied index, so a crash leaves the state
 //     at some applied index. The exception is a very large entry, which takes several batches, and is applied again
 //     after a crash (long_entry.go). The store's revision advances only with the last batch, so a read at a revision
-//     never sees part of an entry. LeaseKeys and other reads without a revision may see a partial entry.
+//     never sees part of an entry. Reads without a revision, such as [Store.LeaseKeys], may see a partial entry.
 //  2. An 'r' row and its 'k' row are written and deleted together. The rows for a bulk delete are
 //     written later; until then readers derive them from the 'b' row (bulk.go).
 //  3. Among a key's versions with main <= Compacted, only the newest can be read. The store starts to

@@ -40,8 +40,8 @@ func HashKV(
 	if maxCompacted = compactedIn(stores, minCompacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
-	// As in etcd, a version from before the compaction is hashed only if it is current at rev. If no key exists at rev,
-	// etcd tests against the compacted revision instead.
+	// As in etcd, a version from before the compaction is hashed only if it is current at liveRev. etcd has a quirk: if
+	// no key exists at rev, it uses the compacted revision as liveRev.
 	liveRev := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err
@@ -92,8 +92,7 @@ type hasher struct {
 // way.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the versions in w. Up to the compacted revision, it includes only the versions that are current at
-// liveRev. After the compacted revision, it includes all versions.
+// addAll hashes the versions in w. It skips compacted versions, except those that a read at liveRev returns.
 func (h *hasher) addAll(w *walk, compacted, liveRev int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

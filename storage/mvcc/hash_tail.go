@@ -35,8 +35,8 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	}
 	var h hasher
 	first := t.From + 1
-	// If all keys are deleted, etcd's hash includes the versions that were current at the previous compaction. The
-	// scrub is about to delete these versions, so start hashing at revision 0 to include them.
+	// etcd has a quirk: if no key exists, its hash covers the keys that existed at the previous compaction. The scrub
+	// is about to delete their versions, so compute the whole hash now.
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}
@@ -67,8 +67,8 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the checksum of the stores at revision t.To, as it was just before that revision was compacted. The
-// callback must return the current compacted revision.
+// HashKV returns the checksum at revision t.To, as if that revision were not yet compacted. The callback must return
+// the current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {
 	if t.isFullHash {
 		return t.sum, nil

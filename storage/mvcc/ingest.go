@@ -197,7 +197,8 @@ func (in *Ingest) note(key, value []byte) (err error) {
 	return nil
 }
 
-// writeRestored writes a row with the snapshot's index and term. Call it before writing any row that sorts later.
+// writeRestored writes the row in.keys.restored, which holds the snapshot's index and term. Rows must be written in key
+// order, so call it before writing any greater key.
 func (in *Ingest) writeRestored() error {
 	if in.applied.Index == 0 {
 		return errors.New("the snapshot has no applied index")
@@ -305,11 +306,8 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if in.afterReplaceHook != nil {
 		in.afterReplaceHook()
 	}
-	// Write back the closed revision, which Replace has erased. It remains valid, because the snapshot contains all
-	// changes of the old state.
-	//
-	// The closed revision must not reach the disk before the changes that it covers. Those changes were written
-	// earlier, and Pebble persists writes in order, so no sync is needed.
+	// Replace has erased the closed revision, so write it back. The old value is correct, because the snapshot contains
+	// all changes of the old state. No sync is needed, because these changes are already durable.
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
 			return fmt.Errorf("mvcc: cannot save the closed revision after applying the snapshot: %w", err)

@@ -29,8 +29,8 @@ func (s *Store) HasScrubbed(rev int64) bool {
 // could miss versions.
 func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
-// CompleteFrom returns the oldest revision whose data [Store.Scrub] has left intact. Scrub raises this value before it
-// deletes anything. So call CompleteFrom after a read: the read was complete if its revision is at least the result.
+// CompleteFrom returns the oldest revision whose data [Store.Scrub] has left intact. To verify that a read at rev
+// missed nothing, check after the read that rev >= CompleteFrom().
 func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
 
 // Scrub deletes the versions that compactions have freed. It works through the changes in revision order, and does not
@@ -109,8 +109,8 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 
 // scrubRound deletes the compacted versions in one range of revisions, in several steps.
 //
-// Each step saves the revision that it has reached. A restarted store initially uses that revision as its compacted
-// revision, so a watch may start there. The step must therefore keep that revision's tombstones (doc.go, invariant 4).
+// A step that ends at revision N must keep the tombstones at N. After a restart, a watch may start at N, and must see
+// these deletions (doc.go, invariant 4).
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
@@ -229,8 +229,7 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list fills r.changes from the revision index. It never splits a revision, so it stops early if the next revision has
-// too many changes.
+// list fills r.changes from the revision index, up to roughly the given limit. It takes only whole revisions.
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -361,8 +360,8 @@ func (r *scrubRound) step(stepRows int) error {
 	to, at := r.to, int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
-		// End the batch when it is full. Progress is saved as a revision number, so a batch must end between two
-		// revisions, and must complete at least one new revision.
+		// End a full batch, but only between two revisions, because progress is saved as a revision number. That number
+		// must advance past r.last.
 		if step.rows >= stepRows && c.rev.Main != at && c.rev.Main-1 > r.last {
 			to = c.rev.Main - 1
 			break

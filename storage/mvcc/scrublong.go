@@ -9,11 +9,11 @@ import (
 
 // This file scrubs "long" revisions: those with too many changes for one Pebble batch.
 //
-// Once the first batch has deleted some versions, earlier revisions can no longer be read correctly. So that batch
-// marks the whole revision as scrubbed, which makes the store refuse such reads.
+// The first batch already deletes versions that reads at earlier revisions need. To make the store refuse such reads,
+// the first batch marks the whole revision as scrubbed.
 //
-// A crash can therefore leave a revision marked as scrubbed, but only partly done. To finish the work, the first scrub
-// after Open repeats that revision.
+// A crash can therefore leave a revision marked as scrubbed, but only partly done. To finish the work, the store scrubs
+// that revision again after a restart.
 
 // scrubFrom returns the revision at which the deletion of compacted versions continues. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
@@ -127,7 +127,7 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		return false, nil
 	}
 	if r.keeper != nil {
-		// Delete nothing yet. scrubLong first passes all old versions to the keeper, and deletes them in a second pass.
+		// Delete nothing yet. This pass only gives the old versions to the keeper, and a second pass deletes them.
 		r.changes = nil
 		return true, nil
 	}
@@ -149,8 +149,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		// Mark revision r.to as scrubbed before the work is finished. Earlier revisions start to lose data with this
-		// batch, so the store must refuse to read them from now on.
+		// This batch deletes data that reads below r.to need. To make the store refuse these reads, mark r.to as
+		// scrubbed now, although work remains.
 		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}

@@ -28,8 +28,8 @@ type Store struct {
 	scrubbing atomic.Int64
 	// partlyScrubbed is set while the revision in Store.scrubbed is only partly done (see scrublong.go).
 	partlyScrubbed atomic.Bool
-	// resumed is set once Scrub has repeated the last scrubbed revision. The repetition is needed after Open or a raft
-	// snapshot, because that revision may be only partly done (see scrublong.go). Guarded by scrubMu.
+	// After Open or a raft snapshot, Scrub redoes the last revision that it worked on, in case the work was interrupted
+	// (see scrublong.go). resumed is set once that is done. Guarded by scrubMu.
 	resumed bool
 	// roundChanges estimates how many changes fit in [Keeper.MaxRoundBytes]. 0 means no limit.
 	roundChanges int
@@ -158,7 +158,7 @@ func (s *Store) WorkDone() int64 { return s.worked.Load() }
 // Group returns the store's group.
 func (s *Store) Group() GroupID { return s.group }
 
-// StoresOf returns s as the only store for the whole span.
+// StoresOf returns a single segment, which assigns the whole span to s.
 func (s *Store) StoresOf(span Span) []Segment { return []Segment{{s, span}} }
 
 // Revision returns the greatest revision that readers may see.

@@ -43,7 +43,7 @@ type verifier struct {
 	// isAheadOfCore is set if core's state on disk lags behind this group's: core lacks a multi-group change that this
 	// group has applied.
 	isAheadOfCore bool
-	// isUndecided is set if a key's versions look damaged, but the verifier cannot be sure until core has caught up.
+	// isUndecided is set if a key's versions look damaged, but core's state is too old to confirm the damage.
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
@@ -225,8 +225,8 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// This might not be damage. Compacted revisions are exempt from this check, and core is too far behind to
-			// tell us which revisions are compacted.
+			// This might not be damage, because compacted revisions are allowed to have gaps. We read the compacted
+			// revision from core's state, which is out of date.
 			v.isUndecided = true
 			return
 		}

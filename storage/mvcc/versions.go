@@ -12,8 +12,8 @@ import (
 // order, and each key's versions newest first. A Version is valid only during the call of fn. The optional filter can
 // skip a version before its value is read.
 //
-// Versions first finishes the bulk deletes up to revision upTo. If that step fails with [ErrBulkDiffers], no callback
-// has run yet, so a retry is safe.
+// Versions first writes any pending tombstones up to revision upTo, so that fn sees them. If this fails with
+// [ErrBulkDiffers], the caller can safely retry.
 func (s *Store) Versions(
 	ctx context.Context, span Span, upTo int64, filter func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {

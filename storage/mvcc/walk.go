@@ -41,8 +41,8 @@ type storeWalk struct {
 	number int
 	// bulk holds the store's bulk deletes that had tombstones left to write when the walk began.
 	bulk bulkDeletes
-	// keys iterates over the keys of a [BulkDelete] that have no tombstone yet. The field is nil if this storeWalk
-	// reads the revision index instead.
+	// keys iterates over the keys for which a [BulkDelete] has yet to write tombstones. The field is nil if this
+	// storeWalk reads the revision index instead.
 	keys *bulkKeys
 	sub  int64
 }
@@ -94,8 +94,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: use the sub-revisions of these deletions only for ordering. They can be too low, because keys outside the
-		// span are not counted.
+		// NB: the walk derives sub-revisions by numbering d's keys as it visits them. It skips keys outside the span,
+		// so the numbers can be too low. Use them only for ordering.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil

@@ -41,9 +41,8 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Wait twice as long as the dialing side before dropping a silent connection, so that a briefly frozen member
-		// does not lose its replies. The wait does not delay reconnecting, because a new connection replaces the old
-		// one at once.
+		// Drop silent connections, but wait twice as long as the dialing side does. A caller that froze briefly can
+		// then wake up and read the replies to its calls.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -200,7 +199,7 @@ type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
 	ctx context.Context
-	// callsBack is set if the peer can open a connection on request, in case this member fails to dial it (see
+	// callsBack is set if we can ask the peer, over this connection, to open another connection for us (see
 	// callback.go).
 	callsBack bool
 	// finished is closed when the connection delivers no more input.

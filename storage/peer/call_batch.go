@@ -160,8 +160,8 @@ func (x *callContext) Err() error {
 // Done implements context.Context.
 func (x *callContext) Done() <-chan struct{} { return x.stdContext().Done() }
 
-// stdContext returns a standard context that ends when x ends. Derive child contexts from the result, because each
-// direct child of x costs a goroutine.
+// stdContext returns a standard context that ends when x ends. Derive child contexts from the result, because package
+// context starts a goroutine for each child of a custom context such as x.
 func (x *callContext) stdContext() context.Context {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -9,8 +9,8 @@
 // to send the messages of all groups, and to receive the replies to its calls. Each snapshot gets an extra connection,
 // so that it delays nothing else.
 //
-// Sometimes A cannot dial B, although B can dial A. A then uses B's connection to ask B to "call back": B opens another
-// connection, and A uses it as its own.
+// A firewall may allow dialing in only one direction. The blocked member then asks its peer to "call back", which means
+// to open a connection on the blocked member's behalf.
 //
 //	                    dialed by A
 //	A: Send, Notify ──▶ outbox ─▶ writer ══ stream ══▶ reader ─▶ B: Handler.Raft, Notice
@@ -71,14 +71,15 @@
 //	         6 failure   id, class byte, code byte, length, message
 //	         7 call back (since version 2)
 //
-// The class byte gives the type of an error (see errors.go).
+// The class byte gives the type of an error (see errors.go). The code byte is an error code that the Handler chooses.
 //
 // The dialing side sends records of kinds 1 to 4, and the accepting side sends kinds 5 to 7. Every stream
 // begins with a greeting. The dialing side sends a hello, and gets a welcome or a refusal:
 //
-//	hello    newest and oldest version: a byte each; cluster, sender, receiver:
-//	         8 bytes each; optionally Config.FirstState, after 2 bytes of length
-//	welcome  0, version byte, cluster, member: 8 bytes each
+//	hello    newest version byte, oldest version byte,
+//	         cluster ID (8 bytes), sender ID (8 bytes), receiver ID (8 bytes),
+//	         optional: length (2 bytes), description of the cluster's initial data (Config.FirstState)
+//	welcome  0, version byte, cluster ID (8 bytes), member ID (8 bytes)
 //	refusal  class byte (not 0), code byte, message
 //
 // Method Snapshot is a stream. After the greeting, each message from the sender begins with a byte for its kind:

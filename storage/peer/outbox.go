@@ -9,8 +9,6 @@ import (
 )
 
 // outbox is the send queue of one stream.
-//
-// Notices (see [Transport.Notify]) wait in separate fields, so that a new notice can easily replace an unsent one.
 type outbox struct {
 	// maxMessages and maxBytes limit the queue. See hasRoomLocked for the exceptions.
 	maxMessages, maxBytes int
@@ -32,7 +30,8 @@ type outbox struct {
 	head  int
 	// numPushed and numTaken count the records that have ever entered and left the queue.
 	numPushed, numTaken uint64
-	// nextNotice is the next [Transport.Notify] payload to send. A newer payload normally replaces it.
+	// nextNotice is the next [Transport.Notify] payload to send. A newer payload replaces it, unless noticePinned is
+	// set.
 	nextNotice notice
 	// newerNotice holds the latest payload that arrived while noticePinned was set. It is next in line after
 	// nextNotice.
@@ -40,8 +39,7 @@ type outbox struct {
 	// noticePinned protects nextNotice from being replaced. It is set once the writer has sent a batch and left
 	// nextNotice waiting.
 	//
-	// This prevents starvation on a busy connection, because each replacement moves the notice to the back of the
-	// queue.
+	// A replacement starts at the back of the queue. So without pinning, a busy connection might never send a notice.
 	noticePinned bool
 	// urgent is set if something must be sent at once. armed is set while the timer runs.
 	urgent, armed bool

@@ -52,7 +52,7 @@ type outbound struct {
 	url   string
 	since time.Time
 	calls callTable
-	// answers is the list of asynchronous calls that the current gRPC message has completed. Only the reader goroutine
+	// answers holds the asynchronous calls whose replies arrived in the current gRPC message. Only the reader goroutine
 	// uses it.
 	answers []*AsyncCall
 }
@@ -131,8 +131,8 @@ func (p *peer) run() {
 		pause time.Duration
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
-		// A refused dial normally means that the peer is down. But a peer behind a firewall may refuse all dials, and
-		// connect to this member instead. Such a peer has until graceDeadline to reconnect.
+		// Until graceDeadline, we do not report the peer as down if it refuses our dials. This gives a peer behind a
+		// firewall time to dial us again after its connection breaks.
 		graceDeadline time.Time
 	)
 	for {

@@ -183,8 +183,7 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 // snapshotErrorInterval is how long to wait before logging the same error again for a member's snapshots.
 const snapshotErrorInterval = 10 * time.Minute
 
-// snapshotErrors throttles the log lines about failed snapshots, separately for each sender. A successful snapshot
-// resets nothing, because the sender's snapshots of other groups may keep failing.
+// snapshotErrors throttles the log lines about failed snapshots, separately for each sender.
 type snapshotErrors struct {
 	mu   sync.Mutex
 	last map[uint64]loggedError // keyed by the sender's member ID

@@ -70,8 +70,8 @@ type Config struct {
 	HandleBatch func(from uint64, calls []*Incoming)
 	// Answered receives the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
-	// TLSOnly is set if all Listeners use TLS. A peer then cannot avoid TLS by asking this member to open the
-	// connection (see callback.go).
+	// TLSOnly is set if all Listeners use TLS. This member then refuses a peer's request to call it back at a URL
+	// without TLS (see callback.go).
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener

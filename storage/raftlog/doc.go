@@ -4,7 +4,7 @@
 // storage/group, makes one synced write at a time.
 //
 // A segment becomes obsolete once every group has dropped its entries in that segment. The file is then reused for a
-// new segment, because overwriting a file syncs twice as fast as growing one.
+// new segment, because a sync is twice as fast if the file does not grow.
 //
 // An idle group drops no entries, so it could keep an old segment in use forever. To free that segment, the group's
 // entries are copied to the newest segment, provided that they are few.
@@ -13,9 +13,9 @@
 //
 // A segment's file is named NUMBER-ID.log. NUMBER counts up by one, ID is random, and each has 16 hexadecimal digits.
 //
-// A segment is a sequence of records, followed by garbage. Each write adds one record. The exception is a log
-// truncation that needs no sync: it is saved with the next record. Below, sizes in bytes are in parentheses. All
-// numbers are big-endian.
+// A segment is a sequence of records. The rest of the file is unused, and may hold old data. Each synced write adds one
+// record. A log truncation can be deferred, and is then saved with the next record. Below, sizes in bytes are in
+// parentheses. All numbers are big-endian.
 //
 //	record   ID (8), items, 'z', checksum (4)
 //	item     kind (1), group (2), and by kind:

@@ -92,7 +92,7 @@ type groupLog struct {
 	// oldestNeeded is the number of the oldest log file that is needed to load this log from disk.
 	oldestNeeded uint64
 	// entries holds the location of each entry on disk, in index order. A later entry is never in an older segment.
-	// During loading, segment number 0 marks an entry that has not been read yet.
+	// During loading, the list can contain placeholders, whose segment number is 0.
 	entries []place
 }
 

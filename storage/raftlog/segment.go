@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// minCopyAge decides when entries are copied out of an old segment, so that its file can be reused. The segment
-	// must be at least this many segments behind the newest.
+	// minCopyAge is the age, counted in segments, at which a segment's remaining entries may be copied to the newest
+	// segment. Copying frees the old file for reuse.
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).

@@ -51,8 +51,8 @@ const defaultMaxHeldBytes = 64 << 20
 // Line tracks, on one member, the sequence of revisions that all raft groups share.
 type Line struct {
 	cfg Config
-	// These fields hold the current, closed and published revisions. Reads need no lock, and writes need mu. The
-	// exception is Line.published, which is written under publishMu if Config.Sink is set.
+	// These three revisions can be read without a lock. They are written under mu, except that Line.published is
+	// written under publishMu if Config.Sink is set.
 	present, closed, published atomic.Int64
 	// forgotten counts how often unpublished events were dropped because they exceeded Config.MaxHeldBytes.
 	forgotten atomic.Int64
@@ -67,7 +67,7 @@ type Line struct {
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
 	// ownRevision is set on a former sequencer, and is 0 otherwise. It is the highest applied revision from the
-	// member's own epoch. Reads up to that revision need no help from the new sequencer.
+	// member's own epoch.
 	ownRevision int64
 	// seenRevision is the greatest revision that this member has heard of from others (see [Line.ObserveRevision]).
 	seenRevision int64
@@ -217,8 +217,8 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	return l.lastRevision
 }
 
-// SetMultiGroupScope sets the groups in which reads must wait for multi-group requests. The set must include every
-// group that these requests may yet change. It takes effect at once, and holds until the next call.
+// SetMultiGroupScope declares which groups the multi-group requests in flight may change. Reads of other groups do not
+// wait for these requests, so the set must be complete. Each call replaces the previous set.
 func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -394,9 +394,8 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// This member believes it is the sequencer, but the higher revision shows that it has been replaced. Wait until
-		// it steps down (endLocked) before adopting the revision. A sequencer trusts its own current revision, so it
-		// would declare this one closed without having applied it.
+		// The revision must come from a newer sequencer, but this member has not stepped down yet. Let endLocked adopt
+		// the revision when we step down. If we adopted it now, we would report it as closed before applying it.
 		return
 	}
 	l.raisePresent(revision)

@@ -24,8 +24,8 @@ type merge struct {
 	largest heldRevision
 	// bulk holds the bulk deletes in revision order. Their events are not in merge.queues.
 	bulk []mvcc.BulkDelete
-	// missingRev is the last revision whose events are unavailable, for example after a raft snapshot. Only later
-	// events are queued. The field is 0 if no events are missing.
+	// missingRev marks the end of a gap in the events, such as a raft snapshot leaves. The queues hold only events
+	// after this revision. It is 0 if there is no gap.
 	missingRev int64
 }
 
@@ -154,8 +154,8 @@ type publication struct {
 	// bulk holds the spans of the revision's bulk deletes.
 	bulk     []mvcc.Span
 	revision int64
-	// missingRev, if not 0, means that the events up to this revision are unavailable. The Sink is told about this gap
-	// first.
+	// missingRev, if not 0, is the last revision of a gap in the events. The Sink learns of the gap before it receives
+	// the events.
 	missingRev int64
 }
 

@@ -15,12 +15,12 @@ var ErrEpochEnded = errors.New("revline: the sequencer's epoch ended while the r
 type Point struct {
 	// Revision is the revision to read at.
 	Revision int64
-	// Indexes holds the log index that each group must apply before it is read, in the order of Config.Groups.
+	// Indexes holds the log index that each group must apply before serving the read, in the order of Config.Groups.
 	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
 	Compacted int64
-	// MinCoreIndex is the log index that core must apply before any group is read. This ensures that the read is
-	// checked against up-to-date users and other records.
+	// MinCoreIndex is the log index that the core group must apply before the read is served. Every read waits for it,
+	// because core holds the users and their permissions.
 	MinCoreIndex uint64
 }
 
@@ -131,8 +131,8 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 }
 
 // HasAppliedOwnChanges reports whether a former sequencer can read the groups at the given revision without waiting.
-// That requires two things: its own epoch got as far as that revision, and the groups have applied all writes up to it.
-// The result is always false on the current sequencer.
+// The revision must date from before the member stepped down, and the groups must have applied all writes up to it. The
+// result is always false on the current sequencer.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -26,11 +26,10 @@ type Findings struct {
 	FirstAbandoned []uint64
 	// NewestEpoch is the highest epoch in the applied state or the raft log of any of this member's replicas.
 	NewestEpoch uint64
-	// MissingDecision is the log index of the first decision that the cluster committed, but that this member lacks. It
-	// is 0 if none was found. From that index on, this member's copy of core's log differs from the cluster's, and is
-	// invalid.
+	// MissingDecision is the log index of the first committed decision that this member lacks, or 0 if none was found.
+	// If this member has entries in core's log at or after that index, they are invalid.
 	MissingDecision uint64
-	// Unverified is set if a missing decision may have gone unnoticed, because a compaction has removed the evidence.
+	// Unverified is set if the search for missing decisions was incomplete, because it needed compacted revisions.
 	Unverified bool
 }
 
@@ -38,8 +37,8 @@ type Findings struct {
 // commit before it was replaced. --force-new-cluster must discard them, because the next sequencer may have given their
 // revisions to other writes. replicas[0] must be core's.
 //
-// NB: it reports only entries that are provably abandoned. The stored commit index cannot prove this, because it may be
-// out of date after a crash.
+// NB: it reports only entries that are provably abandoned. An entry above the stored commit index may well be
+// committed, because that index can be stale after a crash.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
 	s := survey{
 		replicas: replicas, decidedBy: map[int64]uint64{},
@@ -78,8 +77,8 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 			}
 		}
 	}
-	// Core's log will be discarded from its first abandoned entry on. If some group has completed a decision with an
-	// index in that range, report the decision as missing.
+	// Core's log will be cut off at its first abandoned entry. If another group relies on a decision beyond the cut,
+	// report that decision as missing.
 	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
 		s.noteMismatch(s.lastCompleted)
 	}
@@ -90,8 +89,8 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 type survey struct {
 	Findings
 	replicas []StoredReplica
-	// firstWrites holds the first unapplied write of each epoch, from each group's log. Completions are left out,
-	// because their revisions may come from an earlier epoch.
+	// firstWrites holds the first unapplied write for each pair of group and epoch. Completions are left out, because
+	// their revisions may come from an earlier epoch.
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
@@ -122,8 +121,8 @@ type loggedPart struct {
 	effects []byte
 }
 
-// noteCoreEntry updates the survey with an unapplied entry of core's log. If the entry is a decision that may be
-// uncommitted, its effects are saved for comparison with the other groups.
+// noteCoreEntry records an unapplied entry of core's log. If the entry is a decision that may be uncommitted, it saves
+// the effects, to check later whether the other groups received the same effects.
 func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	if e.Committed {
 		s.coreCommitted = e.Index
@@ -136,16 +135,16 @@ func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	return err
 }
 
-// noteMismatch records that a decision is missing from this member's copy of core's log. A decision's ID is its log
-// index. The committed part of the log is known to be correct, so IDs in that part are ignored.
+// noteMismatch records that this member lacks the decision at index id of core's log. It ignores indexes in the
+// committed part of the log, which is known to be correct.
 func (s *survey) noteMismatch(id uint64) {
 	if id > s.coreCommitted && (s.MissingDecision == 0 || id < s.MissingDecision) {
 		s.MissingDecision = id
 	}
 }
 
-// checkAppliedCompletion checks that core's log has the decision for the store's last applied completion. If not, it
-// records the decision as missing.
+// checkAppliedCompletion looks at the last multi-group change that the store has applied. If core's log lacks that
+// change, it records the decision as missing.
 func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
@@ -236,13 +235,14 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	return uncommitted, err
 }
 
-// isAbandoned reports whether this member's data proves that the candidate entry was never committed (docs/protocol.md,
-// 8).
+// isAbandoned reports whether this member's data proves that the candidate entry was never committed. See "Members" in
+// docs/protocol.md.
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
-	// A new sequencer builds on everything that was committed. So the candidate is abandoned if a newer sequencer
-	// ignored it. One sign is a newer write whose revision is not above the candidate's. Another is a newer write to a
-	// group that has not received its part of the candidate.
+	// A new sequencer builds on everything that was committed. So the candidate is abandoned if a later sequencer
+	// ignored it, in one of two ways. Either that sequencer restarted the numbering at or below the candidate's
+	// revision. Or the candidate spans several groups, and that sequencer wrote to one of them without completing the
+	// candidate there.
 	for _, first := range s.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index
@@ -250,9 +250,8 @@ func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error
 			return true, nil
 		}
 	}
-	// A group never skips a committed change. Suppose that core has committed a multi-group change to this group at
-	// revision 8, and the candidate has revision 9. If the group's log lacks revision 8 before the candidate, the
-	// candidate is abandoned.
+	// The candidate is abandoned if its log skips a committed change. For example, core has committed revision 8, which
+	// affects this group, but the group's log jumps from revision 7 to the candidate at 9.
 	if part := s.decision[cand.group]; cand.completed < s.decisionID && len(part) > 0 && part[0] <= highest {
 		return true, nil
 	}
@@ -280,8 +279,8 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 		// Only a newer sequencer's writes can conflict with the entry, and this store has applied none.
 		return false, nil
 	case isPart && applied.Completed >= w.index:
-		// The entry is a multi-group change that this store may have applied already, so there is no sign of a
-		// conflict.
+		// The store may have applied its part of w, a multi-group change. Skip the checks below, because they would
+		// mistake that part for another write with the same revision.
 		return false, nil
 	case len(part) > 0 && applied.Revision >= part[0]:
 		// w should have changed this store at revision part[0], but the store has reached that revision without

@@ -185,7 +185,8 @@ func (s *Sequencer) callbackDone(rd *round, nextStep func(*round)) {
 func (s *Sequencer) evaluateLocked(rd *round) {
 	if rd.pause != nil {
 		rd.answer()
-		// The call of Pause is answered, so forget it. The groups stay paused until its caller resumes them.
+		// This round serves [Sequencer.Pause], so there is nothing to evaluate. The groups stay paused until the caller
+		// of Pause resumes them.
 		rd.calls = nil
 		return
 	}
@@ -237,8 +238,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The epoch ended during this evaluation, so discard the results. The next epoch may have been waiting for the
-		// evaluation to finish, so try to begin that epoch now.
+		// The epoch ended during this evaluation, so discard the results. A new epoch cannot begin during an
+		// evaluation, so try to begin it now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}

@@ -53,8 +53,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// Hash only the changes up to the requested revision. Of the compacted changes, hash only those that a read at
-		// anchorRev sees.
+		// Skip changes after the requested revision. Skip compacted changes as well, unless they are visible at
+		// anchorRev.
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchorRev) != c.kv {
 			continue
 		}

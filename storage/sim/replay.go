@@ -75,8 +75,7 @@ func (r *Recorder) Calls() []*Call { return slices.Concat(r.calls...) }
 type Replay struct {
 	Model *Model
 	Calls []*Call
-	// UpTo is the last revision to replay, or 0 for no limit. Calls that may have run after that revision can remain
-	// unchecked.
+	// UpTo is the last revision to replay, or 0 for no limit.
 	UpTo int64
 	// Witness returns the store's events at a revision. The replay uses them to find out which unanswered call created
 	// that revision. Witness may be nil if every write was answered.
@@ -248,8 +247,8 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// The revision was lost. A worker may have seen it anyway, because the store keeps answering for a moment after the
-	// simulated crash. Those late answers need not be durable, so drop the remaining calls of such workers.
+	// The revision was lost. A simulated crash does not stop the store at once, so a worker may have seen the revision
+	// after the crash. Such late answers need not be durable, so drop that worker's remaining calls.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
@@ -294,8 +293,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no recorded call explains the store's events at revision %d:\n%s", revision, want)
 }
 
-// place replays and dequeues the calls that create no revision, such as reads. It handles those that fit the model's
-// current revision. The others stay queued, to be tried at the next revision.
+// place replays and dequeues the calls that ran at the model's current revision without changing it, such as reads.
+// Later calls stay queued.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -400,9 +399,8 @@ func (m *Model) mark() (back func()) {
 	}
 }
 
-// Adopt copies the compacted revision from the target into the model. It also copies each lease that isUncertain
-// selects. Use it after compactions or lease requests got no response, because only the target knows whether they took
-// effect.
+// Adopt copies state from the target into the model: the compacted revision, and each lease for which isUncertain
+// returns true. Use it when a request got no response, because only the target knows whether the request took effect.
 func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 	if m.compacted = target.Compacted(); m.compacted == 0 {
 		m.compacted = -1
@@ -436,8 +434,8 @@ type bounds struct {
 	// byEnd has one element per call, sorted by end time. Each element holds the highest revision that any call had
 	// returned by then.
 	byEnd []bound
-	// byBegin has one element per call, sorted by start time. Each element holds the highest revision among the calls
-	// that had started by then.
+	// byBegin has one element per call, sorted by start time. Each element holds the highest revision returned by that
+	// call or by any call that started earlier.
 	byBegin []bound
 }
 

@@ -148,8 +148,8 @@ func guard(path string, fn func() error) (err error) {
 
 func (f *File) view(fn func(*bbolt.Tx) error) error { return f.db.View(fn) }
 
-// Compacted returns the compacted revision, and the revision up to which compacted versions have been deleted. Either
-// may be 0.
+// Compacted returns the revisions of the last scheduled compaction and of the last finished compaction. Either may be
+// 0.
 func (f *File) Compacted() (compacted, scrubbed int64, err error) {
 	err = guard(f.path, func() error {
 		return f.view(func(tx *bbolt.Tx) error {

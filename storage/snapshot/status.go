@@ -20,8 +20,8 @@ type Status struct {
 	Version   string `json:"version"`
 }
 
-// ReadStatus computes the Status of a snapshot file, with or without a checksum. The computation holds all live keys in
-// memory.
+// ReadStatus computes the Status of a snapshot file. The file need not have a checksum. The computation holds all live
+// keys in memory.
 func ReadStatus(ctx context.Context, path string) (Status, error) {
 	size, _, err := checkHash(ctx, path, false)
 	if err != nil {

@@ -115,8 +115,8 @@ func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 	return nil
 }
 
-// revokedTTL is the TTL, in seconds, for a lease that was revoked after the snapshot's revision. The snapshot needs
-// such a lease, but its real TTL is no longer known.
+// revokedTTL is the TTL, in seconds, for a lease that was revoked after the snapshot's revision. Keys in the snapshot
+// refer to the lease, but its real TTL is no longer known.
 const revokedTTL = 1
 
 // count adds v to wr.rows and wr.bytes, the totals of the bucket "key". Versions arrive in key order.
