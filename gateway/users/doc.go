@@ -12,7 +12,7 @@
 //     keys. This holds on every member, including one that lags so far that it believes authentication is off. Long
 //     requests (snapshots, backups, history and search) check the permission again before they send data
 //     ([Caller.Recheck]). So they never send data that was written after the revocation.
-//  2. A write that passed its check before a revocation may complete. Open watches continue, as in etcd.
+//  2. A revocation need not stop a write that has already passed its check. Open watches continue, as in etcd.
 //  3. If the auth table is unreadable, all permissions are denied, and running requests fail at their next
 //     [Caller.Recheck]. Requests that need a login but no permission, such as Status and MemberList, keep working.
 //  4. While authentication is off, a check allocates nothing and reads no metadata.

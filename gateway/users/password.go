@@ -32,8 +32,7 @@ func bcryptCost(cost int, log *slog.Logger) int {
 	return cost
 }
 
-// HashPassword hashes a new password. Hashing is expensive, so it returns an error unless the caller is an
-// administrator.
+// HashPassword hashes a new password. Only administrators may request this, because hashing is expensive.
 func (a *Authority) HashPassword(ctx context.Context, password string) ([]byte, error) {
 	if len(password) > maxPassword {
 		return nil, bcrypt.ErrPasswordTooLong

@@ -17,8 +17,8 @@ import (
 // watched, the hub reads the events from the store. It does so in the background, to avoid delaying the watchers of
 // other keys:
 //
-//  1. PublishBulk opens a read view of the store (a [view]), which protects the events from compaction. It adds a
-//     placeholder for them to the window of recent events.
+//  1. PublishBulk adds a placeholder for the delete to the window of recent events. It also opens a read view of the
+//     store, to protect the delete's events from compaction.
 //  2. The hub stops live delivery to the watchers of the deleted keys, and starts loading the events.
 //  3. Once the events are loaded, these watchers catch up from the window, as slow watchers do.
 //
@@ -53,7 +53,7 @@ type bulk struct {
 
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu sync.Mutex
-	// view is a read view of the store. It protects the delete's events from compaction until they are loaded.
+	// view keeps the delete's events readable in the store while they are not yet in memory.
 	view    *view
 	loading bool
 	// waiting holds the streams to wake when the bulk delete's events have finished loading (bulk.ready).
@@ -79,7 +79,8 @@ func (b *bulk) touches(key, end []byte) bool {
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {
-		// Protect the delete's events from compaction. Ignore an error, because we retry when a watcher needs them.
+		// Open a read view to protect the delete's events from compaction. If this fails, the view is opened later, on
+		// demand.
 		b.view, _ = h.viewOf(revision)
 	}
 	h.bulksMu.Lock()
@@ -123,7 +124,7 @@ func (h *Hub) detachWatchersLocked(b *bulk) {
 }
 
 // resolveBulks handles the pending bulk deletes whose revision the hub has reached. If the deleted keys are watched, it
-// starts loading their events from the store. Otherwise it releases the delete's read view.
+// starts loading their events from the store.
 func (h *Hub) resolveBulks() {
 	if !h.hasPendingBulks.Load() {
 		return

@@ -123,7 +123,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	var last, visited int64
 	defer func() { clear(s.hits) }() // Clear the scratch slice, so that it does not keep old events in memory.
 	for {
-		next = max(next, p.seg.base+1) // Skip any revisions between segments, which have no events.
+		next = max(next, p.seg.base+1) // No events exist between two segments, so skip ahead.
 		following := p.seg.next.Load() // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.
 		batches := p.seg.batches[p.i:p.seg.n.Load()]
 		if b := bulkOf(p.seg, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {

@@ -1,6 +1,8 @@
-// Package watchcache keeps recent events in memory and delivers them to watchers (see [8] in gateway/doc.go). It also
-// keeps the objects of listed resources, for reads. The storage layer calls [Hub.Publish], gateway/watch_stream.go
-// calls [Stream.Next], and reads pass through [Hub.CachingReader].
+// Package watchcache keeps recent events in memory and delivers them to watchers. It also caches the objects of
+// resources that clients list often. It is step [8] of the request path in gateway/doc.go.
+//
+// The storage layer calls [Hub.Publish], gateway/watch_stream.go calls [Stream.Next], and reads pass through
+// [Hub.CachingReader].
 //
 //	applier ── Publish ──> resources           each resource's event buffer and objects
 //	                         v
@@ -60,8 +62,8 @@
 //     keys instead of the events (bulk.go).
 //  2. A span's log has no gaps: after its oldest event, it holds every event of the span
 //     up to revision Hub.appended. It grows by whole revisions.
-//  3. A watcher joins a span at the end of its log, under Hub.mu, and only if its next revision is
-//     above Hub.appended. So it misses no event. It gets none twice, because it skips events below its next revision.
+//  3. A watcher joins a span only after catching up to revision Hub.appended, so it misses no event. It joins under
+//     Hub.mu, starts at the end of the span's log, and skips any events that it has already received.
 //  4. The hub first queues all watchers that have events up to revision R, and then sets Hub.fanned to R. So if a
 //     stream reads R from Hub.fanned and then finds a watcher idle, that watcher has received everything up to R.
 //  5. Next reports revision R as progress only after it has delivered all events up to R. R is never lower than a

@@ -70,10 +70,10 @@ type Config struct {
 	// ChunkRevisions limits how much a lagging watcher reads in one step. It counts revisions when reading from the
 	// store, and events when reading from memory. The default is 10,000.
 	ChunkRevisions int64
-	// MaxRevisionBytes limits the memory for the events of one revision. If they exceed it, they are read in parts with
+	// MaxRevisionBytes limits the memory for the events of one revision. A larger revision is read in parts with
 	// Stream.ReadLarge. The default is 16 MiB.
 	//
-	// The hub does not count PrevKv values. So a caller that adds them must check the limit itself.
+	// The hub does not count PrevKv values, so callers must check the limit again after adding PrevKv.
 	MaxRevisionBytes int
 }
 
@@ -173,8 +173,8 @@ type Hub struct {
 	previousWanted int
 	// previous is the cache that supplies PrevKv. It is updated only while at least one watcher wants PrevKv.
 	previous previousValues
-	// logs[logsAt:] is a queue of the watched key ranges that hold events. The hub cycles through it to drop old
-	// events. The queue has no duplicates.
+	// Each watched key range has a log of events. logs[logsAt:] lists these logs in the order in which the hub will
+	// drop their old events. No log appears twice.
 	logs   []*span
 	logsAt int
 
@@ -240,8 +240,8 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 	addedSegment := h.window.publish(events, revision, nil)
 	h.publishMu.Unlock()
-	// Wake the hub if there are watchers. Also wake it when the window gains a segment, because a sleeping hub points
-	// into an old segment and keeps it in memory.
+	// Wake the hub's goroutine if there are watchers. Also wake it after adding a segment to the window, so that the
+	// goroutine releases its reference to the old segments.
 	//
 	// NB: load h.watchers after publishing. That way, either we see a new watcher, or the watcher sees our revision.
 	if addedSegment || h.watchers.Load() > 0 {
@@ -471,8 +471,10 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.wakePending = false
-	// All watchers with events up to h.appended have now been notified. Releasing the lock was safe, because other
-	// goroutines raise h.appended only when no keys are watched.
+	// Watchers have been notified of all their events up to revision h.appended, so streams may now report that
+	// revision as progress.
+	//
+	// NB: other goroutines can advance h.appended concurrently, but only past events that have no watchers.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -510,8 +512,8 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// A bulk delete detaches watchers from the hub. Stop before it, so that they first get the events
-				// collected so far.
+				// Deliver the events collected so far before handling this bulk delete, because a bulk delete
+				// interrupts live delivery to its watchers.
 				break
 			}
 			h.detachWatchersLocked(at.seg.bulk)
@@ -551,12 +553,14 @@ func (h *Hub) appendLocked() {
 		}
 		h.touched[i] = nil
 	}
-	// Drop old events. For each log that has just grown, clean one log. Clean two extra so that cleanup stays ahead.
+	// We have just added events to len(h.touched) logs. Drop old events from a slightly larger number of logs, so that
+	// cleanup keeps pace with growth.
 	h.dropOldLocked(len(h.touched) + 2)
 	h.touched = h.touched[:0]
 }
 
-// dropOldLocked drops old events from up to n spans, round-robin. An event is old once it has left h.window.
+// dropOldLocked visits the next n logs in the queue h.logs, and drops their old events. An event is old once it has
+// left h.window.
 func (h *Hub) dropOldLocked(n int) {
 	start := h.window.start.Load()
 	for ; n > 0 && h.logsAt < len(h.logs); n-- {
@@ -592,7 +596,7 @@ func (h *Hub) overrunLocked() {
 	h.index.clear()
 	clear(h.logs)
 	h.logs, h.logsAt = h.logs[:0], 0
-	// Setting wakePending holds back progress notifications until the watchers know that they have missed events.
+	// Hold back progress notifications until wakeStreams has told the watchers to catch up.
 	h.wakePending = true
 	h.skipToTailLocked()
 }

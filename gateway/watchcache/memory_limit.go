@@ -9,8 +9,8 @@ const (
 	minRecentBytes = 4 << 20
 )
 
-// recentLimit is a memory limit that grows with the store's size. It applies separately to each kind of cache for
-// recent events.
+// recentLimit is a memory limit that grows with the store's size. Several caches use this limit, and each may use the
+// full amount.
 type recentLimit struct{ bytes atomic.Int64 }
 
 // update recomputes the limit from the store's current size.

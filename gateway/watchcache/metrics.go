@@ -122,8 +122,8 @@ func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
 // maxLabelBytes limits a resource name in a metric label. Any Kubernetes group and plural name fits.
 const maxLabelBytes = 320
 
-// resourcesToReport picks up to maxReported resources to get metrics. It prefers built-in resources, and then those
-// that were cached first.
+// resourcesToReport returns the resources whose metrics are exported. If there are more than maxReported, it prefers
+// built-in resources, and then those that were cached first.
 func (m *resourceMetrics) resourcesToReport() []*resource {
 	custom := func(r *resource) int { return min(1, strings.Count(r.name, ".")) }
 	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {

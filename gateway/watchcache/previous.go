@@ -48,8 +48,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// PrevKv is the key's version before the transaction. So return nil if the same transaction wrote the cached
-	// version.
+	// A transaction can change a key twice, but PrevKv must be the version from before the transaction. So ignore a
+	// version that has the same revision as the event.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}

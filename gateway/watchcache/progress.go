@@ -52,8 +52,8 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	return revision, true
 }
 
-// Reached reports whether watcher w is up to date and has reached minRevision. If so, it returns the revision to report
-// as w's progress. If not, try again after Stream.Next returns or Stream.Wake fires.
+// Reached reports whether w can send a progress notification for minRevision or later. If so, it returns the revision
+// to send. If not, try again after Stream.Next returns or Stream.Wake fires.
 //
 // REQUIRES: minRevision is at least w's start revision.
 func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {
@@ -71,7 +71,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		return false
 	}
 	need := max(s.minProgress, s.maxShown)
-	// Read the hub's revision before checking the watchers, so that the check covers all events up to that revision.
+	// Read the hub's revision before looking for undelivered events, so that we find all of them up to that revision.
 	fanned := s.hub.fanned.Load()
 	if fanned < need {
 		s.hub.wakeAtRevision(s, need)

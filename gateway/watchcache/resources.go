@@ -32,11 +32,11 @@ const (
 	// retryAfter delays the next attempt after a resource's objects failed to load: this many lists must miss the cache
 	// first.
 	retryAfter = 100
-	// objectsShare keeps large resources out of the cache, to save memory. A resource's objects are loaded only if they
-	// fit into Config.MaxBytes/objectsShare. Once loaded, they may grow to twice that size.
+	// objectsShare keeps large resources out of the cache. The size limit for loading a resource's objects is
+	// Config.MaxBytes/objectsShare. Once loaded, the objects may grow to twice that limit.
 	objectsShare = 8
-	// unusedAfter is how many cache hits in a row must go to other resources before a resource counts as unused. An
-	// unused resource's objects may be evicted to make room.
+	// unusedAfter determines when a resource's objects may be evicted: when the resource has had none of the last
+	// unusedAfter cache hits.
 	unusedAfter = 100
 )
 
@@ -83,9 +83,10 @@ type resources struct {
 	// byPath maps each resource's key prefix to its cache. The map is copy-on-write, and mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the revision after which a newly created event buffer is known to be complete.
+	// origin is the start revision for new event buffers. A buffer must hold all of its resource's events after its
+	// start revision.
 	//
-	// Invariant: if a cacheable resource has no buffer yet, its last change was at or before this revision.
+	// Invariant: every cacheable resource that changed after this revision already has a buffer.
 	origin int64
 	// created is the serial number of the newest resource.
 	created int64
@@ -124,8 +125,8 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// The lookup and the maxResources check must use the same version of the map. Otherwise we could return nil for a
-	// resource that another goroutine has just added, and its cache would miss an event.
+	// Load the map once for both the lookup and the size check. With two loads, another goroutine could add this
+	// resource in between and fill the map. We would then wrongly return nil, and lose an event.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r
@@ -212,7 +213,7 @@ func (rs *resources) addEvents(events []*Event) {
 func (rs *resources) invalidate(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	// Future event buffers will lack this delete's events, so they must cover only later revisions.
+	// Event buffers that are created from now on must start after this delete, because they will lack its events.
 	rs.origin = b.revision
 	for _, r := range *rs.byPath.Load() {
 		end := []byte(r.path)

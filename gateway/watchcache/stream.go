@@ -56,7 +56,8 @@ type Watcher struct {
 	//
 	// While the watcher is waiting for new events, span.mu guards this field and the next two.
 	cursor int64
-	// round is equal to span.round while the watcher is in the span's list of idle watchers.
+	// round is a copy of span.round, taken when the watcher becomes idle. The span increments its counter whenever it
+	// empties its list of idle watchers.
 	round uint64
 	// place is the watcher's index in the list span.idle. The index is valid only while Watcher.round equals
 	// span.round.
@@ -410,8 +411,8 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Postpone the watchers that are waiting for a bulk delete's events to load. Also postpone those that have
-		// reached s.barrier, because a progress notification needs all watchers at the same revision.
+		// Postpone the watchers that are waiting for a bulk delete's events to load. Also pause fast watchers at
+		// revision s.barrier, because a progress notification needs all watchers at the same revision.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits

@@ -12,8 +12,8 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// The cache is full, so it may have ignored the events of further resources. Advance rs.origin, so that future
-		// event buffers do not claim to hold those events.
+		// The cache is full, so some resources may have changed without getting an event buffer. Make new buffers start
+		// at the current revision, because they will lack those changes.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {
@@ -21,7 +21,8 @@ func (h *Hub) Sweep() {
 			r.sweptActivity, kept[path] = now, r
 			continue
 		}
-		// Drop the resource's events. Advance rs.origin, so that a future event buffer does not claim to hold them.
+		// Drop the resource's events. If the resource is cached again, its new buffer must start after the dropped
+		// events. New buffers start at revision rs.origin, so advance it.
 		rs.origin = max(rs.origin, r.buffer.retire())
 		r.objects.clear()
 	}

@@ -31,8 +31,8 @@ type segment struct {
 	evicted atomic.Bool
 	// sorted caches the result of byKey.
 	sorted atomic.Pointer[keyedEvents]
-	// bulk is the bulk delete in this segment, or nil. A bulk delete's revision gets a segment to itself. The publisher
-	// sets this field before it increments segment.n, so readers must first check that segment.n > 0.
+	// bulk is the bulk delete in this segment, or nil. A bulk delete's revision gets a segment to itself. To avoid a
+	// data race, read this field only after seeing that the segment is non-empty (segment.n > 0).
 	bulk *bulk
 	// These fields hold the segment's size in bytes and its number of events. A bulk delete adds to them later, when
 	// its events are read from the store.
@@ -191,7 +191,7 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// w.limit() is a soft limit. It applies only if the hub's read position (w.fanned) is past the oldest segment.
+	// w.limit() is a soft limit. It applies only once the oldest segment's events have been distributed to watchers.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 )
 
-// gracePeriod is how long a new connection has to finish its handshake before it can be evicted. A connection that has
-// sent no data gets no grace period.
+// gracePeriod is how long a new connection is protected from eviction, so that it can finish its handshake. A
+// connection that has sent no data is not protected.
 const gracePeriod = 10 * time.Second
 
 // Config configures a Limiter.

@@ -13,8 +13,8 @@ import (
 const (
 	// KeepAwake is active only between minRate and maxRate writes per second. Outside this range it saves no CPU time.
 	minRate, maxRate = 50, 5000
-	// maxProcessors is how many processors the server may keep busy before KeepAwake pauses. KeepAwake occupies one of
-	// the GOMAXPROCS scheduler slots, and a busy server may need all of them.
+	// maxProcessors is the CPU usage, in cores, above which KeepAwake pauses. KeepAwake occupies a slot in Go's
+	// scheduler, so it could slow down a busy server.
 	maxProcessors = 1
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
@@ -63,6 +63,7 @@ func CPUTime() time.Duration {
 // hold waits in a system call for holdMillis. This uses no CPU, but makes the process look busy to the Go runtime.
 func hold() {
 	_, _ = unix.Poll(nil, holdMillis) // An interruption only shortens the wait, which is harmless.
-	// Yield to start a new time slice. The runtime preempts a goroutine that runs for 10 ms without yielding.
+	// Yield before the runtime preempts this goroutine, because a preemption would make Go's monitor thread poll
+	// rapidly again.
 	runtime.Gosched()
 }

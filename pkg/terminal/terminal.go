@@ -20,7 +20,7 @@ func EscapeLine(s string) string {
 }
 
 // EscapeText makes s safe to print on a terminal, by escaping control characters and invalid UTF-8. It keeps newlines
-// and tabs. If s comes from a JSON or YAML encoder, escaping does not change its meaning.
+// and tabs. It can be used on generated JSON or YAML, because the result decodes to the same values.
 func EscapeText(s string) string { return escape(s, nil) }
 
 func escape(s string, allowed []string) string {

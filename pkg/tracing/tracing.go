@@ -33,7 +33,8 @@ const (
 	// Applied is when the entry's effects can be read.
 	Applied
 	// Confirming and Confirmed apply to a write that changes nothing, such as the delete of a missing key. Between
-	// these two steps, the write waits until raft confirms the sequencer's leadership and earlier writes are applied.
+	// these two steps, the write waits for earlier writes to be applied, and for raft to confirm the sequencer's
+	// leadership.
 	Confirming
 	Confirmed
 

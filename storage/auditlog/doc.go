@@ -12,8 +12,8 @@
 // The first byte of a key selects one of four tables. Numbers take 8 bytes, and every key ends with an extra zero byte.
 //
 //	table     key                                                    value
-//	cursors   'c' memberID                                           the last sequence copied from that member's outbox
-//	floor     'f' uint64(0)                                          the cutoff minute of the last trim for size
+//	cursors   'c' memberID                                           how far that member's outbox has been copied
+//	floor     'f' uint64(0)                                          a minute; older requests were deleted for space
 //	outbox    'o' sequence                                           requests as JSON, one per line
 //	requests  'r' resource 0x00 minute name 0x00 class end checksum  one request as JSON
 //

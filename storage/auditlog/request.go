@@ -67,8 +67,8 @@ const (
 // durationClasses divides requests into fast ones (up to 2 seconds) and slow ones (up to 2 minutes). Each class is
 // stored separately, sorted by end time.
 //
-// This speeds up the search for requests that were running at a given time. Find scans the next 2 minutes for the few
-// slow requests, but only the next 2 seconds for the many fast ones.
+// This speeds up the search for requests that were running at time T. Most requests are fast, so their scan can stop at
+// T + 2 seconds.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.

@@ -15,7 +15,7 @@ import (
 const (
 	// trimInterval is how often the log deletes old requests.
 	trimInterval = 5 * time.Minute
-	// undatedEntries is how many batches of audit events trimOutbox keeps if a clock jump has made their ages unknown.
+	// undatedEntries is how many entries trimOutbox keeps when it cannot trim by age, because the clock was set back.
 	undatedEntries = 100
 )
 
@@ -62,8 +62,8 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes all expired requests, and all requests that ended before the given minute. It returns a lower
-// bound on the end times of the remaining requests. Times are in minutes since 1970.
+// deleteBefore deletes the requests that ended before the given minute. It also enforces each resource's own retention
+// period. It returns a lower bound on the end times of the remaining requests. Times are in minutes since 1970.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {
@@ -87,8 +87,8 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 	return oldest, l.trimOutbox(ctx, time.Unix(floor*60, 0))
 }
 
-// trimOutbox trims the audit events that are kept for other members to copy. It deletes those whose age exceeds
-// Config.CatchUp, and those from before the given time.
+// trimOutbox deletes old entries from the outbox, the table from which other members copy audit events. The cutoff is
+// the given time or Config.CatchUp ago, whichever is later.
 func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	now := l.cfg.Clock.Now()
 	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.CatchUp).UnixNano()))

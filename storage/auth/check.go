@@ -47,7 +47,8 @@ func (st *State) check(who Identity, key, end []byte, write bool) error {
 	return nil
 }
 
-// CheckAdmin returns an error unless the caller is an administrator. As in etcd, it accepts an outdated who.Revision.
+// CheckAdmin returns an error unless the caller is an administrator. As in etcd, the caller's auth revision may be
+// outdated.
 func (st *State) CheckAdmin(who Identity) error {
 	if !st.enabled {
 		return nil

@@ -154,7 +154,7 @@ func (l *Line) Spans() (spans []Span) {
 type Hole struct {
 	// From is the last restorable point before the missing revisions.
 	From Point
-	// To is the end of the unusable segments that follow the missing revisions.
+	// To is the last point that was backed up but cannot be restored because of the hole.
 	To Point
 	// Next is the first [Segment] after the missing revisions.
 	Next Segment

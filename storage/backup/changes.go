@@ -25,7 +25,7 @@ import (
 //	'n'   a table of cluster data, such as users or alarms: name, version
 //	'r'   a row of that table: key, value
 //	't'   the time of a revision: revision, milliseconds since 1970
-//	'k'   an old key version that a restore must keep: main revision, sub revision
+//	'k'   an old key version that survived a compaction: main revision, sub revision
 //	'v'   a new key version: main revision, sub revision, create revision, version,
 //	      lease, the lease's TTL, key; the rest is the value. A tombstone has version 0.
 //	'e'   the end: CRC-32C of all earlier records
@@ -58,8 +58,8 @@ type ChangesHead struct {
 	// Gap is set if some changes are missing, because they were compacted before they were backed up. Such a change set
 	// can restore only its final revision.
 	//
-	// The missing changes may include deletions. So the change set lists the key versions from earlier backups that the
-	// member still has, and a restore deletes the rest.
+	// The missing changes may include deletions. To make up for them, the change set lists which old key versions still
+	// exist. A restore deletes all other old versions.
 	Gap bool `json:"gap,omitempty"`
 	// AllLeases is set if State.Leases lists all leases, because the member does not know which ones changed.
 	AllLeases bool `json:"all_leases,omitempty"`
@@ -137,8 +137,8 @@ func (w *ChangesWriter) state(s *State) {
 	}
 }
 
-// AddKept records that the member still has the old key version with revision rev, so a restore must keep that version.
-// See [ChangesHead.Gap] for when this is needed.
+// AddKept tells a restore to keep the key version that was written at rev. If [ChangesHead.Gap] is set, a restore
+// deletes all other old versions.
 //
 // REQUIRES: the calls are in revision order.
 func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {

@@ -75,8 +75,8 @@ func (c *Creation) generationOf(f File) string {
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// The file is new, so no manifest lists it yet. Prune deletes unlisted files, unless their names end in the newest
-	// backup's ID. So use that ID.
+	// The file is new. Use the newest backup's ID as the suffix of the file's name, because a concurrent Prune spares
+	// all files with that suffix.
 	return c.Previous.ID
 }
 
@@ -88,10 +88,10 @@ func (c *Creation) Close() error { return c.lock.Close() }
 func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	ids, err := r.IDs(ctx)
 	for _, id := range slices.Backward(ids) {
-		// If the manifest is damaged or missing, fall back to an older backup.
+		// Fall back to an older backup if the manifest is damaged, or if it has vanished from a local directory.
 		//
-		// In an S3 bucket, treat a missing manifest as an error instead. Locks can expire there, so Prune may be
-		// running right now. It could delete the older backup while our caller reuses that backup's files.
+		// In an S3 bucket, a vanished manifest is an error. Prune can run concurrently there, and only the newest
+		// backup is safe from it. So our caller must not reuse an older backup's files.
 		if m, err := r.Manifest(ctx, id); !isDamage(err) && (!errors.Is(err, fs.ErrNotExist) || r.store.LocksExpire()) {
 			return m, err
 		}
@@ -255,8 +255,8 @@ func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// Fail if another process has added a backup in the meantime. Our backup shares files with c.Previous, which is
-	// then no longer the newest backup. So a running Prune could delete those files.
+	// Our backup shares files with c.Previous. A concurrent Prune is sure to spare these files only while c.Previous is
+	// the newest backup. So if another process has added a backup, report the lost lock as a failure.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()

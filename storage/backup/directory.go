@@ -61,9 +61,9 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		}
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
-			// The file was listed, but Stat cannot find it. The file system may be unreliable, so report manifests and
-			// the REPOSITORY file anyway. Otherwise Prune could delete a valid backup's files, or a writer could
-			// overwrite REPOSITORY.
+			// The file was listed, but Stat cannot find it. The file system may be unreliable, so assume that important
+			// files exist. If we omitted a manifest, Prune would delete that backup's files as unused. If we omitted
+			// the REPOSITORY file, a writer could overwrite it.
 			if dir == backupsName || name == labelName {
 				err = fn(name, 0)
 			}

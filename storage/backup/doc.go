@@ -15,7 +15,7 @@
 //   - An object is any file in a repository.
 //   - A manifest is the file that describes one backup and lists its files.
 //   - Pruning ([Repository.Prune]) deletes old backups, and the files that no manifest lists.
-//   - A generation is a file name suffix that shows which backup was the newest when the file was uploaded.
+//   - A generation is a file name suffix that protects newly uploaded files from pruning ([File.Generation]).
 //
 // A restore takes the newest backup before the moment, and applies the segments up to the moment.
 //
@@ -58,7 +58,7 @@
 //     files, and it removes manifests first. A backup that has lost its lock removes its own manifest if
 //     files are missing.
 //  3. Prune never deletes the files of a backup in progress. A lock keeps Prune from running during a backup. Locks in
-//     a bucket can expire, so there Prune also spares every file that was uploaded after the newest backup.
+//     a bucket can expire, so Prune also spares every file that was uploaded to a bucket after the newest backup.
 //  4. Segments need no lock. If two processes store the same changes, a restore skips the duplicates.
 //  5. A backup's age is measured against the newest backup, not the clock. So a clock jump cannot expire all backups.
 //  6. A repository cannot be created in a place that holds unrelated files, because they could be deleted as garbage.

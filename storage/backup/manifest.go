@@ -129,13 +129,10 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is a suffix of the file's stored name. It keeps [Repository.Prune] from deleting the files of an
-	// unfinished backup.
+	// Generation is a suffix of the file's name in an S3 bucket. It is empty in a directory.
 	//
-	// For example, suppose that B is the newest finished backup. The next backup then uploads its files with B's ID as
-	// the suffix, and Prune spares all files with that suffix.
-	//
-	// Only S3 buckets need this protection, because their locks can expire. In a directory, Generation is empty.
+	// A bucket's locks can expire, so [Repository.Prune] might run during a backup. The suffix protects the files being
+	// uploaded: it is the ID of the newest finished backup, and Prune spares all files that end in this ID.
 	Generation string `json:"generation,omitempty"`
 }
 

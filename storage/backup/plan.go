@@ -97,8 +97,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the end of the [Line] that was backed up last. It ignores a line that holds stale data from a
-// lagging member.
+// newestEnd finds the most recently backed-up [Line], and returns its last revision. It skips a line whose backup was
+// taken from a lagging member.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -111,7 +111,7 @@ func newestEnd(lines []*Line) (newest lineEnd) {
 // lineEnd describes the newest backed-up revision of a [Line].
 type lineEnd struct {
 	Point
-	// plan restores as many revisions as possible.
+	// plan restores the newest revision that can be restored.
 	plan *Plan
 	// hole is set if the newest revision cannot be restored because earlier revisions are missing.
 	hole *Hole
@@ -127,13 +127,12 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e holds older data than the other lineEnd. This happens when a backup is taken from a member
-// that lags behind its cluster.
+// isBehind reports whether e appears to come from a lagging member, because it holds older data than an earlier backup.
 //
-// REQUIRES: of the two, e was backed up later.
+// REQUIRES: the argument was backed up before e.
 func (e lineEnd) isBehind(other lineEnd) bool {
 	// A later backup can have a lower revision for two reasons: the member was lagging, or the cluster was restored.
-	// Assume lag only if the backup is flagged as possibly stale, or if its timestamp is also lower.
+	// Assume lag only if the backup is flagged as possibly stale, or if the member reported an older time for the data.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -242,7 +241,7 @@ func (c *Catalog) revisionAt(ctx context.Context, span *Span, i int, t time.Time
 	return rev, err
 }
 
-// segmentAfter returns the first segment that contains the revision after span.steps[i].Revision, or nil.
+// segmentAfter returns the first segment that contains revision span.steps[i].Revision+1, or nil.
 func (span *Span) segmentAfter(i int) *Segment {
 	rev := span.steps[i].Revision
 	for _, s := range span.steps[i+1:] {
@@ -255,7 +254,7 @@ func (span *Span) segmentAfter(i int) *Segment {
 
 // plan returns the [Plan] that restores revision rev.
 //
-// REQUIRES: rev is at least span.steps[last].Revision, and at most the revision of the next step.
+// REQUIRES: rev lies between the revisions of span.steps[last] and span.steps[last+1], inclusive.
 func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	first := last
 	for span.steps[first].backup == nil {
@@ -264,8 +263,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Skip a segment that starts beyond the revision reached so far. A span has no gaps, so a later, overlapping
-		// segment must cover the skipped revisions.
+		// Use a segment only if it follows p.Revision without a gap. Skipping the other segments is safe, because an
+		// overlapping segment holds the same changes.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}

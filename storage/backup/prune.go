@@ -29,10 +29,10 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 	// If this process stalls, its lock can expire, and another process can start a backup while Prune is deleting. To
 	// protect that concurrent backup, Prune follows three rules (see TestFrozenPrune):
 	//
-	//  1. List the files before taking the lock, and delete only listed files.
+	//  1. Delete only files that existed before Prune took the lock, so that the concurrent backup's uploads are safe.
 	//  2. Keep the last finished backup, because the concurrent backup may reuse its files.
-	//  3. Keep all files uploaded since the last finished backup ([File.Generation]). They may be left over from an
-	//     interrupted backup, and the concurrent backup may reuse them.
+	//  3. Keep all files uploaded since the last finished backup. They may be left over from an interrupted backup,
+	//     and the concurrent backup may reuse them.
 	c, unneeded, lock, err := r.listAndLock(ctx)
 	if err != nil {
 		return p, err
@@ -116,8 +116,8 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	}
 	for _, id := range c.IDs {
 		// Refuse to prune if the retention rule might keep a backup whose manifest is unreadable. The backup could be
-		// valid, and merely need another encryption key or a newer release. Its age is unknown, so assume that it is
-		// within any time limit.
+		// valid, and merely need another encryption key or a newer release. Its age is unknown, so any age-based rule
+		// might keep it.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
@@ -136,8 +136,8 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	return nil
 }
 
-// unneededSegments returns the segments that Prune may remove. needsSegments is keyed by backup ID. A true value
-// protects all segments after that backup.
+// unneededSegments returns the segments that Prune may remove. If needsSegments[id] is true, the segments after the
+// backup with that ID are kept.
 func (c *Catalog) unneededSegments(needsSegments map[string]bool) []Segment {
 	// Start with the segments that have no backup left. A restore can apply a segment only on top of a backup.
 	unneeded := slices.Clone(c.orphans)

@@ -197,7 +197,7 @@ func (r *Repository) initialize(ctx context.Context) error {
 	err := r.store.List(ctx, "", func(name string, _ int64) error {
 		hasLabel = hasLabel || name == labelName
 		if _, isSegment := parseSegment(name, 0); isSegment || ownNames.MatchString(name) {
-			return nil // Another Pebbledash process wrote this file, so accept it.
+			return nil
 		}
 		return MismatchError{fmt.Errorf("the location is neither empty nor a backup repository (it contains %s): "+
 			"choose an empty directory or prefix", name)}

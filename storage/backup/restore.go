@@ -167,8 +167,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		// Forget the leases that were saved for the keys of the previous backup. This incremental backup brings all
-		// keys and leases up to date.
+		// Each incremental backup brings all keys and leases up to date, so the leases that were revoked before it are
+		// no longer needed.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {
@@ -222,8 +222,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.addFallback(l)
 	}
-	// Check that the change set really continues the restored data: both must have the same checksum for the last
-	// restored revision. Equal revision numbers are not enough, because a restored or replaced cluster reuses them.
+	// Check that the change set and the restored data come from the same cluster, by comparing their checksums of the
+	// last restored revision. Revision numbers are not enough, because a restored or replaced cluster reuses them.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

@@ -12,8 +12,8 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback holds the leases seen during the restore, including revoked ones. It supplies a restored key's lease if
-	// leaseSet.live lacks that lease. This can happen when the restore stops partway through a change set.
+	// fallback holds the leases seen during the restore, including revoked ones. If the restore stops partway through a
+	// change set, the restored keys may need these leases.
 	fallback map[int64]mvcc.Lease
 }
 

@@ -21,10 +21,11 @@ type Retention struct {
 // minInterval is the lower bound for nextSteadyTime's estimate of the time between backups.
 const minInterval = time.Hour
 
-// nextSteadyTime returns the [Manifest.SteadyTime] of a new backup, and the time elapsed since the previous backup.
+// nextSteadyTime returns the timestamp that retention rules will use for a new backup ([Manifest.SteadyTime]). It also
+// returns the time elapsed since the previous backup.
 //
-// Retention rules measure the age of backups in steady time. Each backup advances steady time by at most
-// expectedInterval. So a clock jump or a long pause cannot make all earlier backups look old.
+// The timestamp advances by at most expectedInterval per backup. So a clock jump or a long pause cannot make all
+// earlier backups look old.
 //
 // If expectedInterval is 0, it is estimated from earlier backups.
 func nextSteadyTime(previous *Manifest, now time.Time, expectedInterval time.Duration) (time.Time, time.Duration) {
@@ -66,8 +67,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		}
 		kept[m.ID], windowStart = true, m
 	}
-	// Extend the kept set with the last backup of each [Line], unless that backup is older than the whole set. The
-	// backup may be the only copy of a cluster that no longer exists.
+	// Keep the last backup of each [Line], because it may be the only copy of a cluster that has been replaced. Such a
+	// backup expires once it is older than all the backups chosen above.
 	oldest := c.Backups[slices.IndexFunc(c.Backups, func(m *Manifest) bool { _, ok := kept[m.ID]; return ok })].ID
 	for _, l := range c.Lines {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {

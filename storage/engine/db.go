@@ -94,7 +94,7 @@ func (d *DB) Get(key []byte) (value []byte, closer io.Closer, err error) {
 	}
 }
 
-// The methods below simply forward to Pebble. They read no rows, so they need not wait for a running [Replace].
+// The methods below simply forward to Pebble.
 
 // NewBatch returns an empty, write-only batch.
 func (d *DB) NewBatch() *Batch { return d.pebble.NewBatch() }

@@ -113,8 +113,8 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted is the initial limit on the writes between counting the keys of a bulk delete and evaluating the
-	// delete. If more writes happen, the keys are counted again.
+	// maxRecounted limits how stale a bulk delete's key count may be. After this many writes, the keys must be counted
+	// again. keyCount.recountLimit raises the limit for busy ranges.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
@@ -197,8 +197,8 @@ func (r *request) countFirst() error {
 	return nil
 }
 
-// areFew reports whether the spans hold few enough keys to delete one by one. Each of the request's other operations
-// counts as one extra key.
+// areFew reports whether the spans hold few enough keys to delete one by one. It leaves room in the log entry for the
+// rest of the transaction.
 func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	left := r.s.limits.Listed - (len(r.ops) - len(spans))
 	for _, span := range spans {
@@ -233,8 +233,8 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 
 // lookUpCounts prepares a BulkDelete for each group that has keys matching sel, in key order.
 //
-// A BulkDelete needs the number of its keys, which comes from the request's context. If a group's count is missing or
-// too old, that group is listed in the first result instead.
+// This is possible only if a group's keys have been counted recently. So lookUpCounts also returns the groups whose
+// keys have yet to be counted.
 func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {
@@ -256,8 +256,8 @@ func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*m
 	return need, found, nil
 }
 
-// recount fills in c with the current number of keys to delete. It takes an earlier count from the request's context,
-// and adjusts it for later writes. It returns false if the earlier count is missing or too old.
+// recount fills in c with the current number of keys to delete. The keys were counted before this evaluation, so
+// recount only adjusts that count for the writes since then. It returns false if the count is missing or too old.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected

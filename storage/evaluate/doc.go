@@ -1,4 +1,4 @@
-// Package evaluate turns requests into effects and answers (see [5] in gateway/doc.go).
+// Package evaluate turns requests into effects and answers. It is step [5] of the request path in gateway/doc.go.
 //
 // At the sequencer, each raft group has an Evaluator. It evaluates writes one after another, and builds the group's log
 // entries. A request that changes something adds its effects (the resulting changes) to the current entry; other
@@ -7,8 +7,8 @@
 // Each write sees all earlier writes, including those that raft has not committed yet. For this, the Evaluator keeps
 // the unapplied changes in memory, and layers them over the group's applied state (storage/mvcc).
 //
-// Failed requests must leave no gaps in the revisions. So a write is evaluated with a provisional revision, and gets
-// its final revision once the evaluation has succeeded.
+// A write is evaluated with a provisional revision, and gets its final revision only if it succeeds. So a failed write
+// does not use up a revision.
 //
 // A MultiGroup evaluates the requests that involve several groups (see Needs and ErrMultiGroup). One example is a
 // transaction with keys in two groups. Another is the revocation of a lease with keys outside core, because core holds

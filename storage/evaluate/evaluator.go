@@ -221,7 +221,8 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements [scope].
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements [scope]. It does nothing, because an Evaluator revokes only leases that no other group uses.
+// revoked implements [scope]. There is nothing to clean up, because an Evaluator revokes only leases that no other
+// group uses.
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements [scope]. An Evaluator assumes that a group might hold keys of any lease.

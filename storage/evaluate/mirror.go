@@ -112,7 +112,7 @@ func (s *stage) mayRun(op Op) error {
 // mirror evaluates a Mirror.
 func (r *request) mirror(ctx context.Context, m *Mirror, res *Result) error {
 	if r.s.cfg.NextAt == nil {
-		return ErrMultiGroup // Only a MultiGroup has NextAt, which a Mirror needs to choose its revisions.
+		return ErrMultiGroup // Only a MultiGroup can write at revisions that the request chooses.
 	}
 	if err := m.Check(); err != nil {
 		return err

@@ -23,7 +23,8 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined maps a lease ID to the groups that use the lease. A lease appears only if this batch changed its groups.
+	// joined maps a lease ID to the list of groups that use the lease. It holds only the lists that this batch has
+	// changed.
 	joined map[int64][]mvcc.GroupID
 }
 
@@ -59,8 +60,8 @@ func (m *MultiGroup) Begin() {
 	m.reset()
 	m.base = m.newest
 	if m.cfg.Present != nil {
-		// NB: start at the cluster's current revision, because answers must not reveal a later revision too early. Some
-		// groups may already have applied later revisions. That is harmless, because this batch does not touch them.
+		// NB: start at the highest revision that clients may see, because the answers will report this revision. It
+		// covers all changes in the groups that this batch touches.
 		m.newest = m.cfg.Present()
 	}
 	m.begin()

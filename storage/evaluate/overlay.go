@@ -113,7 +113,7 @@ type workingState struct {
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
-	// tombstone is the marker that lookups return when a bulk delete has removed a key's unapplied version.
+	// tombstone is a shared deletion marker. It stands in for keys that a bulk delete has removed.
 	tombstone *version
 }
 

@@ -64,8 +64,8 @@ func Read(ctx context.Context, state Reader, currentRev int64, r *Range) (Result
 	return res, err
 }
 
-// MaxExcess bounds the error of the estimate in Extent.Bytes: each key is overestimated by at most MaxExcess bytes. The
-// bound does not hold for keys-only ranges, because their estimate may include the values.
+// MaxExcess is the most by which Extent.Bytes can exceed the true size, in bytes per key. Keys-only ranges are an
+// exception, because their estimate may include the values.
 const MaxExcess = 5
 
 // Extent is the size of a range's result.

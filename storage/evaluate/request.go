@@ -76,9 +76,9 @@ func (r *request) forget() {
 // REQUIRES: the request can no longer fail. A failure would leave a gap in the revisions.
 func (r *request) takeRevision(res *Result) {
 	provisionalRev := r.main
-	// NB: never let the revision go backwards, because that causes a panic. Next can return a stale revision if this
-	// member has just stopped being the sequencer. In that case replicas drop the entry, so its exact revision does not
-	// matter.
+	// NB: cfg.Next can return a stale revision if this member has just stopped being the sequencer. Take the maximum,
+	// because a decreasing revision causes a panic. The exact value does not matter, because replicas will drop the
+	// entry.
 	r.main = max(r.s.cfg.Next(), provisionalRev)
 	if r.main != provisionalRev {
 		for i := range r.changes {

@@ -134,8 +134,8 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		// Scan for the keys only on the request's first attempt. countsOf is non-nil on a retry, when we already know
-		// that there are too many keys.
+		// A delete of too many keys is rejected, and then retried with a count of its keys. On such a retry, skip the
+		// size check, because the result is known.
 		kvs, err := []*mvccpb.KeyValue(nil), errMany
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
@@ -209,9 +209,6 @@ func (r *request) checkRange(g *Range) error {
 	}
 	// A read at an explicit revision sees only applied changes. If changes up to that revision are in flight, return
 	// ErrDrain, so that the request is retried once they are applied.
-	//
-	// All such changes come from this evaluator, because only one evaluator at a time has changes in flight for a
-	// group.
 	if g.Revision > 0 && r.s.hasInflightUpTo(g.Revision) {
 		return ErrDrain
 	}
@@ -220,7 +217,7 @@ func (r *request) checkRange(g *Range) error {
 
 func checkRange(g *Range, head, compacted int64) error {
 	if compacted == 0 {
-		compacted = -1 // Use -1 for "never compacted", so that negative revisions behave as in etcd.
+		compacted = -1 // As in etcd, a read at revision -1 is allowed until the first compaction.
 	}
 	switch {
 	case g.Revision == 0:
@@ -344,7 +341,7 @@ func (r *request) someLeaseKeys(id int64) ([][]byte, error) {
 	case most < 0:
 		return r.leaseKeys(r.scanContext(), id, most)
 	case countsOf(r.ctx) != nil:
-		return nil, errMany // The context has counts only if an earlier attempt found too many keys.
+		return nil, errMany // This request is being retried, because its first evaluation found too many keys.
 	default:
 		return r.leaseKeys(&boundedContext{r.scanContext(), maxScanChecks}, id, most)
 	}

@@ -33,14 +33,14 @@
 //	proposal.go                          a caller's request and its outcome
 //	propose.go, inflight.go              epochs, evaluation into entries, and entries in flight
 //	entry.go, formats.go                 encoding and compression of entries; format levels
-//	pieces.go, placeholder.go            large entries: their pieces, and placeholders that avoid copies
+//	pieces.go, placeholder.go            splitting of large entries, and proposing them without a copy
 //	log.go, logwriter.go                 a group's raft log, and the writer of all logs
 //	rowlogs.go                           raft logs in Pebble, for older data directories
 //	applier.go                           application of committed entries to the state
 //	readindex.go                         leadership confirmation for reads (ReadIndex)
 //
 //	message_check.go, yield.go           checks of incoming messages; raft's work during long evaluations
-//	snapshot.go, log_restart.go          snapshots, log restarts, and leadership transfers
+//	snapshot.go, log_restart.go          snapshots, the log's reset after a snapshot, and leadership transfers
 //	lagging.go                           rules for elections and transfers with lagging replicas
 //	conf.go, stored.go                   the list of replicas, and configuration changes
 //	force_sole.go                        forced reduction of a group to one replica

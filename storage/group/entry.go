@@ -14,13 +14,13 @@ import (
 //
 //	kind        fields
 //	fence       epoch
-//	effects     epoch | number | effects
-//	decision    epoch | number | length of effects | effects | effects on the other groups
-//	completion  epoch | number | id of the decision | effects
+//	effects     epoch | number | payload
+//	decision    epoch | number | length of payload | payload | effects on the other groups
+//	completion  epoch | number | id of the decision | payload
 //	piece       epoch | number | count of earlier pieces | compressed chunk
 //	end         epoch | number | count of earlier pieces | last compressed chunk
 //
-// "number" is the entry's sequence number within its group and epoch. The field "effects" is an encoded mvcc.Effects.
+// "number" is the entry's sequence number within its group and epoch. "payload" is this group's encoded mvcc.Effects.
 //
 // A compressed entry is the byte compressedFormat, followed by the whole entry compressed with S2. Kubernetes objects
 // shrink to about half their size. A very large entry is instead split into chunks, which are compressed separately

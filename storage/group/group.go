@@ -183,7 +183,8 @@ type Group struct {
 	queue   []*Proposal
 	// cutting holds the requests of the entry that Group.cut is splitting, so that failAll can find them.
 	cutting []*Proposal
-	// lenAfterScan is the queue's length after the last scan for cancelled requests. Each tick sets this field to 0.
+	// lenAfterScan is the queue's length after the last scan for cancelled requests. The next scan waits until the
+	// length has doubled, or until a tick resets this field.
 	lenAfterScan int
 	// unconfirmed holds the requests that changed nothing and are waiting for Core.ConfirmLeadership. If the loop ends
 	// first, Group.failAll fails them.
@@ -384,7 +385,7 @@ func (g *Group) tick() {
 		g.leaderless = 0
 	}
 	g.reads.ticks++
-	// Reset the throttle of dropAbandoned, so that cancelled requests are soon removed from the queue.
+	// Allow dropAbandoned to scan the queue for cancelled requests again.
 	//
 	// NB: do not call dropAbandoned here, because tick can run during an iteration over the queue.
 	g.lenAfterScan = 0
@@ -401,7 +402,7 @@ func (g *Group) tick() {
 // handle processes the inputs from the inbox.
 func (g *Group) handle(box *inputs) {
 	g.handleRaft(box)
-	// Note the applied entries first, because the calls below rely on that information being up to date.
+	// Handle box.applied first, because the functions in box.calls need to know which entries have been applied.
 	for _, a := range box.applied {
 		g.noteApplied(a)
 	}

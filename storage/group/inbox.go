@@ -45,7 +45,7 @@ type appliedNote struct {
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0.
 	fence uint64
-	// completed is the ID of the group's latest multi-group change, as of the fence above.
+	// completed is the ID of the last multi-group change that the group applied before the batch's last fence.
 	completed uint64
 	// term is the raft term of the last entry in the applied batch.
 	term uint64
@@ -122,8 +122,8 @@ func (in *inbox) step(m *raftpb.Message) {
 }
 
 func (in *inbox) apply(a appliedNote) error {
-	// Wake the loop at once if it may have work to do. It can begin an epoch after a fence, run callbacks, or propose
-	// the next piece of a split entry. (Intermediate pieces count in a.own, but not in a.evaluated.)
+	// Wake the loop at once if it has work to do: beginning an epoch, running callbacks, or proposing the next piece of
+	// a split entry.
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated
 	return in.enqueue(urgent, func(l *inputs) error { l.applied = append(l.applied, a); return nil })
 }

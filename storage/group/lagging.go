@@ -9,11 +9,11 @@ import (
 // catches up.
 const MaxLeadLag = 1000
 
-// yieldTimeouts is how many election timeouts a member waits before it campaigns, if it lags in another group. The wait
-// is limited, because in this group it may be the only member whose log is recent enough to win.
+// yieldTimeouts is how many election timeouts a lagging member waits before it campaigns, so that another member can
+// win. The member must campaign eventually, because it may be the only one that can win in this group.
 const yieldTimeouts = 5
 
-// isNearlyCaughtUp reports whether the given follower lags little enough to take over the leadership from us.
+// isNearlyCaughtUp reports whether the given follower's log is recent enough for a leadership transfer.
 func (g *Group) isNearlyCaughtUp(id uint64) bool {
 	pr, ok := g.rn.Status().Progress[id]
 	if !ok || pr.State == tracker.StateSnapshot {

@@ -17,7 +17,7 @@ import (
 // entries stay cached even beyond the limit.
 const tailBytes = 4 << 20
 
-// sizeStep is the approximate number of bytes appended between two samples of a log's size (see Log.sizes).
+// sizeStep is the sampling interval of Log.sizes. A sample is added whenever the log has grown by this many bytes.
 const sizeStep = 1 << 20
 
 // Logs is the disk storage for all raft logs of a member. It is implemented by [raftlog.Files] and [RowLogs]. Its
@@ -186,11 +186,10 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted advances a commit index to the last configuration change that is provably committed. It never lowers
-// the index.
+// knownCommitted corrects a stored commit index. Older releases could store an index that was too low, so raft could
+// hold an election with an outdated list of voters.
 //
-// Older releases could store a commit index that was too low. Starting from such an index, raft could hold an election
-// with an outdated list of voters.
+// The result is at least the given index, and covers every configuration change that is provably committed.
 //
 // REQUIRES: the entry at index is committed.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
@@ -435,8 +434,8 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 
 // tailEntries passes the entries in [lo, hi) from the cache to the callback, until the callback returns true.
 //
-// It returns lo if the whole range is cached. Otherwise it reads nothing and returns a higher index. The caller must
-// first read the entries below that index from disk.
+// It returns the first cached index in the range, or hi if there is none. If that index is above lo, the callback is
+// not called. The caller must then read the uncached entries from disk, and call again for the rest.
 func (l *Log) tailEntries(lo, hi uint64, shouldStop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -146,8 +146,8 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		// Members write the commit index to disk when they append an entry. Propose an empty entry to force that write.
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// Try again if the term has changed, because a new leader may have sent an outdated commit index along with
-			// the entry.
+			// The entry was meant to carry our commit index to the voters. A new leader may have sent a lower index
+			// instead, so try again if the term has changed.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -378,7 +378,7 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	g.unconfirmed[u] = struct{}{}
 	// Confirm that this member is still the sequencer, because otherwise the answers could be stale.
 	//
-	// NB: do not replace this check by waiting for our entries to commit. They can commit under a new sequencer.
+	// NB: a commit of our entries is no proof, because they can commit after another member has taken over.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)

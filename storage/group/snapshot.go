@@ -76,8 +76,8 @@ func (g *Group) restore(m *raftpb.Message) {
 			g.incoming = append(g.incoming[:i], g.incoming[i+1:]...)
 			g.setConf(m.GetSnapshot().GetMetadata().GetConfState())
 			if g.restoring++; g.restoring > 1 {
-				// An earlier snapshot is being restored. This snapshot will also reset the log, so it must queue behind
-				// the log writes that are already waiting.
+				// An earlier snapshot is being restored, and log writes are queued until it is done. Queue this
+				// snapshot's log reset behind those writes, to preserve their order.
 				g.deferredAppends = append(g.deferredAppends, m)
 			}
 			g.counts.restoring.Add(1)

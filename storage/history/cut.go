@@ -106,9 +106,9 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that the history is incomplete before revTime. It must be called before c deletes any versions.
+// noteCut records that the history is incomplete before revTime. Call it before carrying out the deletion plan c.
 //
-// REQUIRES: c deletes nothing newer than revision rev, and rev was written at or before revTime.
+// REQUIRES: the plan deletes nothing newer than revision rev, and rev was written at or before revTime.
 func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
 		st.writeMu.Lock()
@@ -200,8 +200,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// NB: keep this call outside st.do, because it reads the member's state. After a failure, st.do can leave its
-		// callback running, so the call could read the state after it has been closed.
+		// NB: do not move findReplacing into st.do. findReplacing reads the member's state, and a callback of st.do can
+		// keep running after the state is closed.
 		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -223,7 +223,7 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 // rows reads up to rowsPerRead versions from [lower, upper). If more remain, it also returns the key at which to
 // continue.
 //
-// The caller must complete the returned rows with findReplacing.
+// The caller must then call findReplacing to learn when each version was replaced.
 func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -270,8 +270,8 @@ func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 			// A key's versions are sorted newest first, so the previous row replaced this one.
 			row.replacedBy = prev.rev.Main
 		default:
-			// The scanned rows hold no newer version of this key, so look for one in the member's state. The resulting
-			// replacedBy can be too high, which only delays the row's deletion.
+			// Look for the key's next version in the member's state. If that version has been compacted, we may find a
+			// later one, which only delays the row's deletion.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		prev, before = row, key
@@ -299,8 +299,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// Start the search for the latest timestamp a little before rev. If the clock was set back, an earlier revision
-		// can have a later timestamp.
+		// If the clock was set back, an earlier revision can have a later timestamp than rev. So also check the
+		// revisions shortly before rev.
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err

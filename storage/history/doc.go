@@ -6,7 +6,7 @@
 //
 // Client writes do not touch the history. The state holds each version until a compaction frees it. A background task,
 // the scrub ([mvcc.Store.Scrub]), then copies the version to the history and deletes it from the state. A scrub reads
-// many versions at once in key order, which is also the history's order. So the versions are streamed into new tables
+// many versions at once in key order, which is also the history's order. So the versions are streamed into sstables
 // without being buffered.
 //
 // storage/member joins the history with the state, which has the newer versions. storage/auditlog keeps the requests
@@ -18,7 +18,7 @@
 //	limits.go    age and size limits, by class of keys
 //	row.go       slots, and the encoding of version rows
 //	keeper.go    receipt of versions from a group's scrubs
-//	run.go       writing and ingestion of new tables
+//	run.go       writing and ingestion of sstables
 //	coverage.go  the intervals of revisions with a complete history
 //	read.go      reads of versions, and the start of a key's history
 //	trim.go      deletion of whole slots, by age or size
@@ -34,8 +34,7 @@
 //
 // A class is a set of keys with the same age and size limits.
 //
-// In the table, lengths in bytes are in parentheses, and @ introduces a key suffix of two numbers. The layout is
-// part of the file format, and should not be changed.
+// The following layout is part of the file format, and should not be changed.
 //
 //	key                                     value
 //	'c' group (2)  from (8)                 an interval of revisions with a complete history (coverage.go)
@@ -43,6 +42,8 @@
 //	'j' group (2)  from (8)                 obsolete
 //	's' slot (4)  resource @revision.group  size statistics, as varints (see Usage)
 //	'v' slot (4)  user key @main.sub        one version of the key, encoded as in storage/mvcc
+//
+// Parentheses give lengths in bytes. "@a.b" is a key suffix that holds the two numbers a and b.
 //
 // A scrub works in rounds. Each round writes its own 's' rows, whose suffix holds the round's last revision and the
 // raft group.

@@ -81,8 +81,7 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 			break
 		}
 		if len(all) == 0 {
-			// The history sorts versions by time, but this group has no timestamps yet, for example after a restore.
-			// Use the current time instead. ReadSince will find the versions, because it reads up to the present.
+			// This group has no timestamps yet, for example after a restore. Store its versions under the current time.
 			k.slot, k.minNextSlot, k.err = k.nowSlot, k.nowSlot, k.history.checkHasTimes()
 			break
 		}
@@ -106,9 +105,9 @@ func (k *keeper) BatchEnd(rev int64) (last int64) {
 func (k *keeper) slotOf(m mvcc.Moment) slot { return min(slotOf(m.Time), k.nowSlot) }
 
 // Wants implements mvcc.Keeper. It reports whether to copy a version of key to the history. The second argument is the
-// revision at which a compaction frees that version.
+// revision at which that version became obsolete, for example by being overwritten.
 func (k *keeper) Wants(key []byte, by int64) bool {
-	// After a crash, the scrub may offer a version again. The check of k.covered skips such duplicates.
+	// Skip the revisions that are already in the history (k.covered), because a scrub may repeat work after a crash.
 	return k.err == nil && k.history.classes.keeps(k.history.classes.classOf(key, &k.rangeHint), key) && !contains(k.covered, by)
 }
 

@@ -35,7 +35,7 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		if forgotten.IsZero() {
 			return
 		}
-		// The history begins at the later of two times: the end of the deleted data, and the retention cutoff.
+		// The history begins at the time up to which it was trimmed, or at the retention cutoff if that is later.
 		for _, t := range []time.Time{forgotten, now.Add(-l.Retention)} {
 			if t.After(since) {
 				since = t

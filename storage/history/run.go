@@ -65,7 +65,7 @@ func (w *runWriter) next() (err error) {
 // checkEvery is the number of bytes written between two checks of the free disk space.
 const checkEvery = 32 << 20
 
-// add writes a version. Versions must arrive sorted by ten-minute period, then by key, then from newest to oldest.
+// add writes a version. The calls must be sorted by time slot s, then by key, then from newest to oldest revision.
 func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) error {
 	if w.unchecked += len(key) + len(record); w.unchecked >= checkEvery {
 		w.unchecked = 0

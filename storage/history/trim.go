@@ -44,15 +44,16 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
-// updateForgotten adjusts st.forgotten, the start time of each resource's history, to the configuration. For example,
-// if the history of pods has just been turned on, it starts now.
+// updateForgotten updates the start time of each resource's history after a configuration change. For example, if the
+// history has just been turned on for pods, their start time becomes the current time.
 func (st *Store) updateForgotten() error {
 	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
 		t, known := st.forgotten[class]
 		if !known {
-			// This resource has just been given its own limits. Until now it shared the catch-all entry "".
+			// This resource is new in the configuration, so it inherits the default start time, which is stored under
+			// "".
 			t = st.forgotten[""]
 		}
 		if !does {
@@ -114,9 +115,8 @@ func (st *Store) Trim(ctx context.Context) error {
 
 // trim enforces the age and size limits by deleting the oldest versions, one ten-minute period at a time.
 //
-// If deleting a whole period would lose too much history, trim stops and returns a plan to delete only a part of it.
-// The caller carries out the plan. If that fails, the caller retries with skipCut set, which sacrifices the whole
-// period.
+// A very large period is deleted only in part, which is called a cut. In that case trim stops, and returns the cut for
+// the caller to carry out. If the cut fails, the caller retries with skipCut set, which deletes the whole period.
 func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := st.slots()
 	if err != nil || len(slots) == 0 {
@@ -126,7 +126,7 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	// For each set of retention limits, find the oldest ten-minute period to keep.
 	firstKept := make([]slot, len(st.classes.all))
 	for i, c := range st.classes.all {
-		// Keep no period at all, unless the history is turned on for these keys.
+		// If the history is turned off for these keys, delete all periods.
 		firstKept[i] = slots[len(slots)-1] + 1
 		if c.keeps() {
 			firstKept[i] = min(firstKept[i], slotOf(now.Add(-c.Retention-retentionMargin)))
@@ -177,10 +177,10 @@ func (st *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// shorten plans how to fit one resource's history into maxBytes. The resource is st.classes.all[class].
+// shorten decides what to delete so that the history of one resource, st.classes.all[class], fits into maxBytes.
 //
-// It sets firstKept[class] to the oldest ten-minute period to keep. If only a part of that period fits, it also returns
-// a plan for deleting the excess.
+// It sets firstKept[class] to the oldest time slot to keep. If a part of that slot must be deleted, the result
+// describes that part.
 func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
@@ -219,8 +219,8 @@ func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// forget deletes old versions from the given ten-minute periods. For the keys in st.classes.all[i], it deletes the
-// periods before firstKept[i].
+// forget deletes old versions from the given time slots. Resources can have different retention limits, so firstKept
+// holds the oldest slot to keep for each set of limits.
 func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
@@ -267,9 +267,8 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	return err
 }
 
-// noteMissing records that the history is incomplete before the given time, for the resources that match selects.
-//
-// It also drops the size statistics of the versions being deleted, which are those in period s up to revision rev.
+// noteMissing prepares for deleting the versions in time slot s up to revision rev. It drops their size statistics, and
+// records that the history is incomplete before the given time. The callback selects the affected resources.
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -278,7 +277,8 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	noted := map[string]time.Time{}
 	st.mu.Lock()
 	for name, t := range st.forgotten {
-		// For a resource that no longer has its own limits, byName yields 0, which stands for the default limits.
+		// If a resource has been removed from the configuration, byName yields 0, the index of the default retention
+		// limits.
 		if match(st.classes.byName[name]) && t.Before(until) {
 			noted[name] = until
 		}
@@ -334,7 +334,7 @@ func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) 
 }
 
 // trimAll deletes the oldest versions until the history fits its total size limit and the disk has enough free space.
-// See [Store.trim] for skipCut and the result.
+// If only a part of a time slot should be deleted, it returns that task to the caller, as [Store.trim] does.
 func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := st.MaxBytes()
 	for _, s := range slots {
@@ -355,7 +355,7 @@ func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut b
 				return &cut{s, -1, keep}, nil
 			}
 		}
-		// Delete the whole ten-minute period s. Clear skipCut, because it applies to one period only.
+		// Delete the whole time slot s. Allow partial deletion again for the following slots.
 		skipCut = false
 		for i := range firstKept {
 			firstKept[i] = max(firstKept[i], s+1)

@@ -62,7 +62,7 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 }
 
 // addWritten increases u by any counts already stored under key, so that the caller can overwrite the row without
-// losing them. This matters only after a raft snapshot.
+// losing them.
 func (st *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := st.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {

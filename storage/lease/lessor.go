@@ -112,7 +112,7 @@ type lease struct {
 	pos [numQueues]int32
 	// revoking is set once [Lessor.Expired] has returned the lease.
 	//
-	// Invariant: if it is set, this member is the sequencer, and no checkpoint is scheduled for the lease.
+	// Invariant: while this flag is set, this member is the sequencer, and no checkpoint is scheduled for the lease.
 	revoking bool
 	// checkpointing is set while a checkpoint of the lease's remaining time is in flight, from DueCheckpoints until
 	// CheckpointDone.
@@ -223,8 +223,10 @@ func (le *Lessor) Promote(extension time.Duration) {
 	le.restartLocked(extension)
 }
 
-// Pause suspends (on is true) or resumes the expiry of all leases. It may be called on any member. Resuming restarts
-// the leases' countdowns, as after a leader change. Revocations in progress are not cancelled.
+// Pause suspends or resumes the expiry of all leases. Pass true to suspend. Resuming restarts the leases' countdowns,
+// as after a leader change.
+//
+// Pause may be called on any member. It does not cancel revocations in progress.
 func (le *Lessor) Pause(on bool, extension time.Duration) {
 	le.mu.Lock()
 	defer le.mu.Unlock()

@@ -18,10 +18,11 @@
 //	  lease grant   id, ttl
 //	  lease revoke  id
 //	  checkpoint    list of (id, seconds)
-//	  records       table, version, list of (flags (set), key, value)
-//	  mirror        preceding revision, list of (lease, ttl), list of change groups,
+//	  records       table, version, list of records
+//	  mirror        preceding revision, list of (lease, ttl), list of change lists,
 //	                list of revoked leases, compacted revision
-//	change group    revision, list of changes
+//	record          flags (set), key, value
+//	change list     revision, list of changes
 //	change          flags (deleted), sub revision, key, [value, create revision, version, lease]
 //	                (a deletion ends after the key)
 //	compare         target and result: a byte each, key, end, number, value

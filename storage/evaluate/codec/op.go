@@ -50,8 +50,7 @@ const (
 	deleteFlags  = 1<<iota - 1
 )
 
-// Flags of a write to a table of records. With recordSet, the write sets the row. Without it, the write deletes the
-// row.
+// Flags of a record write. If recordSet is absent, the write deletes the record.
 const (
 	recordSet   = 1 << iota
 	recordFlags = 1<<iota - 1
