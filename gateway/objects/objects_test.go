@@ -312,7 +312,7 @@ func TestDiffOfControlCharacters(t *testing.T) {
 	require.Contains(t, diff, `a: "\x9B31m"`)
 }
 
-// Annotations in which tools keep a copy of a Secret are hidden.
+// Some tools copy a Secret's data into an annotation. A diff must hide such annotations.
 func TestCopiesOfSecrets(t *testing.T) {
 	secret := func(password string) *unstructured.Unstructured {
 		return parse(t, `{"apiVersion":"v1","kind":"Secret","metadata":{"annotations":{"team":"sales","kapp.k14s.io/original":"`+password+`"}}}`)

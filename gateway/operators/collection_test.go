@@ -33,7 +33,7 @@ func names(events []watch.Event) (all []string) {
 	return all
 }
 
-// A watcher receives each change since its last poll exactly once, and in order.
+// A caller that polls a collection receives each change exactly once, and in order.
 func TestCollection(t *testing.T) {
 	ctx := t.Context()
 	there := fakeGroups{"a": 1, "b": 1}

@@ -21,13 +21,13 @@ type storedVersions struct {
 	compacted int64
 	// counts records how many times EachVersion was called.
 	counts int
-	// atEnd, if set, returns the result of a scan that has visited all versions.
+	// atEnd, if set, runs at the end of EachVersion and supplies its error.
 	atEnd func() error
 }
 
 func (s *storedVersions) Compacted() int64 { return s.compacted }
 
-// EachVersion implements Source. It overwrites each version after fn returns.
+// EachVersion implements Source. It zeroes the buffers that it passed to fn, to catch callers that keep them.
 func (s *storedVersions) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
 	s.counts++
 	if ctx.Err() != nil {
@@ -96,7 +96,8 @@ func TestCountOutlivesItsCaller(t *testing.T) {
 	require.Equal(t, 1, source.counts)
 }
 
-// A failed count is followed by a pause too. Otherwise one damaged row would make every request scan the store.
+// If a scan of the store fails, the counter caches the error for a while. Otherwise one damaged row would make every
+// request scan the store again.
 func TestFailedCountRests(t *testing.T) {
 	clk := clock.NewManual(time.Unix(1, 0))
 	source := &storedVersions{atEnd: func() error {

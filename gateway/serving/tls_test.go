@@ -256,7 +256,7 @@ func TestFilesAreFollowed(t *testing.T) {
 	require.Positive(t, s.log.count("reloaded certificates after their file changed"))
 }
 
-// Outgoing connections also use the new files after they are replaced.
+// When the certificate files change, outgoing connections use the new certificates.
 func TestDialFollows(t *testing.T) {
 	s := newSide(t, nil)
 	s.follow(t)
@@ -308,7 +308,7 @@ func TestBrokenFiles(t *testing.T) {
 	require.Positive(t, s.log.count("byte order mark"))
 }
 
-// Sessions are not resumed, because a resumed session would skip the check against the newest files.
+// The server never resumes a TLS session, so that it checks every client against the current CA file.
 func TestNoSessionIsResumed(t *testing.T) {
 	s := newSide(t, nil)
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {

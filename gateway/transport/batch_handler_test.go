@@ -18,8 +18,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// TestBatchHandler checks a batch handler that answers calls asynchronously, in batches. Some calls are canceled meanwhile.
-// Others are passed on to the registered gRPC service.
+// TestBatchHandler checks a batch handler that answers most calls asynchronously, and passes the rest to the gRPC
+// service. The client cancels some of the calls.
 func TestBatchHandler(t *testing.T) {
 	type asked struct {
 		call  *Call

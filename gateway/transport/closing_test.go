@@ -15,7 +15,7 @@ import (
 // and keeps sending in the meantime.
 func TestLastAnswerArrives(t *testing.T) { testLastAnswer(t, true) }
 
-// TestLastAnswerNotTaken checks that a client that does not read the last answer does not block the stop.
+// TestLastAnswerNotTaken checks that GracefulStop returns if a client leaves its last answer unread.
 func TestLastAnswerNotTaken(t *testing.T) { testLastAnswer(t, false) }
 
 func testLastAnswer(t *testing.T, read bool) {
@@ -88,7 +88,7 @@ func testLastAnswer(t *testing.T, read bool) {
 	<-stopped
 }
 
-// TestClientStays checks that a client that keeps its connection open after the last answer does not block the stop.
+// TestClientStays checks that GracefulStop returns if an idle client keeps its connection open.
 func TestClientStays(t *testing.T) {
 	clk := clock.NewManual(now())
 	srv, _ := run(t, Config{Clock: clk})

@@ -231,7 +231,7 @@ func TestUnfinishedStreamMessages(t *testing.T) {
 	_, err := begin()
 	require.Equal(t, codes.ResourceExhausted, status.Code(err))
 
-	first.arrived = []byte{0, 0} // the last byte, and the first of the next message
+	first.arrived = []byte{0, 0} // One byte ends this message, and one begins the next.
 	_, whole, err := first.next(size, false)
 	require.NoError(t, err)
 	require.Len(t, whole, size-messagePrefix+1)
@@ -242,7 +242,7 @@ func TestUnfinishedStreamMessages(t *testing.T) {
 	require.ErrorIs(t, err, errNoMessage, "the finished message has made room")
 }
 
-// TestUnreadAnswersFillBudget checks that the server stops serving a client once its unread answers fill their budget.
+// TestUnreadAnswersFillBudget checks that the server stops serving a client that has maxUnreadBytes of unread answers.
 // Service resumes when the client opens its flow control windows.
 func TestUnreadAnswersFillBudget(t *testing.T) {
 	srv, _ := run(t, Config{})

@@ -51,7 +51,7 @@ func TestCallGivenUpBeforeItBegan(t *testing.T) {
 	}
 	_, err = r.write(resets)
 	require.NoError(t, err)
-	// A new call may still use a stream ID below the IDs that were reset.
+	// The reset streams were never opened, so lower stream IDs remain usable.
 	require.True(t, r.answered(t))
 	require.Empty(t, e.left, "the waiting call was ended")
 }

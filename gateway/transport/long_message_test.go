@@ -42,7 +42,7 @@ func TestLastStreams(t *testing.T) {
 	for range 2 {
 		require.True(t, r.answered(t))
 	}
-	// Open the stream with the highest ID. Then cancel both that stream and the first stream in one write.
+	// Open a stream with the highest possible ID. Cancel it and the first stream in the same write.
 	given, id := r.call(askWait)
 	_, err = r.write(given, appendReset(nil, id, codeCancel), appendReset(nil, first, codeCancel))
 	require.NoError(t, err)

@@ -74,7 +74,8 @@ func TestIdleFramesOverTime(t *testing.T) {
 			_, err := r.write(appendFrame(nil, 0, frameSettings, 0, 0))
 			require.NoError(t, err)
 		}
-		_, err := r.write(appendFrame(nil, 0, frameSettings, flagAck, 0)) // This write returns once the server has processed the earlier frames.
+		// The connection is unbuffered, so this write waits until the server has handled the earlier frames.
+		_, err := r.write(appendFrame(nil, 0, frameSettings, flagAck, 0))
 		require.NoError(t, err)
 		require.Eventually(t, func() bool {
 			c.mu.Lock()

@@ -110,8 +110,8 @@ func (poisonCodec) Put(b *[]byte) {
 	}
 }
 
-// TestResetWhileWritten checks that canceling a call does not corrupt the part of its answer that is already in the
-// output.
+// TestResetWhileWritten cancels calls whose answers are partly in the connection's write buffer. The buffered bytes
+// must arrive intact.
 func TestResetWhileWritten(t *testing.T) {
 	srv, _, address := serve(t, Config{Codec: poisonCodec{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)
@@ -166,7 +166,8 @@ func TestResetWhileWritten(t *testing.T) {
 	require.Zero(t, others, "freed buffers were sent")
 }
 
-// TestPostponedBound checks that the memory of postponed calls is bounded while the client does not read.
+// TestPostponedBound keeps sending calls without reading the answers. The server queues these calls, and must limit
+// their memory.
 func TestPostponedBound(t *testing.T) {
 	srv, _, address := serve(t, Config{Clock: clock.NewManual(now()), Codec: poisonCodec{defaultCodec()}})
 	nc, err := net.Dial("tcp", address)

@@ -96,12 +96,12 @@ func TestLongMessageFails(t *testing.T) {
 	}
 }
 
-// TestSendDoesNotWaitForTheClient sends a short part to a client that does not read, over a connection without direct
-// access to its socket. Send must not block, because the handler may hold resources that other clients need.
+// TestSendDoesNotWaitForTheClient sends a few bytes to a client that has stopped reading. Send must return without
+// blocking, because the handler may hold resources that other clients need.
 func TestSendDoesNotWaitForTheClient(t *testing.T) {
 	sent := make(chan error, 1)
 	srv, _ := run(t, Config{Unary: func(ctx context.Context, _ any, _ *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
-		awaitWritten(t, longCall(ctx).conn) // Otherwise a write in progress would send the part for us.
+		awaitWritten(t, longCall(ctx).conn) // Test Send on an idle connection.
 		long, err := SendLong(ctx, 100)
 		if err == nil {
 			err = long.Send(mem.SliceBuffer(make([]byte, 100)))

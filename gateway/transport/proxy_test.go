@@ -87,7 +87,7 @@ func blankRequest(kind byte, size, padLen int) []byte {
 	return message(string(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(size)), make([]byte, padLen)...)))
 }
 
-// proxy is a client that always reads its socket, but opens the windows of streams only on request.
+// proxy is a client that always reads its socket, but lets the test control each stream's flow control window.
 type proxy struct {
 	*raw
 	t    *testing.T

@@ -12,13 +12,13 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/seeds"
 )
 
-// TestNoCallWaitsForNothing runs clients that act at random, and checks that a call waits only if something
-// blocks it. All calls must end, even if the client never reads.
+// TestNoCallWaitsForNothing runs random clients to look for missed wake-ups, such as a call that waits for memory while
+// memory is free. All calls must end, whether or not the client reads.
 func TestNoCallWaitsForNothing(t *testing.T) {
 	waited := map[string]bool{}
 	first := seeds.First()
 	waits := []string{"to start", "to repeat", "to upload", "to send"}
-	unseen := func(wait string) bool { return !waited[wait] } // Waits also depend on scheduling, so more seeds may be needed.
+	unseen := func(wait string) bool { return !waited[wait] } // Run extra seeds until every kind of wait has occurred.
 	for seed := first; seed < first+8 || seed < first+100 && slices.ContainsFunc(waits, unseen); seed++ {
 		t.Run(fmt.Sprint("PEBBLEDASH_SEED=", seed), func(t *testing.T) { actAtRandom(t, seed, waited) })
 	}

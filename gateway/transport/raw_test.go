@@ -105,7 +105,8 @@ func data(id uint32, flags byte, b []byte) []byte {
 // machine can also block a write this long, and tests must tolerate that.
 const blockedTimeout = 500 * time.Millisecond
 
-// push writes the results of generate until maxBytes are written. It stops early if a write times out or fails.
+// push writes generate(0), generate(1) and so on, until maxBytes are written. It stops early if a write times out or
+// fails.
 func (r *raw) push(timeout time.Duration, maxBytes int, generate func(i int) []byte) (taken int, err error) {
 	for i := 0; taken < maxBytes; i++ {
 		_ = r.SetWriteDeadline(now().Add(timeout))

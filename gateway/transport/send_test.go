@@ -18,7 +18,7 @@ func TestNewCallsDoNotStarveOldOnes(t *testing.T) {
 		},
 		"socket": func(c *conn, answer func(int) *Call) {
 			c.sendWindow = 1 << 30
-			for range maxOutput / short { // These answers arrive during the previous write.
+			for range maxOutput / short { // Fill the output buffer.
 				answer(short)
 			}
 		},

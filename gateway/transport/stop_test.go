@@ -17,7 +17,7 @@ import (
 // TestStopWaitsOnce checks that Stop closes connections concurrently. Closing a TLS connection takes
 // seconds if its client does not read.
 func TestStopWaitsOnce(t *testing.T) {
-	from := httptest.NewTLSServer(nil) // The test needs only this server's certificate.
+	from := httptest.NewTLSServer(nil) // started only to get a test certificate
 	defer from.Close()
 	synctest.Test(t, func(t *testing.T) {
 		srv := New(Config{Credentials: tlsCredentials{credentials.NewTLS(&tls.Config{

@@ -12,7 +12,8 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// tlsCredentials wraps gRPC's TLS credentials, and hides the socket of their connections.
+// tlsCredentials wraps gRPC's TLS credentials. Its connections are plain net.Conns, so the server cannot reach their
+// file descriptors.
 type tlsCredentials struct {
 	credentials.TransportCredentials
 }

@@ -74,8 +74,8 @@ func TestBurstOfReads(t *testing.T) {
 	require.EqualValues(t, 2+n+n-maxUnreadBytes/mib, runs.Load())
 }
 
-// TestBurstOfWrites checks that a write never runs twice, and that its client gets an error if the answer
-// was dropped.
+// TestBurstOfWrites sends so many writes that the server drops some answers to save memory. Those calls must fail,
+// because it is unsafe to run a write again.
 func TestBurstOfWrites(t *testing.T) {
 	p, ids, runs := burst(t, 300, askWrite)
 	require.LessOrEqual(t, p.conn.queuedNow(), 256*mib)
@@ -110,8 +110,8 @@ func TestPostponedCallsResume(t *testing.T) {
 	}
 }
 
-// TestSendersAreWoken checks that a handler that is blocked in a send wakes up when its call ends. Afterwards
-// no other call on the connection may still be waiting.
+// TestSendersAreWoken ends calls whose handlers are blocked in a send. The handlers must wake up, and a call that is
+// queued behind them must succeed.
 func TestSendersAreWoken(t *testing.T) {
 	for name, end := range map[string]func(*proxy, ...uint32){
 		"expired": (*proxy).expire, "canceled": (*proxy).cancel,
@@ -136,7 +136,7 @@ func TestSendersAreWoken(t *testing.T) {
 func TestStalledUploads(t *testing.T) {
 	p := newProxy(t, blanks(func() {}))
 	m := blankRequest(askWrite, 1, 2*streamWindow)
-	// A large upload needs one of maxUploads turns. Occupy all turns with uploads that stall.
+	// The server has maxUploads slots for large uploads. Fill them all with uploads that stall.
 	var stalled []uint32
 	for range 10 * maxUploads {
 		stalled = append(stalled, p.upload(m[:100]))
@@ -148,7 +148,7 @@ func TestStalledUploads(t *testing.T) {
 	p.until("the upload did not get a turn", func() bool { return p.seen(id).granted >= len(m)-streamWindow })
 	p.send(dataFrames(id, flagEndStream, m[streamWindow:]))
 	p.requireOK(id)
-	// An upload that has lost its turn may continue, however slowly.
+	// A stalled upload can resume and finish at a slow pace.
 	for m = m[100:]; len(m) > 100_000; m = m[100_000:] {
 		p.send(dataFrames(stalled[0], 0, m[:100_000]))
 		p.pass(50)
@@ -165,7 +165,7 @@ func TestStalledUploadsGiveMemoryBack(t *testing.T) {
 	for i := range maxUploads {
 		if i == maxUploadBytes/(2*mib) {
 			p.settle()
-			p.pass(uploadStallTicks) // The earlier uploads lose their turns, but keep their memory.
+			p.pass(uploadStallTicks) // The earlier uploads now count as stalled, so the server admits more.
 		}
 		p.upload(m[:len(m)-1])
 	}
@@ -194,7 +194,8 @@ func TestSecondMessage(t *testing.T) {
 	}
 }
 
-// TestReaderWaitsForOrphans checks that the server resumes reading once the handlers of canceled calls have returned.
+// TestReaderWaitsForOrphans cancels so many running calls that the server stops reading the connection. Reading must
+// resume once their handlers return.
 func TestReaderWaitsForOrphans(t *testing.T) {
 	gate := make(chan struct{})
 	p := newProxy(t, blanks(func() { <-gate }))
@@ -322,7 +323,7 @@ func TestEndingIsLinear(t *testing.T) {
 		s := &Call{conn: c, id: id, sendWindow: 1, headerSent: true}
 		c.calls[id] = s
 		s.sendLocked(s.prefix[:], nil)
-		s.queue = nil // Otherwise a goroutine would free the queue, at a cost that depends on the machine's load.
+		s.queue = nil // Keep the cost of freeing buffers out of the measured CPU time.
 	}
 	require.Len(t, c.calls, c.line.Len())
 	queued := sysmon.CPUTime()

@@ -65,8 +65,8 @@ func TestReaderGoesOnReading(t *testing.T) {
 	}
 }
 
-// TestStalledClientCanCancel checks that a client can cancel a call and start another, even if it does not read
-// the server's output. The connection is a net.Pipe, so the server has no direct access to a socket.
+// TestStalledClientCanCancel checks that a client can cancel a call and start another while the server is blocked
+// writing to that client.
 func TestStalledClientCanCancel(t *testing.T) {
 	srv, e := run(t, Config{})
 	r := dialRaw(t, srv, true)
@@ -141,7 +141,8 @@ func TestBeginsToWriteAfterLong(t *testing.T) {
 	c.mu.Unlock()
 	c.flush()
 	c.tick(srv.ticks.Load())
-	for range 2 { // The second call starts only after the other goroutines have run.
+	for range 2 {
+		// Check twice that the connection is open, because the server closes stalled connections asynchronously.
 		b, id := r.call("hello")
 		_, err := r.write(b)
 		require.NoError(t, err, "the connection was closed")

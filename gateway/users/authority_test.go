@@ -267,7 +267,8 @@ func TestUsersAreReadOnce(t *testing.T) {
 	require.Equal(t, 1, reads)
 }
 
-// A transaction waits for the other members only once, however many of its puts have a lease.
+// The permission check for a put with a lease needs a ReadIndex call. All puts of a transaction must share one such
+// call.
 func TestLeasesOfATransaction(t *testing.T) {
 	a, store := newAuthority(t)
 	enable(t, a)
@@ -290,7 +291,7 @@ func TestLeasesOfATransaction(t *testing.T) {
 	require.Equal(t, 1, store.waits)
 }
 
-// If this member applies a revocation during a request, later calls of Visible in that request are denied.
+// If a user loses a role during a request, the request's later permission checks must fail.
 func TestVisibleAfterRevocation(t *testing.T) {
 	a, _ := newAuthority(t)
 	anonymous, err := a.Identify(t.Context())
@@ -321,7 +322,7 @@ func TestVisibleAfterRevocation(t *testing.T) {
 	require.ErrorIs(t, err, auth.ErrPermissionDenied)
 }
 
-// If the table changes while it is being read, no other request sees the outdated result, not even briefly.
+// If the auth table changes while it is being loaded, the stale copy must never enter the cache.
 func TestOutdatedUsersAreNeverCached(t *testing.T) {
 	a, store := newAuthority(t)
 	const changes = 100_000

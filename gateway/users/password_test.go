@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// A client needs no credentials to fail a login, so failed logins must not fill the log.
+// Anyone can cause failed logins, so they must not flood the log.
 func TestFailedLoginsAreLoggedSparingly(t *testing.T) {
 	a, _ := newAuthority(t)
 	enable(t, a)
@@ -41,7 +41,7 @@ func TestFailedLoginsAreLoggedSparingly(t *testing.T) {
 	require.Contains(t, log.String(), "suppressed=3")
 }
 
-// Each request tries to read an unreadable auth table again, but not each failure is logged.
+// An unreadable auth table causes an error on every request. These errors must not flood the log.
 func TestUnreadableUsersAreLoggedSparingly(t *testing.T) {
 	a, store := newAuthority(t)
 	var log bytes.Buffer

@@ -54,7 +54,7 @@ func TestBulk(t *testing.T) {
 	<-r.hub.reads
 	<-s.Wake()
 	got := r.drain(s)
-	for range 2 { // The stream may be woken before both watchers are waiting.
+	for range 2 { // Retry, because the two watchers may get their events at different times.
 		if len(got) < 2 {
 			r.pass()
 			got = append(got, r.drain(s)...)
@@ -106,8 +106,8 @@ func TestBulkBesideClose(t *testing.T) {
 	require.Zero(t, r.store.views.Load())
 }
 
-// TestLargeRevisions checks that watchers read a revision from the store in chunks if its events do not fit in
-// memory. It covers a bulk delete, and a watcher that starts in the past.
+// TestLargeRevisions checks revisions that have too many events to keep in memory. Watchers must read these events from
+// the store in chunks.
 func TestLargeRevisions(t *testing.T) {
 	r := newRig(t, Config{ChunkEvents: 2, MaxRevisionBytes: 3 * eventOverhead, MaxStoreReads: 1})
 	r.put("a=1 b=1 c=1 d=1 e=1")
@@ -124,8 +124,7 @@ func TestLargeRevisions(t *testing.T) {
 	require.ElementsMatch(t, []string{"a@3: 3:-a 3:-b 3:-c 3:-d 3:-e 3:x=put", "a@4: 4:a=2", "b@3: 3:-b 3:-c"}, r.await(s, 3))
 	require.EqualValues(t, 5+1+1, r.hub.window.events.Load(), "the events of the large revision must not be kept")
 
-	// A watcher that starts in the past reads from the store. Like the revision that deletes the keys, the earlier
-	// revision that puts them is large.
+	// A watcher that starts in the past must read the five initial puts from the store in chunks.
 	r.hub.Restored(r.store.Revision())
 	past := r.hub.NewStream()
 	r.add(past, "a", "\x00", 1)
@@ -141,7 +140,7 @@ func TestLargeRevisions(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []int{2, 2, 1}, chunks)
 
-	// If a large revision is compacted before its events are read, the watch ends, as in etcd.
+	// The watch ends if the revision is compacted between Next and ReadLarge.
 	status, err = past.Next(t.Context(), &d)
 	for status == More && err == nil {
 		status, err = past.Next(t.Context(), &d)

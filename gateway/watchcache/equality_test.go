@@ -34,7 +34,7 @@ var (
 	equalityOps  = flag.Int("equality.ops", 1000, "how many writes TestEquality makes")
 )
 
-// hubPair is a member that publishes to two hubs, for comparing their answers.
+// hubPair holds two hubs that get the same member's events, so that their answers can be compared.
 type hubPair struct {
 	t      *testing.T
 	rng    *rand.Rand

@@ -266,7 +266,7 @@ func TestPreloadBeforeAnEmptyRevision(t *testing.T) {
 	require.Len(t, r.drain(s), 1)
 }
 
-// Preloading stops at a very large revision. The window then holds only the later revisions.
+// The hub preloads revisions from newest to oldest. It must stop at a revision that has too many events.
 func TestPreloadBehindALargeRevision(t *testing.T) {
 	store := newFakeStore()
 	store.apply(change{"a", "1"})
@@ -287,8 +287,8 @@ func TestPreloadBehindALargeRevision(t *testing.T) {
 	require.Less(t, store.events.Load(), int64(500))
 }
 
-// TestHerd makes many watchers fall behind, which causes the window's events to be sorted by key. Each watcher
-// must still receive the same events as if it were the only watcher.
+// TestHerd makes many watchers catch up at once. To serve them faster, the hub indexes its recent events by key. The
+// index must not change which events a watcher receives.
 func TestHerd(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 100 * eventOverhead, ChunkEvents: 7})
 	for i := range 90 {
@@ -371,8 +371,7 @@ func TestChunkRevisions(t *testing.T) {
 	require.EqualValues(t, 31, r.store.changes.Load())
 }
 
-// A slow watcher loses its place in its span's log. It then catches up from the window or, for older events, from the
-// store.
+// A slow watcher catches up from the recent events in memory. If it is too far behind, it reads from the store.
 func TestSlow(t *testing.T) {
 	for _, c := range []struct {
 		name      string
@@ -448,8 +447,8 @@ func TestNobodyWatches(t *testing.T) {
 	require.Zero(t, hub.overruns.Load())
 }
 
-// The hub is overrun if the window drops events before the hub has read them. Every watcher then catches up from its
-// last position.
+// In an overrun, events arrive so fast that the hub evicts some before distributing them to watchers. Every watcher
+// must then catch up from its last position.
 func TestOverrun(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
 	idle, queued := r.hub.NewStream(), r.hub.NewStream()
@@ -493,8 +492,8 @@ func TestCompacted(t *testing.T) {
 	require.Equal(t, []string{"a@5: 4:-a 5:a=5"}, r.drain(s))
 	require.EqualValues(t, 1, r.hub.watchers.Load())
 
-	// A running watcher continues while the window still has its events. Once the window drops them, the
-	// watcher is notified of the compaction.
+	// A slow watcher survives a compaction if the events that it needs are in memory. Otherwise the watch ends as
+	// compacted.
 	slow := r.hub.NewStream()
 	r.add(slow, "a", "", 0)
 	r.hub.cfg.MaxPendingEvents = 1
@@ -626,7 +625,7 @@ func TestPreviousValues(t *testing.T) {
 	require.LessOrEqual(t, len(p.young)+len(p.old), 4)
 }
 
-// A hub that lags behind the store must answer an older request, although a newer one is pending.
+// If the hub lags behind the store, a second progress request must not delay the answer to the first.
 func TestProgressOfLaggingHub(t *testing.T) {
 	r := newRig(t, Config{})
 	s := r.hub.NewStream()
@@ -728,8 +727,8 @@ func TestProgressBarrier(t *testing.T) {
 	require.Greater(t, events, 100)
 }
 
-// Progress must not advance in the middle of Hub.pass. At that point the new events are already in the spans'
-// logs, but the streams have not been woken yet.
+// The hub first queues new events for watchers, and then wakes their streams. Progress must not advance between these
+// two steps, because it would overtake the events.
 func TestProgressInsidePass(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
 	s, other := r.hub.NewStream(), r.hub.NewStream()
@@ -748,8 +747,8 @@ func TestProgressInsidePass(t *testing.T) {
 	r.hub.wakeStreams()
 	require.Equal(t, []string{"a@2: 2:a=2", "progress 2"}, r.drain(s))
 
-	// The same holds if the pass handles an overrun (the window has dropped events before the hub read them).
-	// Progress must not advance even if a new watcher joins during that pass.
+	// Write so many events that the hub evicts some before distributing them. Then add a watcher. Progress must stay at
+	// revision 2 until the streams are woken.
 	for i := range 40 {
 		r.put(fmt.Sprintf("a=%d", i+3))
 	}

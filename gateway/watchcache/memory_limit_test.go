@@ -21,8 +21,8 @@ func (threeResources) ResourcePath(key []byte) []byte {
 
 func (threeResources) ResourceName(path string) string { return path }
 
-// TestRecentEventsFollowTheStore checks that the memory limit for recent events scales with the store's size. Lowering
-// the limit must not drop events that the hub has not read.
+// TestRecentEventsFollowTheStore checks that the memory limit for recent events scales with the store's size. When the
+// limit shrinks, the hub must keep the events that it has yet to distribute to watchers.
 func TestRecentEventsFollowTheStore(t *testing.T) {
 	const mib = 1 << 20
 	store := newFakeStore()
@@ -93,8 +93,8 @@ func TestObjectsOutliveEvents(t *testing.T) {
 	require.EqualValues(t, 957, kv.ModRevision)
 }
 
-// TestObjectsOutliveTheirPast checks that a resource's cached objects are not evicted when frequent updates of a few
-// keys leave many old versions behind.
+// TestObjectsOutliveTheirPast updates a few keys until their old versions exceed the memory limit. The current objects
+// must stay cached.
 func TestObjectsOutliveTheirPast(t *testing.T) {
 	hub := NewHub(Config{Resources: threeResources{}, BufferEvents: 1 << 20, MaxBytes: 8 << 20})
 	hub.Publish(nil, 1)

@@ -24,7 +24,7 @@ var (
 )
 
 // TestRandom adds, removes and pauses watchers at random. Meanwhile a writer makes bursts of changes, compacts the
-// store, and moves it ahead as a restore would.
+// store, and simulates restores.
 //
 // Each watcher must receive all its events once, in order, in whole revisions, and with the right previous values.
 // Progress must never overtake events or decrease.
@@ -263,8 +263,8 @@ func (c *client) run(ctx context.Context) error {
 			return nil
 		}
 		if status == Idle && (final || c.rnd.IntN(2) == 0) {
-			// If the writer has finished (final), wait on the stream's Wake channel. Otherwise wait for a revision of
-			// the store: the stream may get no more events, so waiting on Wake could block forever.
+			// In the final phase, a pending progress request is sure to wake the stream. Earlier there is no such
+			// guarantee, so wait on the store instead.
 			if final {
 				<-c.stream.Wake()
 			} else {

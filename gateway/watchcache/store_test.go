@@ -18,8 +18,7 @@ import (
 // fakeStore is a store that keeps its whole history in a slice.
 type fakeStore struct {
 	revision, compacted atomic.Int64
-	// open counts the most recent revisions, which are not yet closed and so cannot be read. The method Closed
-	// subtracts this count from the current revision.
+	// open is how far the closed revision lags behind the current revision.
 	open              atomic.Int64
 	bytes             atomic.Int64 // the result of Bytes
 	changes, previous atomic.Int64 // count the calls of Changes and Previous

@@ -82,7 +82,8 @@ func TestSweepFreesAPlace(t *testing.T) {
 	for i := range maxResources {
 		path := fmt.Sprintf("/registry/r%d/", i)
 		full[path] = r.hub.resources.getOrCreate([]byte(path))
-		r.hub.resources.byPath.Store(&map[string]*resource{}) // Empty the map, because getOrCreate copies it each time.
+		// Keep the map empty for speed: getOrCreate copies the whole map.
+		r.hub.resources.byPath.Store(&map[string]*resource{})
 	}
 	r.hub.resources.byPath.Store(&full)
 	r.put("/registry/late/a=1")
@@ -99,8 +100,8 @@ func TestSweepFreesAPlace(t *testing.T) {
 	require.Equal(t, []string{fmt.Sprintf("/registry/late/@%d: 2:/registry/late/a=1 3:/registry/late/a=2", r.store.Revision())}, r.drain(s))
 }
 
-// getOrCreate must not create a resource once maxResources is reached, even if the call began before then. The
-// publisher may already have skipped one of that resource's events.
+// The cache may reach maxResources while getOrCreate waits for the lock. getOrCreate must then return nil. A full cache
+// ignores the events of new resources, so a resource added now could have missed events.
 func TestLimitIsCheckedUnderTheLock(t *testing.T) {
 	rs := &newRig(t, Config{Resources: route.Prefix("/registry")}).hub.resources
 	rs.mu.Lock()

@@ -17,9 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestInstalled installs the result of "make dist" on a copy of this machine, where the real
-// systemd starts the member; see testdata/installed.sh. The copy has no network, and is deleted
-// afterwards. The test needs root, systemd-nspawn and PEBBLEDASH_INSTALL=1.
+// TestInstalled installs the packages of "make dist" in a temporary container without a network. There systemd starts
+// the member; see testdata/installed.sh. The test needs root, systemd-nspawn and PEBBLEDASH_INSTALL=1.
 func TestInstalled(t *testing.T) {
 	if os.Getenv("PEBBLEDASH_INSTALL") == "" {
 		t.Skip("make test-dist runs it, as root")
@@ -28,7 +27,7 @@ func TestInstalled(t *testing.T) {
 	require.NoError(t, err)
 	etcdctl := strings.TrimSpace(string(out))
 
-	// Package the same program as a newer version.
+	// Repackage the binary with a higher version number, to test upgrades.
 	r := &release{root: "../..", out: t.TempDir(), work: t.TempDir(), version: "v99.0.0", time: time.Unix(1_900_000_000, 0)}
 	p := &program{arch: runtime.GOARCH, binary: programOf(t), manual: []byte(".TH"), completions: map[string][]byte{"bash": {'\n'}, "fish": {'\n'}, "zsh": {'\n'}}}
 	require.NoError(t, r.packages(p))
@@ -42,7 +41,7 @@ func TestInstalled(t *testing.T) {
 	}
 }
 
-// machineName returns the name of this machine's architecture in the package format kind, such as "rpm".
+// machineName returns this machine's architecture as "rpm" or "deb" packages spell it.
 func machineName(kind string) string {
 	if kind == "rpm" {
 		return map[string]string{"amd64": "x86_64", "arm64": "aarch64"}[runtime.GOARCH]

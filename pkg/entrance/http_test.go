@@ -22,7 +22,7 @@ func TestHTTPMakesRoom(t *testing.T) {
 	h.addHandlers(all[1], 1)
 	h.addHandlers(all[1], -1)
 	require.Same(t, all[2], enter(), "it has been idle longest")
-	h.addHandlers(all[2], 1) // A request that was in transit starts on the evicted connection.
+	h.addHandlers(all[2], 1) // all[2] was just evicted, but a late request arrives on it.
 
 	for _, c := range all[3:] {
 		h.addHandlers(c, 1)

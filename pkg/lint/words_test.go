@@ -107,8 +107,7 @@ func checkWords(t *testing.T, path string, src any) (problems []string) {
 			}
 		}
 	}
-	// Record the name that each doc comment starts with, so that a comment on an identifier named Who or What is
-	// not reported.
+	// Record the declared name that begins each doc comment, so that the name is not checked as prose.
 	names := map[*ast.CommentGroup]string{}
 	ast.Inspect(file, func(node ast.Node) bool {
 		switch node := node.(type) {

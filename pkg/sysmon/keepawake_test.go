@@ -21,8 +21,7 @@ func TestKeepAwake(t *testing.T) {
 	c := clock.NewManual(time.Unix(0, 0))
 	var writes, cpu atomic.Int64
 	holds := 0
-	// Each call advances the clock by a whole interval. Every third interval has no writes; the others have a moderate
-	// load.
+	// hold simulates one sampling interval. Every third interval is idle, and the others have a moderate load.
 	hold := func() {
 		if holds++; holds%3 != 0 {
 			writes.Add(100)
@@ -46,8 +45,8 @@ func TestKeepAwake(t *testing.T) {
 	}
 }
 
-// BenchmarkSyscall counts context switches. The process repeatedly spends 1 ms in a system call, and then
-// sleeps for 1 ms. The count should drop sharply if a goroutine holds a P (a processor of the Go scheduler).
+// BenchmarkSyscall counts the context switches of a process that alternates between a system call and a sleep. The
+// count should be much lower with held=true, where Go's monitor thread is spared its costly wake-ups.
 func BenchmarkSyscall(b *testing.B) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(4))
 	switches := func() int64 {
@@ -65,7 +64,7 @@ func BenchmarkSyscall(b *testing.B) {
 			}()
 			before := switches()
 			for b.Loop() {
-				runtime.Gosched() // Begin a new time slice, as a request from the network does.
+				runtime.Gosched() // Mimic a goroutine that was just scheduled to serve a request.
 				_, _ = unix.Poll(nil, 1)
 				<-clock.Real{}.NewTimer(time.Millisecond).C()
 			}

@@ -30,7 +30,7 @@ func TestContext(t *testing.T) {
 	require.Same(t, r, From(NewContext(t.Context(), r)))
 }
 
-// TestNotTraced checks that marking an untraced request has no effect and does not allocate.
+// TestNotTraced checks that Request.Mark does nothing and allocates nothing if the request is not traced.
 func TestNotTraced(t *testing.T) {
 	ctx := t.Context()
 	require.Zero(t, testing.AllocsPerRun(100, func() { From(ctx).Mark(Applied) }))

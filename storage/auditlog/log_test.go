@@ -52,7 +52,7 @@ func request(key, user string, start time.Time, duration time.Duration) *Request
 	return &Request{Key: key, Verb: Update, User: user, Start: start.UnixMilli(), End: start.Add(duration).UnixMilli()}
 }
 
-// usersAt returns the users whose requests for key were in progress at some time between at and at+1s.
+// usersAt returns the users who had a request for key in progress during the second after the given time.
 func usersAt(t *testing.T, l *Log, key string, at time.Time) (users []string) {
 	t.Helper()
 	found, err := l.Find(key, at, at.Add(time.Second))
@@ -67,7 +67,8 @@ func TestFind(t *testing.T) {
 	cfg, now := testConfig()
 	l, err := Open(cfg)
 	require.NoError(t, err)
-	at := now.Now().Add(-10*time.Minute - 500*time.Millisecond) // Searching the next second crosses a minute boundary.
+	// The log groups requests by minute. Start just before a full minute, so that Find must search two minutes.
+	at := now.Now().Add(-10*time.Minute - 500*time.Millisecond)
 	for range 2 {
 		l.Add(request(pod, "earlier", at.Add(-time.Second), 999*time.Millisecond))
 		l.Add(request(pod, "first", at.Add(-time.Second), time.Second))
@@ -165,8 +166,8 @@ func TestAuditLogIsBounded(t *testing.T) {
 	require.Positive(t, testutil.ToFloat64(cfg.Metrics.dropped))
 }
 
-// Two requests are candidates for the same change, and a trim deletes one of them. Find must not return the
-// remaining request as the only candidate.
+// Either Alice or Bob could have made a change, but Alice's request has been deleted from the log. Find must return
+// nothing, so that Bob is not wrongly named as the author.
 func TestFindAcrossTheFloor(t *testing.T) {
 	cfg, now := testConfig()
 	l, err := open(cfg)
@@ -201,7 +202,7 @@ func TestFollow(t *testing.T) {
 	require.Len(t, usersAt(t, l, fmt.Sprint(pod, requests-1), now.Now()), 1)
 	require.NoError(t, l.Close())
 
-	// After a restart the follower fetches only the requests that it has missed.
+	// After a restart, the log copies only the requests that it has missed.
 	origin.Add(request(pod, "alice", now.Now(), 0))
 	origin.writeQueue()
 	l = openIdle(t, cfg)
@@ -250,7 +251,7 @@ func TestCorruptBlock(t *testing.T) {
 	})
 }
 
-// checkReplaced damages a table of a log, and checks that the next start begins a new log.
+// checkReplaced damages an .sst file of an audit log, and checks that reopening yields a new, empty log.
 func checkReplaced(t *testing.T, damage func(path string) error) {
 	t.Helper()
 	cfg, now := testConfig()
@@ -284,7 +285,7 @@ func FuzzDecodeAnswer(f *testing.F) {
 	})
 }
 
-// The outbox is trimmed even if its sequence numbers come from a clock that was far ahead.
+// The outbox is normally trimmed by age. If its entries are dated in the future, it must be trimmed by count.
 func TestOutboxAfterClockWasAhead(t *testing.T) {
 	cfg, now := testConfig()
 	l := openIdle(t, cfg)

@@ -37,9 +37,9 @@ type fakeMembers struct {
 	by    map[uint64]time.Duration
 	// unknownID is the ID of a member whose clock and keys are unknown.
 	unknownID uint64
-	// upgrading points to a flag that is set while some members may support only versionShared.
+	// *upgrading is true while some members may support only the old token format.
 	upgrading *bool
-	// rotations counts the key rotations. Members know the current and the previous key.
+	// rotations counts the changes of the signing keys. Only the current and the previous keys are valid.
 	rotations int
 }
 
@@ -162,7 +162,7 @@ func TestSimpleTokensAge(t *testing.T) {
 		clk.Advance(50 * time.Second)
 		knows(t, used, st, alice, "alice")
 	}
-	refuses(t, other, st, alice) // The token has expired for other, which has not seen it being used.
+	refuses(t, other, st, alice) // Only the member that saw these uses has extended the token.
 	clk.Advance(time.Minute)
 	knows(t, used, st, alice, "alice")
 	clk.Advance(time.Minute + time.Second)
@@ -196,8 +196,8 @@ func TestSimpleTokensOfOtherTimes(t *testing.T) {
 	refuses(t, m(1, times), st, issued(t, m(9, fakeMembers{clock: clk}), st, "alice"))
 }
 
-// TestSimpleTokensOfBackups covers the switch to tokens that members sign with their own keys. After the
-// switch, the secret stored in a backup must be useless for forging tokens. Clients must not notice the switch.
+// TestSimpleTokensOfBackups upgrades the signing of tokens from a cluster-wide secret to per-member keys. Backups
+// contain that secret, so it must be useless for forging tokens afterwards. Clients must not notice the upgrade.
 func TestSimpleTokensOfBackups(t *testing.T) {
 	clk, upgrading := clock.NewManual(begin), true
 	m, err := NewTokensFactory(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})
@@ -205,8 +205,7 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	st := population(t).do(t, enable)
 	members := fakeMembers{clock: clk, upgrading: &upgrading}
 	first, second := m(1, members), m(2, members)
-	// forge returns a token that is signed with the secret alone, without a member's own key. Every backup
-	// contains the secret.
+	// forge acts as an attacker who has read the cluster's signing secret from a backup.
 	forge := func() string { return issued(t, m(3, fakeMembers{clock: clk, upgrading: &upgrading}), st, "alice") }
 
 	old, forged := issued(t, first, st, "alice"), forge()
@@ -217,7 +216,7 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	for _, tokens := range []Tokens{first, second} { // Tokens from before the upgrade stay valid for one TTL.
 		knows(t, tokens, st, old, "alice")
 	}
-	refuses(t, m(2, members), st, old) // A member that started after the upgrade refuses earlier tokens.
+	refuses(t, m(2, members), st, old) // A newly started member refuses the old token at once.
 	own := issued(t, first, st, "alice")
 	knows(t, second, st, own, "alice")
 	clk.Advance(40 * time.Second)
@@ -243,8 +242,8 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	refuses(t, first, st, base64.RawURLEncoding.EncodeToString(b))
 }
 
-// TestSimpleTokensOfOldKeys checks that a leaked key is useless after two rotations: members refuse new tokens signed
-// with it. A token that is already in use at a member stays valid there.
+// TestSimpleTokensOfOldKeys checks a token whose signing key is two rotations old. A member accepts this token only if
+// it knows the token already.
 func TestSimpleTokensOfOldKeys(t *testing.T) {
 	clk := clock.NewManual(begin)
 	m, err := NewTokensFactory(TokenConfig{Spec: "simple", SimpleTTL: time.Minute, Clock: clk})

@@ -18,8 +18,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// memBucket is an in-memory Store that behaves like a bucket: it allows several backups to be in progress at
-// once. The lock that Prune takes excludes nothing, as if the lock had expired without Prune noticing.
+// memBucket is an in-memory Store. Like an S3 bucket, it allows several unfinished backups at once. It also lets a
+// backup start during a Prune, to simulate that Prune's lock has expired.
+//
 // memBucket is not safe for concurrent use.
 type memBucket struct {
 	objects  map[string][]byte
@@ -140,10 +141,10 @@ func begin(t *testing.T, cfg backup.Config, c content) *backup.Creation {
 func TestFrozenPrune(t *testing.T) {
 	all := content{"pruned": "1", "kept": "2", "of an old failure": "3", "of a recent failure": "4", "new": "5"}
 	only := func(name string) content { return content{name: all[name]} }
-	// If overlap is set, the new backup finishes only after the frozen Prune has resumed.
+	// If overlap is set, the new backup finishes after Prune returns.
 	for _, overlap := range []bool{false, true} {
 		completed := 0
-		// Freeze Prune at its first request to the bucket, in the next round at its second request, and so on.
+		// Each iteration freezes Prune one bucket request later than the previous iteration.
 		for at, frozen := 0, true; frozen; at++ {
 			bucket := &memBucket{objects: map[string][]byte{}}
 			cfg := backup.Config{Store: bucket}
@@ -163,8 +164,8 @@ func TestFrozenPrune(t *testing.T) {
 				if left--; left != -1 {
 					return
 				}
-				// Leave one backup unfinished, and complete another. This starts a new File.Generation, so the
-				// unfinished backup's files now belong to an old generation.
+				// Start one backup, and let a second backup overtake it. The first backup's files now look like the
+				// leftovers of an old failure.
 				to = begin(t, cfg, all)
 				_, err := create(t.Context(), cfg, only("kept"), 6, epoch)
 				require.NoError(t, err)
@@ -223,7 +224,7 @@ func TestFrozenBackup(t *testing.T) {
 	}
 }
 
-// beginIncrement starts an incremental backup, and stores its increment.
+// beginIncrement starts an incremental backup and uploads its changes, but leaves it unfinished.
 func beginIncrement(t *testing.T, cfg backup.Config) *backup.Creation {
 	t.Helper()
 	to := begin(t, cfg, nil)
@@ -236,8 +237,8 @@ func onLine(revision int64) *backup.Manifest {
 	return &backup.Manifest{Revision: revision, Routes: route.CoreOnly().String(), Line: backup.LineName("x"), Mark: backup.Mark{Revision: revision}}
 }
 
-// TestLateManifest finishes an incremental backup just as Prune starts to remove files. The backup's lock has
-// expired, so the backup may fail. But if the backup succeeds, Prune must not remove the backup's increment.
+// TestLateManifest finishes an incremental backup just as Prune starts to remove files. The backup's lock has expired,
+// so it may fail. If it succeeds, all its files must survive.
 func TestLateManifest(t *testing.T) {
 	for _, overtaken := range []bool{false, true} {
 		bucket := &memBucket{objects: map[string][]byte{}}
@@ -271,8 +272,8 @@ func TestLateManifest(t *testing.T) {
 	}
 }
 
-// TestIDsOfTwoWriters checks that concurrent writers do not all choose the same backup ID. This must hold even
-// if their clocks show a time before the newest backup.
+// TestIDsOfTwoWriters checks that backup IDs get a random part when the clock is behind the newest backup. Otherwise
+// concurrent writers would choose the same ID.
 func TestIDsOfTwoWriters(t *testing.T) {
 	bucket := &memBucket{objects: map[string][]byte{}}
 	first, err := create(t.Context(), backup.Config{Store: bucket}, content{"x": "1"}, 5, epoch.Add(time.Hour))
@@ -287,9 +288,9 @@ func TestIDsOfTwoWriters(t *testing.T) {
 	require.Greater(t, len(ids), 1)
 }
 
-// TestFormatOfFullBackups checks that a full backup has format 1 in a directory, and format 2 in a bucket.
-// Older releases refuse format 2. If someone copies the bucket to a directory, those releases therefore cannot
-// prune the copied files.
+// TestFormatOfFullBackups checks that a full backup has format 1 in a directory, and format 2 in a bucket. Format 2
+// locks out older releases. They do not understand the file names used in buckets, and would delete the files as
+// unused.
 func TestFormatOfFullBackups(t *testing.T) {
 	for format, cfg := range map[int]backup.Config{
 		1: {Dir: "r", FS: engine.NewMem()},

@@ -43,7 +43,7 @@ func addToLine(t *testing.T, cfg backup.Config, line string, revision int64, now
 	require.NoError(t, err)
 }
 
-// coverage describes which revisions each backup.Line can restore, in the form "cluster:from-to".
+// coverage lists the ranges of revisions that can be restored, each as "clusterID:from-to".
 func coverage(t *testing.T, cfg backup.Config) (text string) {
 	t.Helper()
 	for _, l := range catalog(t, cfg).Lines {
@@ -66,7 +66,7 @@ func TestPlans(t *testing.T) {
 	addSegment(t, cfg, "a", 40, 45, second(-1e9)) // The clock jumps back.
 	addSegment(t, cfg, "a", 45, 50, second(50))
 	addSegment(t, cfg, "a", 50, 60, second(60))
-	addSegment(t, cfg, "a", 70, 80, second(80)) // This segment follows a gap, and no backup covers its start.
+	addSegment(t, cfg, "a", 70, 80, second(80)) // This segment is unusable: revisions 61 to 70 are missing.
 	addToLine(t, cfg, "a", 90, second(90))
 	addSegment(t, cfg, "a", 93, 96, second(96)) // A second writer added this segment.
 	addSegment(t, cfg, "a", 90, 99, second(99))
@@ -93,7 +93,7 @@ func TestPlans(t *testing.T) {
 		{Revision: 75}:     "nearest earlier moment is revision 60 (2026-01-02T03:05:05Z); the nearest later moment is revision 90",
 		{Revision: 96}:     "96 from 90,99 partial=true",
 		{Revision: 99}:     "choose one with --line",
-		{Time: second(-1)}: "does not cover", // The clock jumped over this time, and over the time in the next case.
+		{Time: second(-1)}: "does not cover", // before the first backup
 		{Time: second(75)}: "does not cover",
 		{Time: second(1)}:  "10 from 10 partial=false",
 		{Time: second(5)}:  "15 from 10,20 partial=true",
@@ -142,8 +142,8 @@ func TestRetention(t *testing.T) {
 	require.Equal(t, "a:1680-1680 a:2160-2160 a:2300-2310 b:2360-2360 b:2370-2410 ", coverage(t, cfg), "the end of the old line must be kept")
 }
 
-// TestRetentionWithoutSchedule runs "backup create" after the clock has jumped far ahead. The jump must count as one
-// usual interval between backups. Otherwise all older backups would expire.
+// TestRetentionWithoutSchedule takes daily backups, and one more after the clock has jumped years ahead. Prune must
+// count the jump as one day, so that the earlier backups do not all expire.
 func TestRetentionWithoutSchedule(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	for i, days := range []int{0, 1, 2, 3, 4, 5000} {
@@ -155,9 +155,8 @@ func TestRetentionWithoutSchedule(t *testing.T) {
 	require.Equal(t, "c:3-3 c:4-4 c:5-5 c:6-6 ", coverage(t, cfg))
 }
 
-// TestRetentionKeepsTheFollowedLine checks that a follower's Line stays restorable, even if the newest backup
-// belongs to another Line. That happens if the backup came from a member without a quorum, or from an older
-// release.
+// TestRetentionKeepsTheFollowedLine checks that Prune keeps line "a" while "backup follow" is adding segments to it,
+// although the newest backup is on line "b".
 func TestRetentionKeepsTheFollowedLine(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	addToLine(t, cfg, "a", 10, second(0))
@@ -189,7 +188,7 @@ func TestNewestBehindDamage(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// failing wraps fs so that one kind of operation fails on all paths that contain part.
+// failing wraps fs so that one kind of operation fails if the path contains the given substring.
 func failing(fs engine.FS, kind errorfs.OpKind, part string, err error) engine.FS {
 	return engine.WrapFaulty(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == kind && strings.Contains(op.Path, part) {
@@ -249,8 +248,8 @@ func TestHoles(t *testing.T) {
 	const hole = "revisions 21 to 30 are missing, so the later segments up to revision 50"
 	for _, compacted := range []int64{5, 25} {
 		cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
-		// damage returns the problems that Verify reports. Some of them are always unrelated to the test, because
-		// the files are not a real checkpoint.
+		// damage returns the problems that Verify reports. They include irrelevant ones, because this test's backups
+		// hold fake data.
 		damage := func() (text string) {
 			c := catalog(t, cfg)
 			scratch := memScratch(engine.NewMem())
@@ -277,7 +276,8 @@ func TestHoles(t *testing.T) {
 		require.EqualValues(t, 60, p.Revision)
 		require.Equal(t, compacted < 20, strings.Contains(damage(), hole))
 
-		// If Verify cannot read the segment after the hole, it cannot tell whether the hole counts as damage.
+		// A hole is harmless if a compaction caused it, and Verify learns that from the next segment. If that segment
+		// is unreadable, Verify must report a read error instead of damage.
 		c, unreadable := catalog(t, cfg), backup.Config{Dir: "r", FS: failing(cfg.FS, errorfs.OpOpen, "r/changes/", syscall.EACCES)}
 		var errs []error
 		require.NoError(t, open(t, unreadable).Verify(t.Context(), c.Checks(c.IDs), memScratch(engine.NewMem()), func(v backup.Verified) {
@@ -288,13 +288,14 @@ func TestHoles(t *testing.T) {
 
 		_, err = open(t, cfg).Prune(t.Context(), backup.Retention{Last: 1})
 		require.NoError(t, err)
-		addToLine(t, cfg, "a", 10, second(10)) // Re-add the old backup, as if retention had kept it but not its segments.
+		// Prune can keep an old backup and remove the segments after it. Such a gap is not damage.
+		addToLine(t, cfg, "a", 10, second(10))
 		require.NotContains(t, damage(), "are missing")
 	}
 }
 
-// TestLatestOfTwoLines checks which Line is selected by Find(Latest) if there are two candidates. A follower
-// has extended the first Line to revision 30. A later backup starts the second Line.
+// TestLatestOfTwoLines checks how Find(Latest) chooses between two lines of backups. The older line reaches revision
+// 30. The newer line starts at the revision given in each case.
 func TestLatestOfTwoLines(t *testing.T) {
 	for name, c := range map[string]struct {
 		revision, want int64

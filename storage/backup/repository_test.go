@@ -300,7 +300,8 @@ func TestNewerManifest(t *testing.T) {
 	check(t, cfg, older.ID, content{"x": "1"})
 }
 
-// TestPruneKeepsWhatItCantRead checks that a damaged manifest, whose files are unknown, stops a prune.
+// TestPruneKeepsWhatItCantRead damages a backup's manifest. Prune must fail, because it cannot tell which files that
+// backup needs.
 func TestPruneKeepsWhatItCantRead(t *testing.T) {
 	fs := engine.NewMem()
 	cfg := backup.Config{Dir: "r", FS: fs}
@@ -428,7 +429,8 @@ func FuzzManifest(f *testing.F) {
 	})
 }
 
-// The store wrongly reports that REPOSITORY is missing. A writer without the key must not replace that file.
+// The file system wrongly reports that the REPOSITORY file of an encrypted repository is missing. OpenOrCreate must
+// fail rather than overwrite the file.
 func TestLabelIsNeverReplaced(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem(), Key: newKey(t)}
 	m, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
@@ -465,7 +467,7 @@ func TestRefusesUnrelatedFiles(t *testing.T) {
 	}
 }
 
-// The objects of an interrupted or concurrent writer do not prevent the creation of a repository.
+// A repository can be created in a bucket that already holds files from an interrupted or concurrent backup.
 func TestAcceptsObjectsOfWriters(t *testing.T) {
 	sum := strings.Repeat("ab", sha256.Size)
 	bucket := &memBucket{objects: map[string][]byte{
@@ -475,7 +477,8 @@ func TestAcceptsObjectsOfWriters(t *testing.T) {
 		// Release c6eac26 writes these temporary files.
 		"tmp/REPOSITORY": nil, "tmp/12-" + sum: nil, "tmp/20260102T030405.000Z.json": nil,
 	}}
-	// Add every name that today's writer uses in a directory, including those of its temporary files.
+	// Write backups to a directory, and add the name of every created file to the bucket. This includes temporary
+	// files.
 	recorder := errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpCreate {
 			bucket.objects[strings.TrimPrefix(op.Path, "r/")] = nil

@@ -8,9 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestDroppedLeaseKeepsItsTTL checks that a restore remembers a lease's TTL when a change set drops the lease.
-// The lease may have been revoked after the set's last revision. In that case the restored state still has the
-// lease's keys, and needs the TTL.
+// TestDroppedLeaseKeepsItsTTL checks that a restore remembers the TTL of a revoked lease. The restore may stop at a
+// revision before the revocation, and then has to recreate the lease.
 func TestDroppedLeaseKeepsItsTTL(t *testing.T) {
 	lease := mvcc.Lease{ID: 1, TTL: 3600}
 	for all, changes := range map[bool][]mvcc.Lease{false: {{ID: lease.ID, TTL: RevokedTTL}}, true: nil} {

@@ -171,7 +171,7 @@ func TestGoOn(t *testing.T) {
 			require.NoError(t, db.Update(func(tx *bbolt.Tx) error {
 				for range 7 { // small steps, so that no page is emptied at once
 					if n < rows {
-						// Delete from the end, because the last pages of the tree lose their siblings soonest.
+						// Delete from the end, to exercise the tree's partly filled last pages first.
 						require.NoError(t, tx.Bucket([]byte("key")).Delete(b.rows[rows-1-n].key))
 						n++
 					}
@@ -189,8 +189,8 @@ func TestGoOn(t *testing.T) {
 	}
 }
 
-// TestReserve plans a bucket when only the number and size of its rows are known. The resulting file must be
-// valid, and not much larger than a file that was planned row by row.
+// TestReserve estimates a file's layout from only the number and size of a bucket's rows. The resulting file must be
+// valid, and not much larger than with an exact layout.
 func TestReserve(t *testing.T) {
 	rounds, first := 60, seeds.First()
 	if testing.Short() {
@@ -210,7 +210,7 @@ func TestReserve(t *testing.T) {
 			for n := range rng.IntN(3000) {
 				r := row{fmt.Appendf(nil, "%0*d", 17+rng.IntN(2), n*2), make([]byte, rng.IntN(size))}
 				if rng.IntN(2) == 0 {
-					r.value = make([]byte, size) // equal sizes give the best or the worst packing of pages
+					r.value = make([]byte, size) // Equal sizes test the extremes: very full or very wasteful pages.
 				}
 				big.rows = append(big.rows, r)
 			}
@@ -240,8 +240,8 @@ func TestReserve(t *testing.T) {
 			db := open(t, writePlanned(t, layout, fillWith(buckets)), false)
 			checkFile(t, db)
 			same(t, db, buckets)
-			// The writer turns the pages that were planned but not needed into overflow pages of the last bucket's
-			// root. Write to that bucket, so that bbolt rewrites the root and frees these pages.
+			// The file's spare pages are attached to the last bucket's root page. Write to that bucket, so that bbolt
+			// frees them.
 			last := buckets[len(buckets)-1]
 			require.NoError(t, db.Update(func(tx *bbolt.Tx) error {
 				return tx.Bucket([]byte(last.name)).Put([]byte("zz"), []byte("1"))

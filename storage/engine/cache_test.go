@@ -58,8 +58,8 @@ func TestCacheFollowsMisses(t *testing.T) {
 	require.LessOrEqual(t, db.Metrics().BlockCache.Size, int64(least), "no more misses")
 }
 
-// TestLimitGrowthAllowsForMemTables checks that large memtables leave room for blocks during LimitGrowth. Pebble counts
-// memtables against the cache's size.
+// TestLimitGrowthAllowsForMemTables caps the block cache with Cache.LimitGrowth. Pebble counts memtables against the
+// cache's size, so the cap must be high enough for both memtables and blocks.
 func TestLimitGrowthAllowsForMemTables(t *testing.T) {
 	const memTableBytes, rows, rowBytes = 16 << 20, 4500, 8 << 10
 	cache := engine.NewCache(128 << 20)

@@ -153,7 +153,7 @@ func TestFlushed(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestFailedLog fails a write to the log: Fatal is called, and the commit never reports success.
+// TestFailedLog injects a write error into the write-ahead log. Fatal must be called, and the commit must not succeed.
 func TestFailedLog(t *testing.T) {
 	broken := errors.New("the disk is gone")
 	var breakNow atomic.Bool
@@ -189,8 +189,7 @@ func TestFailedLog(t *testing.T) {
 // not finish.
 func TestFailedValues(t *testing.T) {
 	broken := errors.New("the disk is gone")
-	// flush flushes a large value. It makes the failAt-th write, sync or close of a blob file fail. If failAt is
-	// 0, nothing fails.
+	// flush flushes a large value to a blob file, and injects an error into file operation number failAt (0 for none).
 	flush := func(failAt int64) (ops int64, flushed <-chan struct{}, fatal chan error) {
 		var count atomic.Int64
 		fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -217,7 +216,7 @@ func TestFailedValues(t *testing.T) {
 		return count.Load(), flushed, fatal
 	}
 	ops, _, _ := flush(0)
-	require.GreaterOrEqual(t, ops, int64(2)) // The last operation closes a read-only file. The loop skips it.
+	require.GreaterOrEqual(t, ops, int64(2)) // Skip the last operation, because it only closes a read-only file.
 	for at := int64(1); at < ops; at++ {
 		_, flushed, fatal := flush(at)
 		require.ErrorIs(t, <-fatal, broken, "operation %d", at)

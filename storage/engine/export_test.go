@@ -17,8 +17,7 @@ func WithManifests(cfg Config, manifestBytes, longManifest int64) Config {
 	return cfg
 }
 
-// WithLongManifest returns cfg with an override for the constant longManifest. It is the counterpart of
-// WithManifests for a read-only database.
+// WithLongManifest sets the size at which OpenReadOnly treats Pebble's MANIFEST file as oversized.
 func WithLongManifest(cfg ReadConfig, long int64) ReadConfig {
 	cfg.longManifest = long
 	return cfg

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// Callers replace the directory of a damaged database. So Fuse.Open must either close the database before it returns,
-// or report that it is still open.
+// If Fuse.Open finds a database damaged, its caller will replace the directory. So Open must close the database first,
+// or return ErrStillOpen.
 func TestFuseOpenWaitsForDamagedDatabase(t *testing.T) {
 	for name, hangs := range map[string]bool{"closes": false, "hangs": true} {
 		t.Run(name, func(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// version is a version of a prefix, or the bare prefix if main is 0.
+// version is a decoded Pebble key: a name (prefix) and a revision (main, sub). A key without a revision has main == 0.
 type version struct {
 	prefix    string
 	main, sub int64
@@ -134,7 +134,7 @@ func FuzzSplitVersion(f *testing.F) {
 // TestWalk reads versions back from a database, in memory and from files.
 func TestWalk(t *testing.T) {
 	db := open(t, engine.NewMem(), false)
-	// Our keys never have an empty prefix, which Pebble's tables cannot hold.
+	// Skip the empty prefix, because Pebble's tables cannot store it.
 	all := slices.DeleteFunc(oddVersions(), func(v version) bool { return v.prefix == "" })
 	rng := rand.New(rand.NewPCG(1, 2))
 	rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
@@ -165,7 +165,7 @@ func TestWalk(t *testing.T) {
 		require.Equal(t, v.key(), it.Key())
 	}
 
-	// NextPrefix skips the versions of a prefix.
+	// NextPrefix visits each key once, and skips its other versions.
 	prefixes := slices.Sorted(slices.Values(oddPrefixes))[1:]
 	i := 0
 	for ok := it.First(); ok; ok = it.NextPrefix() {

@@ -92,10 +92,10 @@ func writeEdit(t *testing.T, w *record.Writer, edit []byte) {
 	require.NoError(t, err)
 }
 
-// initialRecords reads the first two records of a manifest. They describe the database at Open: its files, the
-// next file number and the last sequence number.
+// initialRecords reads the first two records of a manifest, which describe the database at Open.
 //
-// It returns the records in two forms: as engine.ShortManifest rewrites them, and as their raw bytes, sorted.
+// It returns two fingerprints of these records, for comparing manifests. Neither depends on the order in which Pebble
+// listed the files.
 func initialRecords(t *testing.T, manifest []byte) (short, sorted []byte) {
 	t.Helper()
 	r := record.NewReader(bytes.NewReader(manifest), 0)
@@ -279,8 +279,8 @@ func churnEdits(tables int) iter.Seq[[]byte] {
 	}
 }
 
-// TestUnknownManifest adds a field that shortManifest does not know to a manifest. The database must still
-// open, by reading the manifest unchanged.
+// TestUnknownManifest checks a manifest that Open cannot shorten, because it has an unknown field. Open must fall back
+// to the original manifest.
 func TestUnknownManifest(t *testing.T) {
 	fs, path, content := withOneTable(t)
 	// Append a compaction pointer for an LSM level. Pebble ignores this field.
@@ -309,8 +309,7 @@ func TestOldManifest(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, map[string]int{"kept": 10}, spanValues(t, db, 'a'))
 		require.NoError(t, db.Close())
-		// If Open did not shorten the manifest, it would allocate 40 times the manifest's size in total, and hold a
-		// quarter of that memory at once.
+		// Open must shorten the manifest, because Pebble allocates 40 bytes for each byte of manifest that it reads.
 		require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(8*size))
 	}
 	allocated(func() (*engine.DB, error) {
@@ -325,7 +324,8 @@ func TestOldManifest(t *testing.T) {
 func TestManifestsAreShort(t *testing.T) {
 	fs := engine.NewMem()
 	db := open(t, fs, false)
-	key := engine.AppendVersion(bytes.Repeat([]byte("k"), 20_000), 1, 0) // Edits hold the bounds of tables, so a long key makes them large.
+	// The manifest records each table's first and last key, so a long key makes the manifest grow fast.
+	key := engine.AppendVersion(bytes.Repeat([]byte("k"), 20_000), 1, 0)
 	names, written := map[string]bool{}, 0
 	for range 150 {
 		require.NoError(t, db.Set(key, nil, engine.NoSync))
@@ -379,7 +379,7 @@ func FuzzShortManifest(f *testing.F) {
 		require.NoError(t, w.Close())
 		return out.Bytes()
 	}
-	begin := []byte("\x01\x01c\x02\x07\x03\x08\x04\x09") // the comparer, tagLog, tagNextFile and tagLastSequence
+	begin := []byte("\x01\x01c\x02\x07\x03\x08\x04\x09") // a valid first record of a manifest
 	table := []byte("\x64\x00\x05\x10\x01a\x01b\x01\x02")
 	part := []byte("\x69\x0a\x20\x67\x06\x0b\x10\x01a\x01b\x01\x02\x06\x01\x05\x42\x0a\x45\x01\x01\x07\x10\x01\x6b\x07\x0c\x10\x10\x01")
 	for _, edit := range [][]byte{nil, table, part, append(bytes.Clone(table), part...), []byte("\x06\x00\x05"), []byte("\x6a\x0a\x6c\x07\x0c"), []byte("\x6b\xff\xff\xff\xff\x0f")} {
@@ -419,7 +419,7 @@ func TestTornManifest(t *testing.T) {
 		_, err = f.Write(bytes.Clone(torn)) // In builds with invariants, Write overwrites its argument.
 		require.NoError(t, errors.Join(err, f.Close()))
 		read, err := engine.OpenReadOnly(engine.ReadConfig{Dir: "db", FS: fs, CacheBytes: 1 << 20, Fatal: func(err error) { t.Error(err) }})
-		require.NoError(t, err) // Pebble also accepts the torn manifest.
+		require.NoError(t, err)
 		require.Equal(t, map[string]int{"kept": 10}, spanValues(t, read, 'a'))
 		require.NoError(t, read.Close())
 	}

@@ -13,8 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestMarkersComeLast checks the order of syncs in a new database, a reopened database and a checkpoint. A manifest's
-// name must be durable before its marker is created. The new marker must be durable before the old one is removed.
+// TestMarkersComeLast checks the syncs around Pebble's marker file, which names the current manifest. The manifest's
+// directory entry must be durable before the marker is created. The new marker must be durable before the old marker is
+// removed.
 func TestMarkersComeLast(t *testing.T) {
 	var mu sync.Mutex // guards the variables below
 	unsynced := map[string]bool{}

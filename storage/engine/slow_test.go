@@ -37,7 +37,7 @@ func (w messageWaiter) Handle(_ context.Context, r slog.Record) error {
 func TestSlowDisk(t *testing.T) {
 	for name, suffix := range map[string]string{"log": ".log", "state": ".sst"} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel() // Each subtest waits for a slow-disk report.
+			t.Parallel() // The subtests spend most of their time waiting.
 			seen := make(chan struct{})
 			var slow, met atomic.Bool
 			fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {

@@ -147,8 +147,8 @@ func TestReplaceKeepsWhatCameBefore(t *testing.T) {
 	require.NoError(t, db.Close())
 }
 
-// TestReplaceOverMemtable writes a row of the span to a memtable during a Replace. The tables installed by the
-// Replace must still survive a crash.
+// TestReplaceOverMemtable writes a row into a key range while Replace installs new tables for that range. The new
+// tables must survive a crash.
 func TestReplaceOverMemtable(t *testing.T) {
 	mem := engine.NewCrashableMem()
 	var db *engine.DB

@@ -106,8 +106,8 @@ func (f *openFile) Close() error {
 	return f.File.Close()
 }
 
-// TestTablesThatFailAreClosed checks that a table is closed exactly once if the disk is full. An open file would leak
-// its disk space.
+// TestTablesThatFailAreClosed fills the disk while an .sst file is being written. The file must be closed exactly once,
+// so that its disk space can be freed.
 func TestTablesThatFailAreClosed(t *testing.T) {
 	random := make([]byte, 2000*200)
 	_, err := rand.NewChaCha8([32]byte{}).Read(random)

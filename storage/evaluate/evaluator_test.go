@@ -214,7 +214,8 @@ func TestValuesAreForgotten(t *testing.T) {
 	runtime.KeepAlive(b)
 }
 
-// Config.Meanwhile runs raft, which panics to stop the process. The evaluator must not recover from that panic.
+// The evaluator must not recover from a panic in the Config.Meanwhile callback. The callback runs raft, and a panic in
+// raft must stop the process.
 func TestPanicInMeanwhile(t *testing.T) {
 	e := evaluate.New(newBench(t).store, mvcc.CoreGroup, evaluate.Config{
 		Leases: noLeases{}, Next: func() int64 { return 2 }, Meanwhile: func() { panic("raft") },

@@ -54,15 +54,15 @@ func (c *choices) Uint64() uint64 {
 	return v
 }
 
-// fuzzHistory runs the same requests against a script and against the reference model.
+// fuzzHistory runs the same requests against the real evaluator and the reference model.
 type fuzzHistory struct {
 	t   *testing.T
 	src *choices
 	rng *rand.Rand
 	gen *sim.Generator
 	s   *script
-	// model is the state after all evaluated requests. before holds the state before each unapplied entry,
-	// including the entry being built.
+	// model is the state after all evaluated requests. before[i] is the state at the start of unapplied entry i. The
+	// entry being built counts as unapplied.
 	model  *sim.Model
 	before []*sim.Model
 	// open is set while an entry is being built.

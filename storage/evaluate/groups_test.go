@@ -38,11 +38,11 @@ type groupScript struct {
 	multi  *evaluate.MultiGroup
 	// revision is the last assigned revision.
 	revision int64
-	// minPresent is the lowest revision that Config.Present returns.
+	// minPresent lets a test raise the revision that clients may see.
 	minPresent int64
 	// compacted is the revision of the last applied compaction.
 	compacted int64
-	// leases maps each applied lease to the groups that have joined it.
+	// leases maps each applied lease to the groups that may have keys attached to it.
 	leases   map[int64][]mvcc.GroupID
 	panicked int
 	// mirroring is set while another cluster is mirrored.
@@ -287,7 +287,7 @@ func formatOutcome(g mvcc.GroupID, out *mvcc.Outcome) (lines []string) {
 	return lines
 }
 
-// A panic in one request of a batch takes no revision and does not affect the other requests, in any group.
+// A request that panics consumes no revision, and does not affect the other requests of its multi-group batch.
 func TestPanicOverGroups(t *testing.T) {
 	s := newGroupScript(t)
 	s.multi.Begin()
@@ -311,8 +311,7 @@ func TestPanicOverGroups(t *testing.T) {
 	require.Empty(t, s.multi.Seal(), "a batch is sealed once")
 }
 
-// A batch does not see the changes of an abandoned batch, that is, an earlier batch that was never applied.
-// This holds even if the abandoned batch was sealed.
+// If a batch is never applied, the next batch must not see its changes.
 func TestBatchIsGivenUp(t *testing.T) {
 	s := newGroupScript(t)
 	s.leases[7] = nil
@@ -337,7 +336,7 @@ func TestBatchIsGivenUp(t *testing.T) {
 	require.Empty(t, s.multi.Seal())
 }
 
-// A request that is canceled after it has made a change takes no revision.
+// A write that is canceled partway through its evaluation consumes no revision.
 func TestCanceledTakesNoRevision(t *testing.T) {
 	s := newScript(t)
 	s.eval.Begin(nil)
@@ -437,12 +436,12 @@ func TestRevisionIsTakenLast(t *testing.T) {
 }
 
 // TestRangeUpToARevisionToCome checks revision filters on keys that the same transaction has written. The filters must
-// see the transaction's final revision, not the provisional one.
+// use the transaction's revision, although it is assigned only at the end of the evaluation.
 func TestRangeUpToARevisionToCome(t *testing.T) {
 	s := newGroupScript(t)
 	events, pods := s.groups[2], s.groups[3]
 	pods.eval.Begin(nil)
-	_, err := pods.eval.Do(t.Context(), put("/r/pods/a", "1")) // Revision 2 stays in flight, so the events group cannot see it.
+	_, err := pods.eval.Do(t.Context(), put("/r/pods/a", "1")) // Use up revision 2 in another group.
 	require.NoError(t, err)
 	events.eval.Begin(nil)
 	of := func(r evaluate.Range) *evaluate.Range {
@@ -468,8 +467,8 @@ func TestRangeUpToARevisionToCome(t *testing.T) {
 	require.EqualValues(t, 2, res.Responses[3].Count, "the count must ignore the filter")
 }
 
-// TestRevisionsGrow checks that revisions increase even if Config.Next goes backwards. Next can lag behind the state
-// when the epoch has ended unnoticed.
+// TestRevisionsGrow checks that each write gets a higher revision than the last, even if the revision counter falls
+// behind. A deposed sequencer can have such a stale counter.
 func TestRevisionsGrow(t *testing.T) {
 	s := newScript(t)
 	s.eval.Begin(nil)

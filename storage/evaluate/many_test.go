@@ -143,8 +143,8 @@ func TestUnsettled(t *testing.T) {
 	require.Nil(t, revoke(counts.With(ctx)))
 }
 
-// A bulk delete counts its keys and then tries again. It must succeed even if thousands of other keys change
-// after each count, before the next attempt.
+// The evaluator refuses a bulk delete until the caller has counted the keys to delete. The delete must eventually
+// succeed, although thousands of unrelated keys change between each count and the retry.
 func TestBulkDeleteAmongWrites(t *testing.T) {
 	b := newBench(t)
 	b.maxListed = 1
@@ -174,8 +174,8 @@ func TestBulkDeleteAmongWrites(t *testing.T) {
 	}
 }
 
-// TestCountsTakeNoRevision checks that an attempt that fails with an UncountedError takes no revision. An unused
-// revision would leave a gap.
+// TestCountsTakeNoRevision checks a bulk delete that is refused because its keys must be counted first. The refused
+// request must not consume a revision.
 func TestCountsTakeNoRevision(t *testing.T) {
 	b := newBench(t)
 	b.maxListed = 3

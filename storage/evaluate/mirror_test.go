@@ -43,8 +43,8 @@ func history(m *sim.Model) (all []evaluate.MirrorRevision) {
 	return all
 }
 
-// TestMirror copies a model's random history into the groups, and compares the contents at every revision. The batches
-// have random sizes and may overlap.
+// TestMirror copies a model's random history into the groups, in overlapping batches of random size. The groups must
+// match the model at every revision.
 func TestMirror(t *testing.T) {
 	for seed := range uint64(30) {
 		gen := sim.NewGenerator(seed)
@@ -151,7 +151,7 @@ func TestMirrorJumps(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []int64{2, 5, 4, 7}, []int64{kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease})
 
-	// The Mirror does not revoke a lease while the lease still has keys.
+	// A mirrored revocation is ignored while the lease has keys.
 	_, effects, err = s.mirror(&evaluate.Mirror{After: 12, Revokes: []int64{7}})
 	require.NoError(t, err)
 	require.Empty(t, effects)

@@ -35,7 +35,7 @@ type script struct {
 	db    *engine.DB
 	store *mvcc.Store
 	eval  *evaluate.Evaluator
-	// flight holds the entries that are sealed but not applied.
+	// flight holds the entries that are evaluated but not yet applied.
 	flight [][]byte
 	// revision is the last assigned revision.
 	revision int64

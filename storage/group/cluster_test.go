@@ -35,9 +35,9 @@ type cluster struct {
 	// roaming is set if the test chooses the sequencer independently of the raft leader. This models a group other
 	// than core. If roaming is not set, the raft leader is the sequencer.
 	roaming bool
-	// epoch is the greatest epoch so far in a roaming cluster.
+	// epoch is the last epoch that the test has assigned to a sequencer.
 	epoch uint64
-	// asked holds the unanswered ConfirmLeadership calls of a roaming cluster.
+	// asked holds the ConfirmLeadership calls that the test has yet to answer.
 	asked []question
 	// cut holds the links that drop all messages. The key is from*10+to.
 	cut map[uint64]bool
@@ -55,7 +55,7 @@ type clusterTally struct {
 	Answered, Unknown, Failed, Reads, Elections, Epochs, Crashes, Refused, Dropped, Snapshots int
 }
 
-// question is a sequencer's request to confirm its epoch. It is used only if cluster.roaming is set.
+// question is a sequencer's request to confirm its epoch. The test answers it in place of the core group.
 type question struct {
 	epoch  uint64
 	answer func(error)
@@ -424,9 +424,8 @@ func (c *cluster) fault() {
 	}
 }
 
-// changeSequencer picks a random replica of a roaming cluster. It either makes that replica the sequencer, or
-// ends the replica's epoch. A replaced sequencer is not notified, so it may learn of its successor only when it
-// applies entries.
+// changeSequencer picks a random replica, and either makes it the sequencer or ends its epoch. A replaced sequencer is
+// not told about its successor.
 func (c *cluster) changeSequencer() {
 	n := c.nodes[c.rng.IntN(len(c.nodes))]
 	if c.rng.IntN(3) == 0 {

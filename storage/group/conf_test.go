@@ -76,8 +76,8 @@ func TestConfChangesFollow(t *testing.T) {
 	require.Equal(t, map[uint64]string{1: "second"}, r.members(t))
 }
 
-// TestConfChange adds a learner that never answers. The configuration and the member's row are
-// stored with the state.
+// TestConfChange adds a learner that never answers. The state must store the new configuration and the learner's
+// metadata.
 func TestConfChange(t *testing.T) {
 	fs := engine.NewMem()
 	r := startReplica(t, fs)
@@ -128,8 +128,8 @@ func TestConfChange(t *testing.T) {
 	require.ErrorIs(t, <-unanswered, ErrStopped)
 }
 
-// TestConfChangeOutOfPlace checks that a configuration change is ignored if it was made in another epoch, or is
-// based on another configuration. Neither the set of replicas nor the members' rows may change.
+// TestConfChangeOutOfPlace checks that a configuration change has no effect if it was made in another epoch, or is
+// based on another configuration.
 func TestConfChangeOutOfPlace(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)

@@ -49,7 +49,8 @@ func TestTermIsKept(t *testing.T) {
 	n.writeAll()
 	c.net = nil
 	n.crash()
-	// Send a pre-vote that the replica must reject. If the crash had lost the term, raft would panic here.
+	// Make the replica reject a pre-vote. This proves that the term survived, because raft panics on sending a
+	// rejection with term 0.
 	n.group.Step(&raftpb.Message{
 		Type: raftpb.MsgPreVote.Enum(), From: proto.Uint64(2), To: &n.id, Term: &term, Index: &term, LogTerm: &term,
 	})
@@ -98,8 +99,8 @@ func TestVoteIsStoredFirst(t *testing.T) {
 	require.False(t, refuses())
 }
 
-// TestTermIsLedOnce lets a candidate with a stalled disk campaign and then crash. The candidate must not lead a term that
-// the crash makes it forget. Otherwise it could lead that term again, and give one index and term to two entries.
+// TestTermIsLedOnce checks that a candidate becomes leader only after its term is on disk. Otherwise it could crash,
+// forget the term, and win the same term again. Two different entries could then have the same index and term.
 func TestTermIsLedOnce(t *testing.T) {
 	c := newCluster(t, 1, 3, true)
 	defer c.end()
@@ -296,9 +297,9 @@ func TestSnapshotIsReported(t *testing.T) {
 	require.Equal(t, leader.store.Applied(), lags.store.Applied())
 }
 
-// TestSnapshotIsOfItsMessage sends a snapshot in a raft message that has the wrong index, term or
-// configuration. The receiver must stop with an error. After a restart, the receiver must have the state that
-// the snapshot contained.
+// TestSnapshotIsOfItsMessage sends a valid snapshot in a raft message with the wrong metadata. The receiver installs
+// the snapshot first, and must then fail on the mismatch. After a restart, it must continue from the installed
+// snapshot.
 func TestSnapshotIsOfItsMessage(t *testing.T) {
 	for name, change := range map[string]func(*raftpb.SnapshotMetadata){
 		"another entry":         func(m *raftpb.SnapshotMetadata) { *m.Index++ },
@@ -370,8 +371,8 @@ func TestInFlightIsBounded(t *testing.T) {
 	require.Less(t, sent, maxInflightBytes+2*maxMessageBytes)
 }
 
-// TestConfChangeIsDecidedByTheState checks that the stored state alone decides whether a configuration change takes
-// effect. Replaying the change after a crash must give the same result as on the other replicas.
+// TestConfChangeIsDecidedByTheState makes a replica replay a valid and a stale configuration change after a crash. It
+// must reach the same configuration as the other replicas.
 func TestConfChangeIsDecidedByTheState(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

@@ -79,7 +79,7 @@ func CheckEntry(data []byte) error {
 	return err
 }
 
-// TickBetween queues a tick for the loop to handle during an evaluation.
+// TickBetween queues a raft tick, which the group handles between two steps of a long evaluation.
 func (h *Hand) TickBetween() {
 	select {
 	case h.ticks <- time.Time{}:

@@ -183,8 +183,8 @@ func (n *node) hold(epoch uint64) *int {
 	return held
 }
 
-// TestHold checks that Hold waits for the entries in flight, and then stops evaluation until Release. Later requests
-// must see the entries submitted during the hold.
+// TestHold checks that Hold waits for the entries in flight, and pauses evaluation until Release. During the pause,
+// Submit can add ready-made entries. Later requests must see their effects.
 func TestHold(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -235,8 +235,8 @@ func TestHold(t *testing.T) {
 	c.judge()
 }
 
-// TestHoldOfAnIdleGroup: Hold takes effect at once if nothing is in flight. The end of the epoch cancels the hold, and
-// drops pending callbacks.
+// TestHoldOfAnIdleGroup checks that Group.Hold pauses evaluation at once if nothing is in flight. The pause must end
+// with the epoch.
 func TestHoldOfAnIdleGroup(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -255,7 +255,7 @@ func TestHoldOfAnIdleGroup(t *testing.T) {
 	c.settle()
 	require.EqualValues(t, 2, p.succeeded(t).Revision, "the group is no longer held")
 
-	// If the epoch ends before a hold takes effect, the hold is never granted.
+	// If the epoch ends while Group.Hold waits for an entry in flight, Hold's callback never runs.
 	p = a.propose(put("k", 2))
 	held := a.hold(c.epoch)
 	c.enthrone(a)
@@ -264,8 +264,8 @@ func TestHoldOfAnIdleGroup(t *testing.T) {
 	require.Zero(t, *held)
 }
 
-// TestDecisionsAndCompletions checks that a decision's ID is the index of its log entry. It also checks that a
-// repeated completion has no effect, but still consumes an entry number.
+// TestDecisionsAndCompletions checks that a decision's ID is the index of its log entry. It also checks that a repeated
+// completion only advances the epoch's count of entries.
 func TestDecisionsAndCompletions(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -303,8 +303,8 @@ func TestDecisionsAndCompletions(t *testing.T) {
 	require.EqualValues(t, 8, a.store.Applied().Completed)
 }
 
-// TestEvaluatedOnTheNextEpoch deposes a sequencer. Before the sequencer notices, it evaluates a request against its
-// successor's changes. The resulting entry must be dropped.
+// TestEvaluatedOnTheNextEpoch lets a deposed sequencer apply its successor's entries in the background. Its loop is
+// unaware of the new epoch, and evaluates one more request. The resulting entry must be dropped.
 func TestEvaluatedOnTheNextEpoch(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// EachUnapplied skips the entries that the applier would drop. Such an entry can be committed although a later epoch has
-// reused its revisions, so the log must not be cut there.
+// EachUnapplied must skip the log entries that never take effect, such as duplicates and entries of an ended epoch.
+// Otherwise the recovery from a lost quorum would mistake them for real writes.
 func TestEachUnapplied(t *testing.T) {
 	fs := engine.NewMem()
 	l, db := openLogs(t, fs), openDB(t, fs, "state", func(err error) { t.Error(err) })

@@ -243,8 +243,8 @@ func TestEntriesAreBounded(t *testing.T) {
 	require.Equal(t, before+2, r.AppliedIndex(), "eight requests, of which four fill an entry")
 }
 
-// TestUnchangedBacklog queues more read-only requests than fit in one entry. All must be answered without waiting for a
-// tick.
+// TestUnchangedBacklog queues several batches of requests that change nothing. All must be answered without waiting for
+// a tick.
 func TestUnchangedBacklog(t *testing.T) {
 	r := startReplica(t, engine.NewMem())
 	defer r.stop(t)
@@ -523,8 +523,8 @@ func startFragileReplica(t *testing.T) (r *replica, broken *atomic.Bool) {
 	return r, broken
 }
 
-// Each request must be answered exactly once if a log write fails while the loop yields to raft. The test
-// covers a yield during an evaluation, and a yield while Group.cut splits an entry into pieces.
+// The group's loop interrupts long tasks to do raft's work. If a log write fails at that point, each request must be
+// answered exactly once. The test covers two long tasks: evaluating requests, and splitting an entry into pieces.
 func TestFailedLogDuringYield(t *testing.T) {
 	for _, isCut := range []bool{false, true} {
 		r, broken := startFragileReplica(t)
@@ -540,7 +540,7 @@ func TestFailedLogDuringYield(t *testing.T) {
 			if isCut {
 				r.cfg.PieceBytes = 100
 			} else {
-				r.proposeFence() // The loop logs this entry when it first yields to raft.
+				r.proposeFence() // Give raft an entry to write to the broken disk.
 				r.eval.SetYieldInterval(1)
 			}
 			r.queue = []*Proposal{left, waits}
@@ -556,8 +556,8 @@ func TestFailedLogDuringYield(t *testing.T) {
 	}
 }
 
-// Normally a removed replica votes for the only remaining voter without comparing logs. It must not do so while its log
-// holds an unapplied membership change.
+// isLastVoter must return false while the log holds an unapplied membership change, because the list of voters may be
+// stale.
 func TestLastVoterWithUnappliedChange(t *testing.T) {
 	mem := engine.NewMem()
 	r := makeReplica(t, mem, mem, 2, []uint64{1}, nil)
@@ -613,8 +613,8 @@ func TestFailedLog(t *testing.T) {
 	require.Equal(t, "a=1@2 ", contents(t, r.store))
 }
 
-// TestCommitIsSeenBeforeApply checks that Status shows a new commit index before the loop applies the entries.
-// Otherwise a stalled write to the state would hide the commit.
+// TestCommitIsSeenBeforeApply checks that Status shows a new commit index before the entries are applied, because
+// applying can take a long time.
 func TestCommitIsSeenBeforeApply(t *testing.T) {
 	mem := engine.NewMem()
 	r := makeReplica(t, mem, mem, 1, []uint64{1}, nil)

@@ -14,8 +14,8 @@ func (c *cluster) isolate(n *node) {
 	c.net = nil
 }
 
-// TestStandsBack checks that a lagging member does not campaign at first. If no other member has campaigned
-// after a while, the lagging member must campaign itself.
+// TestStandsBack checks that a lagging member gives the others time to campaign first. If none of them does, the
+// lagging member campaigns.
 func TestStandsBack(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

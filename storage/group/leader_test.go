@@ -292,7 +292,7 @@ func TestNewSequencerWaits(t *testing.T) {
 	c.judge()
 }
 
-// TestLostConfirmation drops the messages of a confirmation round. The round must be repeated. Reads that arrive in the
+// TestLostConfirmation drops the messages of a ReadIndex round. The round must be repeated. Reads that arrive in the
 // meantime share the next round.
 func TestLostConfirmation(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
@@ -324,8 +324,8 @@ func TestLostConfirmation(t *testing.T) {
 	}
 	require.Zero(t, a.group.inbox.reading.Load())
 
-	// After a restart, the round numbers must be far from the old ones. Otherwise a late answer could match a new
-	// round.
+	// After a restart, ReadIndex requests must get very different numbers, so that a late answer cannot match a new
+	// request.
 	number := a.group.reads.number
 	a.close()
 	a.open()
@@ -375,7 +375,7 @@ func TestForgottenConfirmation(t *testing.T) {
 	a.group.ConfirmLeadership(func(err error) { answer <- err })
 	a.turn()
 	before := a.group.reads.number
-	a.group.reads.number += 5 // Simulate a lost request: raft has never received this round's number.
+	a.group.reads.number += 5 // Simulate a lost ReadIndex request: wait for an ID that raft has never seen.
 	for range 10 {
 		a.tick()
 		c.calm(c.nodes...)
@@ -422,7 +422,7 @@ func TestAnswersOfADeposedLeader(t *testing.T) {
 	}
 }
 
-// TestStep checks that Step drops messages that no other member may send, and accepts forwarded proposals.
+// TestStep checks that Step accepts forwarded proposals, but drops messages that must never come from the network.
 func TestStep(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -514,7 +514,7 @@ func TestFailedApplyInLoop(t *testing.T) {
 	require.ErrorContains(t, <-r.fatal, "unknown entry format 99 or kind 1")
 	p := polledProposal(put("after", 1))
 	r.DoAsync([]*Proposal{p})
-	for range 2 { // Post twice, so that the loop finishes all inputs that were queued with the first post.
+	for range 2 { // Wait twice, so that the group's loop finishes the iteration that handles p.
 		turned := make(chan struct{})
 		r.post(func() { close(turned) })
 		<-turned
@@ -592,7 +592,7 @@ func TestNothingIsSaidBehindAFailedWrite(t *testing.T) {
 	require.Len(t, c.net, 1, "nothing has failed yet")
 
 	n.writer.failed = true
-	n.writer.writeMu.Unlock() // Let the loop write the log itself.
+	n.writer.writeMu.Unlock() // With this lock free, group.log writes synchronously.
 	n.group.log(&raftpb.Message{Term: proto.Uint64(99), Vote: proto.Uint64(2), Commit: proto.Uint64(1)})
 	ask()
 	require.Len(t, c.net, 1, "the vote is not on the disk")
@@ -618,9 +618,8 @@ func TestCommitIndexIsStored(t *testing.T) {
 	}
 }
 
-// TestCommitIndexOfTheStart restarts a replica, which infers its commit index from its log entries. The first
-// append after the restart may overwrite those entries. So that append must also store the inferred commit
-// index.
+// TestCommitIndexOfTheStart restarts a replica whose commit index on disk is out of date. Opening the log corrects the
+// index only in memory, so the next append must write it to disk.
 func TestCommitIndexOfTheStart(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()
@@ -695,7 +694,9 @@ func TestSpreadCommitIndexAtANewLeader(t *testing.T) {
 	for i := 0; i < 30 && !marked; i++ {
 		turn(b)
 		turn(d)
-		if i > 3 { // Delay member a, so that d logs the empty entry before b commits anything in its term.
+		if i > 3 {
+			// Stall the old leader (a) at first. The new leader (b) then lacks a quorum, and keeps sending its outdated
+			// commit index.
 			turn(a)
 		}
 	}

@@ -96,7 +96,7 @@ func TestLogRestartsBehindASnapshot(t *testing.T) {
 }
 
 // TestTruncateBesideARestart checks that Truncate has no effect in two cases: when the state is ahead of the log, and
-// while the log is being restarted after a snapshot.
+// while a snapshot is replacing the log's entries.
 func TestTruncateBesideARestart(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -104,7 +104,7 @@ func TestTruncateBesideARestart(t *testing.T) {
 	// The state is already at index 20, ahead of the log.
 	require.NoError(t, l.log.Truncate(20))
 	require.Equal(t, "(1.1 2.2 3.2 4.2]", render(t, l.log))
-	// Begin a write that restarts the log after a snapshot, but do not finish it yet.
+	// Prepare the write that replaces the log's entries with a snapshot, but do not run it yet.
 	m := snapshotMessage(20, 4)
 	change, ok := l.log.change(m)
 	require.True(t, ok)
@@ -124,7 +124,7 @@ func TestTruncateBesideARestart(t *testing.T) {
 	l.close(t)
 }
 
-// TestTruncationsRaceRestarts repeatedly truncates the log while a snapshot restarts the log at a later index.
+// TestTruncationsRaceRestarts truncates the log while a snapshot concurrently replaces the log's entries.
 func TestTruncationsRaceRestarts(t *testing.T) {
 	l := openLogs(t, engine.NewMem())
 	require.NoError(t, l.log.Bootstrap(1, 1))
@@ -270,8 +270,8 @@ func transfer(t *testing.T, source, store *mvcc.Store, db *engine.DB, fs engine.
 	in.Drop()
 }
 
-// TestFinishRestore checks that finishRestore restarts a log only when necessary. It is necessary if the member
-// crashed between ingesting a snapshot and restarting the log.
+// TestFinishRestore simulates a crash after a snapshot was ingested. finishRestore must reset the log to the snapshot's
+// index, unless that was done before the crash.
 func TestFinishRestore(t *testing.T) {
 	begin := appendMessage(2, 1, 1, logEntry(2, 2, 0), logEntry(3, 2, 0), logEntry(4, 2, 0), logEntry(5, 2, 0), logEntry(6, 2, 0))
 	for _, c := range []struct {
@@ -596,8 +596,8 @@ func TestRaftRestores(t *testing.T) {
 	leader.close()
 }
 
-// TestPowerLostWhileRaftRestores cuts the power after a snapshot's rows are in the state, but before the log is
-// restarted at the snapshot's index. The replica continues from those rows, without another snapshot.
+// TestPowerLostWhileRaftRestores cuts the power after a snapshot is installed in the state, but before the raft log
+// records it. The replica must recover without another snapshot.
 func TestPowerLostWhileRaftRestores(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())
@@ -622,8 +622,8 @@ func TestPowerLostWhileRaftRestores(t *testing.T) {
 	leader.close()
 }
 
-// TestRaftAsksForBoth shows that raft may ask the log to store both a snapshot and the following entries in a
-// single message. That message also carries the responses for both.
+// TestRaftAsksForBoth shows that a single MsgStorageAppend from raft can carry both a snapshot and the entries that
+// follow it.
 func TestRaftAsksForBoth(t *testing.T) {
 	leader := newLeader(t)
 	learner := newLearner(t, engine.NewCrashableMem())

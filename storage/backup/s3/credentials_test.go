@@ -42,7 +42,8 @@ func TestFailedRenewal(t *testing.T) {
 		switch {
 		case r.URL.Path != "/credentials":
 			_, _ = io.WriteString(w, "<ListBucketResult/>")
-		case fetches.Add(1) == 1: // By the real clock, which minio-go uses, these have expired. So it renews them at each request.
+		case fetches.Add(1) == 1:
+			// Return credentials that expired in 1970, so that minio-go tries to renew them on every request.
 			_, _ = io.WriteString(w, `{"AccessKeyId":"a","SecretAccessKey":"b","Expiration":"1970-01-01T01:00:00Z"}`)
 		default:
 			w.WriteHeader(http.StatusServiceUnavailable)

@@ -16,12 +16,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup/s3"
 )
 
-// TestLockAges checks how the age of a ToCreate lock determines whether the lock blocks a prune.
+// TestLockAges checks whether a backup's lock blocks Repository.Prune, depending on the lock's age.
 func TestLockAges(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for name, c := range map[string]struct {
 		age time.Duration
-		// writesLast is true if the ToCreate lock is written after the prune's lock.
+		// writesLast is true if the backup writes its lock after Prune does.
 		writesLast bool
 		want       error
 	}{

@@ -120,7 +120,7 @@ func eachField(t *testing.T, typ reflect.Type, f func(path string, v reflect.Val
 	}
 }
 
-// sampleValues returns non-zero values for a field of type typ in the struct type parent.
+// sampleValues returns non-zero values for a field, given the types of the field and of its struct.
 func sampleValues(t *testing.T, typ, parent reflect.Type) map[string]reflect.Value {
 	t.Helper()
 	v := reflect.New(typ).Elem()
