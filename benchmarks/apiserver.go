@@ -119,7 +119,7 @@ func measureReads(ctx context.Context, t *turn, api *apiserver.Server, name stri
 			err := api.Renew(ctx, i)
 			select {
 			case renewed <- struct{}{}:
-			default: // Each renewal triggers a read in the loop below. That loop is busy, so skip this read.
+			default: // The loop below is busy with an earlier read, so do not trigger another.
 			}
 			return err
 		})

@@ -53,7 +53,7 @@ func loadSheet(p *plan, l workload.Load) sheet {
 func runLoads(ctx context.Context, t *turn) (err error) {
 	loads, args := t.loads, []string{t.maxQuota()} // Many puts of 16 KiB exceed etcd's default quota.
 	for _, l := range loads {
-		// Some servers skip workloads. Create all tables now, so that their order is always the same.
+		// Add every workload's table to the report now, so that skipping a workload does not change the tables' order.
 		t.book.page(loadSheet(t.plan, l))
 	}
 	if process.IsKine(t.peer().binary) {

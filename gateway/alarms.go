@@ -130,7 +130,8 @@ func (s *alarmSet) members() []*pb.AlarmMember {
 	return out
 }
 
-// change raises or disarms an alarm, and returns the affected alarms. Disarming applies to all groups.
+// change raises or disarms an alarm, and returns the affected alarms. A member can have the same alarm for several
+// groups, and disarming clears them all.
 func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alarm.Alarm, error) {
 	for {
 		version, rows, err := a.store.LinearizableRecords(ctx, alarm.Table)

@@ -55,7 +55,7 @@ func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequ
 	id, lost := r.ID, false
 	for try := 1; ; try++ {
 		if r.ID == 0 && !lost {
-			id = rand.Int64() // rand.Int64 is never negative, like the lease IDs that etcd picks.
+			id = rand.Int64() // As in etcd, generated IDs are never negative.
 		}
 		res, err := s.writer.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, users.Authenticated)
 		switch {

@@ -49,7 +49,7 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 	h.buffers, _ = encodeRange(r, false, pool)
 	// To learn when the answer has been sent, append an empty buffer. gRPC returns this buffer to its pool after
 	// sending, and that pool (markPool) then releases the seats.
-	mark := pool.Get(bufferpool.MinBytes) // gRPC would not return a tiny buffer to its pool.
+	mark := pool.Get(bufferpool.MinBytes) // gRPC returns a buffer to its pool only if its capacity is large enough.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
 	// Release the seats after maxHold at the latest. This timer is essential if the connection breaks, because gRPC

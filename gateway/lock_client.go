@@ -49,8 +49,8 @@ type retryingKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
 func (kv retryingKV) Txn(ctx context.Context) clientv3.Txn {
-	// NB: if ctx is cancelled while a transaction creates a lock or election key, the key may be left behind, as in
-	// etcd. Do not delete such a key later, because the client may have retried with the same key.
+	// NB: a cancelled transaction may leave its lock or election key behind, as in etcd. We deliberately do no cleanup,
+	// because the client may have retried and be using the same key.
 	return &retryingTxn{Txn: kv.KV.Txn(ctx)}
 }
 

@@ -60,8 +60,8 @@ func newMigrationServer(base *serviceBase, q *quota) *migrationServer {
 type migration struct {
 	ClusterID uint64 `json:"clusterID"`
 	Name      string `json:"name"`
-	// Base is the source cluster's compacted revision at the time of the migration's first snapshot. Never update it:
-	// older releases of "pebbledash migrate" need the original value to detect later compactions of the source.
+	// Base is the source cluster's compacted revision at the time of the migration's first snapshot. Never update it,
+	// because older releases of "pebbledash migrate" rely on the original value.
 	Base int64 `json:"base"`
 	// GapEnd is set if the source cluster compacted some revisions before the migration could copy them. It is the
 	// revision of the latest such compaction. This cluster may lack versions below that revision.
@@ -172,8 +172,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		switch {
 		case m.running == nil:
-			// Recording a migration blocks clients' writes. So check first that the cluster is empty, to avoid blocking
-			// a cluster that is in use.
+			// Clients cannot write while a migration is running. So check first that the cluster is empty, to avoid
+			// blocking a cluster that is in use.
 			if what, err := s.contents(ctx); err != nil || what != "" {
 				return cmp.Or(err, errNotEmpty(what))
 			}

@@ -54,7 +54,7 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff collects queued calls that have received a seat from this batch and must now be woken.
+	// handoff collects the queued calls that must be woken because this batch has freed seats for them.
 	handoff admission.Handoff
 }
 

@@ -209,8 +209,8 @@ func (s *Server) ServeOps(l net.Listener) error {
 	return err
 }
 
-// Stop refuses new calls, and ends watches and keep-alives. Other calls have until ctx ends to finish, and are then
-// aborted.
+// Stop shuts the server down gracefully. It refuses new calls, and closes all watch and keep-alive streams. It waits
+// for the other calls to finish, but aborts them when ctx ends.
 func (s *Server) Stop(ctx context.Context) {
 	s.beginStop()
 	done := make(chan struct{})

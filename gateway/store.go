@@ -18,8 +18,8 @@ import (
 type Store interface {
 	// Do runs a write, and returns when it is applied on this member.
 	//
-	// The last argument guards against stale checks, such as permission checks. It names the version of the records
-	// that the caller used. If those records have changed, Do writes nothing and returns evaluate.ErrRecordsChanged.
+	// If the caller has checked the request against a table of records, such as the users, it passes that table's
+	// version. If the table has changed since, Do writes nothing and returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
 	// NewWriteBatch returns a batch that submits writes without blocking. Call ObserveWrite or ObserveAbandonedWrite
 	// for each write that it accepts.

@@ -104,8 +104,8 @@ func (t *tracer) withParent(ctx context.Context, parents []string) (context.Cont
 // childSpans lists the phases of a call that get their own spans.
 var childSpans = []struct {
 	name string
-	// These fields list the steps at which the span can start and end. A call may skip steps, so later entries in each
-	// list are fallbacks.
+	// These fields list the steps at which the span can start and end. From each list, the span uses the first step
+	// that the call did not skip.
 	from, to []tracing.Step
 }{
 	{"queue", []tracing.Step{tracing.Queued}, []tracing.Step{tracing.Admitted}},

@@ -199,8 +199,7 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 		if c.Target != pb.Compare_VALUE {
 			return cmp, true
 		}
-		// In etcd, a value comparison on a missing key is false, whatever the operator. So test only that the key
-		// exists (version > 0).
+		// In etcd, a value comparison with an unknown operator is true exactly if the key exists (version > 0).
 		return evaluate.Compare{
 			Target: evaluate.CompareVersion, Result: evaluate.CompareGreater, Key: c.Key, End: c.RangeEnd,
 		}, false

@@ -171,9 +171,8 @@ func (c *changes) check() error {
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Sweep through the puts and the deleted ranges in key order. Track two of the ranges seen so far. The variable
-	// farthest is the range that ends last. The variable runnerUp is the same, but ignores the ranges of
-	// farthest.owner.
+	// Sweep through the puts and the deleted ranges in key order. Remember the range that reaches farthest so far. A
+	// put cannot conflict with a range of its own operation, so also remember a runner-up from a different operation.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {
@@ -196,8 +195,8 @@ func (c *changes) check() error {
 				runnerUp = d
 			}
 		}
-		// Check whether another operation deletes put.key. Of the other operations' ranges seen so far, it is enough to
-		// test the range that ends last.
+		// Check whether another operation deletes put.key. All ranges seen so far start at or before this key, so only
+		// the range that reaches farthest needs a test.
 		other := farthest
 		if farthest != nil && farthest.owner == put.owner {
 			other = runnerUp

@@ -17,7 +17,8 @@ import (
 )
 
 // This file sends very large watch responses with bounded memory. One revision may have any number of events, and
-// etcd's protocol requires them in a single response unless the client accepts fragments.
+// etcd's protocol requires them in a single response unless the client accepts fragments. The server handles such a
+// response in one of these ways:
 //
 //   - One stream at a time may simply build its response in memory.
 //   - Other streams read the events twice. The first pass computes the length, which gRPC sends first.
@@ -30,11 +31,11 @@ import (
 // The server ends the call if the client stops reading (stall_guard.go).
 
 const (
-	// responseBufferBytes is the minimum size of each buffer of a large response that is built in memory.
+	// Large responses are assembled in buffers of at least responseBufferBytes each.
 	responseBufferBytes = 1 << 20
 
-	// Responses with large previous values (PrevKv) have a memory budget of Config.MaxWatchResponseBytes /
-	// previousShare.
+	// previousShare sets the memory budget for responses with large previous values (PrevKv). The budget is
+	// Config.MaxWatchResponseBytes divided by this number.
 	previousShare = 4
 
 	reasonLargeRevision = "pebbledash: the events of one revision do not fit in a watch response: list the keys again, " +
@@ -154,8 +155,8 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	}
 	switch {
 	case len(d.Events) > 0 && s.previousBytes.TryAcquire(int64(size)):
-		// This response is large because of previous values (PrevKv), so a compaction could change its size at any
-		// time. Sending in parts needs a fixed size, so build the response in memory instead.
+		// Build this response in memory, because sending in parts needs a fixed size. The response holds previous
+		// values (PrevKv), which a compaction could remove at any time.
 		defer s.previousBytes.Release(int64(size))
 	case transport.CanSendLong(ctx):
 		return ws.sendInParts(ctx, w, d, head, size)

@@ -132,8 +132,7 @@ func (ws *watchStream) pushProgress(idle bool) error {
 	// NB: clear the flag first, so that a request that arrives during the loop is not lost.
 	ws.progressWanted.Store(false)
 	for w := range ws.progressWatches {
-		// A watch can owe two notifications: one for the revision that it was already waiting for, and one for the
-		// newest requested revision.
+		// Run twice: first to answer a pending earlier request for progress, then to answer the newest request.
 		for range 2 {
 			if err := ws.pushProgressOf(w); err != nil {
 				return err

@@ -225,8 +225,8 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 			return err
 		}
 		if r.GetProgressRequest() != nil {
-			// Leave the loop, so that the progress request is answered now. A later request might cancel the last
-			// watch, and a stream without watches reports no progress. ws.wake resumes the loop later.
+			// Progress requests are answered after this loop, so leave it now. Otherwise the next request might cancel
+			// the last watch, and a stream without watches reports no progress. ws.wake resumes the loop later.
 			ws.wake()
 			break
 		}

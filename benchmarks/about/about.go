@@ -84,8 +84,8 @@ func versions(text string) string {
 	return strings.Join(told, ", ")
 }
 
-// Command returns the command line that repeats a measurement. To hide local paths, textByFlag gives the text to print
-// in place of a flag and its value. For example, {"dir": "-dir DIR"} turns "-dir /home/me" into "-dir DIR".
+// Command returns the command line that repeats a measurement. It replaces the flags listed in textByFlag, to hide
+// local paths. For example, {"dir": "-dir DIR"} turns "-dir /home/me" into "-dir DIR".
 func Command(script string, args []string, textByFlag map[string]string) string {
 	words := []string{script}
 	for i := 0; i < len(args); i++ {

@@ -41,8 +41,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Start the step's failure count at -failed, to exclude earlier failures. settleFailures later adds the run's
-	// total.
+	// A step's failure count is (failures after) - (failures before). Store the negative term now. The next call of
+	// settleFailures adds the positive term.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

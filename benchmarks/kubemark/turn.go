@@ -135,8 +135,8 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// Keep the load running until its planned end. Allow at least t.plan.steady/4 from now, to observe how the
-		// cluster recovers from maintenance such as a rolling restart.
+		// The maintenance operation has finished. Keep the load running until its planned end, and for long enough to
+		// observe the recovery.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}

@@ -435,8 +435,8 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// The transaction creates a marker key. If that key already exists, this server was compacted through another
-		// of its addresses.
+		// Several addresses may lead to the same server. The transaction succeeds only once per server, so each server
+		// is compacted once.
 		if !t.Succeeded {
 			continue
 		}

@@ -52,8 +52,7 @@ func Format(x float64) string {
 	}
 }
 
-// Ratios returns xs[i]/ys[i] for each index that both slices have, skipping zero divisors. The two values are measured
-// back to back, so the machine's noise affects both alike.
+// Ratios returns xs[i]/ys[i] for each index that both slices have. It skips zero divisors.
 func Ratios(xs, ys []float64) []float64 {
 	n := min(len(xs), len(ys))
 	ratios := make([]float64, 0, n)

@@ -18,7 +18,7 @@ import (
 const (
 	// readKeys is the number of keys that Prepare creates for the read benchmarks.
 	readKeys = 10_000
-	// putKeys is the default number of distinct keys that a benchmark of puts writes.
+	// putKeys is the default number of distinct keys in the put benchmarks.
 	putKeys = 10_000
 	// txnKeys is the number of keys per client in the txn loads.
 	txnKeys = 16

@@ -69,8 +69,8 @@ func (l *Limiter) classify(method string, req any) call {
 		}
 		return call{class: Mutating}
 	case *pb.LeaseGrantRequest:
-		// kube-apiserver regularly requests a new lease to show that it is alive (masterleases/). These requests must
-		// not queue behind ordinary writes. They name no key, so recognize them by their TTL.
+		// kube-apiserver regularly requests a new lease as its heartbeat. These requests must not queue behind ordinary
+		// writes. They name no key, so recognize them by their TTL.
 		if r.TTL == masterLeaseTTL {
 			return call{class: Leases}
 		}
@@ -97,7 +97,8 @@ type txnSummary struct {
 	hasList bool
 	// hasDelete is set if an operation deletes keys.
 	hasDelete bool
-	// hasPut is set if an operation puts a key. An operation that is empty or too deeply nested also counts as a put.
+	// hasPut is set if an operation puts a key. To be safe, it is also set if an operation is empty or is nested too
+	// deeply to inspect.
 	hasPut bool
 }
 

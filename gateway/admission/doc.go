@@ -69,11 +69,8 @@
 // more than one seat may use only half of the GOMAXPROCS threads ([Visit.AcquireProcessor]). They also yield
 // periodically.
 //
-// On a small machine, half of the threads is too few for lists. So cmd/pebbledash/app doubles GOMAXPROCS there. For
-// example, two processors get four threads. Lists can use two of the threads, and two stay free for other requests.
-//
-// One idea did not help: giving writes fewer seats while many goroutines are runnable. It made writes a third slower,
-// and did not make lease renewals measurably faster.
+// On a small machine, cmd/pebbledash/app doubles GOMAXPROCS, so that lists can use every processor. For example, two
+// processors get four threads: two for lists, and two that stay free for other requests.
 //
 // # Invariants
 //

@@ -69,8 +69,8 @@ type fairQueues struct {
 	all [numQueues]queue
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
-	// now is the virtual time: roughly, the queue.start of the queue that was served last. An idle queue jumps forward
-	// to this time when it gets a request, so it cannot save up credit.
+	// now is the current virtual time, taken from the queue that was served last. An idle queue jumps forward to this
+	// time when it gets a request, so it cannot save up credit.
 	now time.Duration
 	// latest is the highest virtual time that any queue has reached.
 	latest time.Duration
@@ -139,7 +139,7 @@ func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q.seats += w.seats
 	f.charge(q, w.turn.charged)
 	if f.busy == 0 {
-		// No request is waiting. Advance the virtual time, so that all queues start level again.
+		// No request is waiting. Advance the virtual time, so that past usage no longer counts against any queue.
 		f.now = f.latest
 	}
 }

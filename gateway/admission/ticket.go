@@ -68,8 +68,8 @@ func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	return err
 }
 
-// Ticket returns a [Ticket] with which the request can wait for seats without blocking. It zeroes v. The caller must
-// call [Ticket.Enqueue] next.
+// Ticket moves the request from v into a new [Ticket], which can queue for seats asynchronously. This leaves v empty.
+// The caller must call [Ticket.Enqueue] next.
 func (v *Visit) Ticket(caller any) *Ticket {
 	t := &Ticket{Caller: caller, visit: *v}
 	*v = Visit{}
@@ -79,8 +79,8 @@ func (v *Visit) Ticket(caller any) *Ticket {
 // Enqueue queues the request without blocking. It sets no timer: the caller must call Cancel if the wait exceeds
 // [Limiter.MaxWait].
 //
-// The callback runs when the request is admitted or refused, possibly before Enqueue returns. All tickets of a Limiter
-// must use the same callback, because one ticket's callback may receive other tickets as well.
+// The callback runs when the request is admitted or refused, possibly before Enqueue returns. Tickets that finish
+// together are reported in a single call, so all tickets of a Limiter must use the same callback.
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()

@@ -9,12 +9,12 @@
 //  1. A client may send events only if its certificate is verified and has an allowed common name.
 //  2. An event may contain request and response bodies. Only an object's name, UID and resource version
 //     are kept from them. No part of a body is logged or sent back.
-//  3. Every user whose request could have made a change is shown as an author, so a change can have several. If the
-//     relevant events cannot all be read, only proven authors are shown.
+//  3. Every user whose request could have made a change is shown as an author, so a change can have several. If
+//     unreadable events could make this list incomplete, no author is shown.
 //  4. An author is marked as exact (Author.Exact) only if kube-apiserver's response to the request identifies the new
 //     version or the deleted object.
-//  5. A patch that changes nothing returns a version that someone else wrote. So the author of a patch is normally
-//     marked as exact only if the object's managedFields also confirm the write.
+//  5. The author of a patch is normally marked as exact only if the object's managedFields also confirm the write.
+//     The response alone is not enough, because a no-op patch returns a version that someone else wrote.
 //
 // A Webhook and a Finder may be used concurrently.
 package authors

@@ -192,8 +192,8 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver honours ?dryRun only if a delete request has no body. The event shows no request body, but that is
-	// reliable only if the audit policy records bodies. A recorded response proves that the policy records them.
+	// kube-apiserver honours ?dryRun only if a delete request has no body. This event shows no body, but the audit
+	// policy might simply omit bodies. Rule that out by requiring a recorded response body.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 

@@ -33,8 +33,8 @@ type Source interface {
 // Finder finds the Kubernetes users who may have made a change.
 type Finder struct{ Source Source }
 
-// Authors returns the users who may have made the change between two versions of a key. If it cannot read all relevant
-// audit events, it returns only proven authors. It implements historyclient.AuthorsFunc.
+// Authors returns the users who may have made the change between two versions of a key. It returns nil if unreadable
+// audit events could make the list incomplete. It implements historyclient.AuthorsFunc.
 func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if after.Time == 0 {
 		return nil
@@ -76,8 +76,8 @@ const (
 	noMatch verdict = iota
 	// maybeMatch means that the request and the change agree in object, verb, field manager and time.
 	maybeMatch
-	// namedMatch means that the response names the change's revision, or names the object as deleted. This is strong
-	// evidence but not proof, because a later no-op request can get the same response.
+	// namedMatch means that the response carries the change's revision, or lists the object as deleted. This is not
+	// proof, because a later no-op request can get the same response.
 	namedMatch
 	// certainMatch means that the response is proof that this request made the change.
 	certainMatch
@@ -184,9 +184,8 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// managedFields names a different field manager, so this request is normally not the author. But a client can
-		// forge managedFields in a write that only removes fields, because kube-apiserver adds no entry of its own for
-		// such a write.
+		// managedFields credits the change to a different field manager, which normally rules out r. But if the change
+		// only removed fields, the client could have forged managedFields. So r then remains a possible match.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
@@ -265,8 +264,8 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// isListedBy reports whether r is a deletecollection request whose response lists the changed object. It returns false
-// if the object was already terminating.
+// isListedBy reports whether r is a deletecollection request whose response lists the changed object. An object that
+// was already terminating does not count, because an earlier request began its deletion.
 //
 // REQUIRES: the object matches r.UID and r.Selector.
 func (c *change) isListedBy(r *auditlog.Request) bool {
@@ -278,15 +277,16 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// The request left a terminating object without finalizers. If the object had finalizers before, then clearing
-		// them caused the removal.
+		// After this request, the terminating object had no finalizers. If it had some before, then the request cleared
+		// them and so caused the removal.
 		if hadFinalizers {
 			return certainMatch
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// A matching revision proves that the request removed the object. A matching UID is also proof, unless the
-		// request was a dry run. Earlier checks cover the UID if c.prev is known, and dry runs if r.HadBodies is set.
+		// The match is certain if the revisions agree. It is also certain if the request was not a dry run and named
+		// the right UID. Earlier code has checked both, provided that it had the event's bodies and the previous
+		// object.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

@@ -64,8 +64,7 @@ func newRunner(cfg Config) *runner {
 
 type runner struct {
 	Config
-	// samples holds the store's revision at each recent tick, oldest first. It reaches back just far enough to find the
-	// revision of one Config.Period ago.
+	// samples holds the store's revision at each recent tick, oldest first. It covers the last Config.Period.
 	samples []sample
 	// lastTime is when this member last compacted. Initially it is the runner's start time.
 	lastTime time.Time

@@ -41,7 +41,7 @@ func startChanges(ctx context.Context, client backuppb.BackupClient, r *backuppb
 	return stream, first, err
 }
 
-// checkMark asks a member to confirm that the cluster's data descends from the backed-up revision m.
+// checkMark asks a member to confirm that the backed-up revision m is part of the cluster's past.
 func checkMark(ctx context.Context, client backuppb.BackupClient, m backup.Mark) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

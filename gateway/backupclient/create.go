@@ -56,7 +56,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	// Only "backup follow" requires a quorum. A non-nil onBegin identifies that command.
+	// A single backup (onBegin == nil) may use a member without a quorum. "backup follow" must not.
 	cfg.AllowNoQuorum = c.onBegin == nil
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
@@ -171,8 +171,9 @@ func isOfSuspect(m *backup.Manifest) bool {
 	})
 }
 
-// chooseLine returns the name of the line (unbroken sequence of revisions) for the full backup m. The backup joins the
-// previous line if the member confirms that its data descends from that line. Otherwise the backup starts a new line.
+// chooseLine returns the name of the line (unbroken sequence of revisions) for the full backup m. It asks the member
+// whether the previous backup's line is part of the cluster's past. If so, m joins that line. Otherwise m starts a new
+// line.
 //
 // If the member gives no clear answer, chooseLine sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
@@ -188,8 +189,8 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// A failed backup may have left changes under this line name. Reuse the name only if the cluster's data
-		// descends from those changes. Otherwise try the next name.
+		// The repository may already hold revisions under this name, left by a failed backup. Reuse the name only if
+		// those revisions are part of this cluster's past.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

@@ -6,7 +6,7 @@
 // # Invariants
 //
 //  1. Backups are grouped into lines. A line is one unbroken sequence of a cluster's revisions. A backup joins a line
-//     only if a member confirms that its data descends from the end of that line. So a cluster that was
+//     only if a member confirms that the whole line is part of the cluster's past. So a cluster that was
 //     restored or replaced begins a new line.
 //  2. A Follower may be killed at any time, because the repository holds everything that it needs to resume.
 //  3. A Follower uses the monotonic clock, so changes of the system time do not affect its schedule or its reported

@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing limits the rate of extra backups. An extra backup is needed whenever a compaction discards changes
-	// that were not copied yet. It starts at least minSpacing * FollowConfig.Interval after the last successful backup
-	// began.
+	// minSpacing is the minimum time from the start of a successful backup to an unscheduled backup, in units of
+	// FollowConfig.Interval. An unscheduled backup is needed when a compaction discards changes that were not copied
+	// yet.
 	minSpacing = 5
 )
 
@@ -121,7 +121,8 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.reportFailure(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// Prune after a success, or if the disk is full. After other failures, the next attempt can reuse the files.
+		// Pruning deletes a failed backup's files, which the next attempt could reuse. So after a failure, prune only
+		// if the disk is full.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
 		}
@@ -196,9 +197,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last full backup is about FullEvery old. The clock may jump, so compute the age
-		// from stored times, and assume that the previous backup ran one interval ago. Add half an interval to allow
-		// for jitter.
+		// Take a full backup once per FullEvery. The clock may jump, so estimate the current time as the time stored in
+		// p plus one interval. Add another half interval to allow for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)

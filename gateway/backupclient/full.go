@@ -35,7 +35,7 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		c.suspects = append(c.suspects, conn.Target())
 		return errSuspect
 	}
-	// Flag the backup as unconfirmed if the member has no quorum. Members of release c6eac26 send neither head.Mark nor
+	// Flag the backup as unconfirmed if the member has no quorum. Older members send neither head.Mark nor
 	// head.Unconfirmed, so test their quorum directly.
 	m.Unconfirmed = head.Unconfirmed || head.Mark == nil && !hasQuorum(ctx, conn)
 	if mark := head.Mark; mark != nil {
@@ -76,8 +76,8 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 // askHash asks the member for its HashKV at the backup's revision, so that the restored data can be verified later. It
 // returns nil if no suitable hash is available.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
-	// Discard a hash from before the backup's last compaction, because it covers versions that the backup lacks. HashKV
-	// returns such a hash if head.Revision is exactly the compacted revision.
+	// If the member was compacted at exactly head.Revision, HashKV includes the versions that the compaction removed.
+	// The backup lacks those versions, so discard such a hash.
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash
 	}

@@ -22,7 +22,7 @@ const (
 	readTimeout = time.Second
 	// maxBackups is how many backups a member remembers.
 	maxBackups = 4
-	// minFetches is how many Backup.Changes calls within five minutes indicate that "backup follow" is running. A
+	// "backup follow" counts as running if Backup.Changes was called at least minFetches times in five minutes. A
 	// single backup makes fewer calls.
 	minFetches = 5
 )

@@ -20,8 +20,8 @@ func ServerTLS(base *tls.Config) *tls.Config {
 	http1, http2 := with(base, "http/1.1"), with(base, "h2")
 	outer := base.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		// If the client offers both protocols, choose HTTP/2 on a Mux's connections, because they may carry gRPC.
-		// Choose HTTP/1.1 on other connections.
+		// If the client offers both protocols, prefer HTTP/1.1. But prefer HTTP/2 if the connection came through a Mux,
+		// because it may then carry gRPC.
 		wantsHTTP1 := slices.Contains(hello.SupportedProtos, "http/1.1")
 		if c, ok := hello.Context().Value(connKey{}).(*conn); ok && slices.Contains(hello.SupportedProtos, "h2") {
 			c.offersBoth, wantsHTTP1 = wantsHTTP1, false

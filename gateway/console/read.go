@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Every read of keys must check the caller's permissions. So pages must use Config.History, Config.Find, or the
-// functions in this file. The exception is loadPrevious, because its key has already passed the check.
+// Pages must read keys through Config.History, Config.Find, or the functions in this file, because these check the
+// caller's permissions. Only loadPrevious reads the store directly, for a key that has already passed the check.
 
 // checkRange returns errForbidden if the user lacks permission to read the given key range.
 func checkRange(ctx context.Context, key, end []byte) error {

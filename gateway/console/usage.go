@@ -189,7 +189,7 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	if p.Of != "" && len(p.Rows) == 0 {
 		return "", nil, errNoResource
 	}
-	// Ask only about the resources in p.Rows, which the user may read. c.Shares does not check permissions itself.
+	// c.Shares does not check permissions. So pass it only the resources in p.Rows, which the user may read.
 	var names []string
 	for i := range p.Rows {
 		names = append(names, p.Rows[i].Name)

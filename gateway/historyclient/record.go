@@ -156,8 +156,8 @@ func weight(c objects.Change) int {
 	}
 }
 
-// IsHeartbeat reports whether the key's changes are routine noise, as those of Kubernetes Leases and Events are. The
-// root argument is --etcd-prefix with a trailing slash.
+// IsHeartbeat reports whether the key belongs to a resource whose changes are routine noise, such as Leases or Events.
+// The root argument is --etcd-prefix with a trailing slash.
 func IsHeartbeat(root, key string) bool {
 	resource, _, _ := strings.Cut(strings.TrimPrefix(key, root), "/")
 	return slices.Contains(route.EphemeralResources(), resource)

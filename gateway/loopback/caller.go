@@ -23,8 +23,7 @@ const (
 )
 
 // forwardedKeys lists the gRPC metadata keys that [Loopback.OnBehalfOf] copies from the client's request. The list must
-// include every key that affects authentication, so that the loopback call runs as the same user. For example,
-// JSONHeader turns off authentication by certificate.
+// include every key that affects authentication, so that the loopback call runs as the same user.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }

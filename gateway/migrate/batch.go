@@ -27,8 +27,8 @@ const (
 	// lostTTL is the TTL, in seconds, for recreating a lease that has already ended at the source. Old versions of keys
 	// may refer to such a lease.
 	lostTTL = 3600
-	// spreadRevisions is the suggested number of revisions over which to spread a deletion that is too large for one
-	// batch. See [gap] for how deletions are spread.
+	// If a deletion is too large to migrate, the error tells the user to compact the source spreadRevisions past it.
+	// The next run can then replace the deletion with smaller ones at the skipped revisions (see [gap]).
 	spreadRevisions = 100
 )
 
@@ -53,9 +53,10 @@ type batch struct {
 	// lastAcked is the last revision that the destination has acknowledged.
 	lastAcked int64
 	unacked   int
-	// subs is the sub-revision for the next change in the batch's last revision.
+	// subs is the next unused sub-revision of revision lastAdded.
 	subs int64
-	// gapEnd is the last revision that the source compacted before it could be copied, if any. See [gap].
+	// gapEnd is the end of the [gap], if any: the revisions that the migration missed because the source compacted
+	// them.
 	gapEnd int64
 	// firstArrival is when the batch's first change arrived from the source.
 	firstArrival time.Time
@@ -222,7 +223,7 @@ func (b *batch) receive(sendErr error) error {
 		// Check whether the destination refused a batch as too large. Match only the word "batch", because the rest of
 		// the message differs between releases.
 		if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "batch") {
-			// Blame the batch's last revision, because an oversized revision always ends its batch.
+			// Blame the batch's last revision, because nothing is added to a batch after an oversized revision.
 			revision := b.sent[0].lastRevision
 			return fmt.Errorf("source revision %d: %w; if that revision deletes many keys, compact the source at "+
 				"revision %d or later (etcdctl compact --physical), then run this command again; "+

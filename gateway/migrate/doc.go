@@ -11,9 +11,9 @@
 //     produce no events.
 //  4. At the end it compares the hashes of both clusters ([Finish]).
 //
-// After a restart, a migration resumes at the destination's revision, with an empty spool. An unused snapshot from the
-// previous run is kept. If the source has already compacted the needed revisions, the migration catches up from a new
-// snapshot (gap.go).
+// After a restart, a migration resumes at the destination's revision, with an empty spool. It reuses an already
+// downloaded snapshot if possible. If the source has compacted the needed revisions, the migration catches up from a
+// new snapshot (gap.go).
 //
 // The destination skips changes that it already has. So two processes can safely work on the same migration. For
 // example, one can call [Finish] while the other is in [Run].

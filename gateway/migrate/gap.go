@@ -16,7 +16,7 @@ import (
 const (
 	// keysPerPage is how many keys of the destination are listed at once.
 	keysPerPage = 1000
-	// The deletions that fill a [gap] are sent in chunks, one per revision. minDeletions is the minimum chunk size.
+	// minDeletions is the lower bound for gap.perRevision, the number of keys to delete in each revision.
 	minDeletions = 1000
 )
 
@@ -31,7 +31,7 @@ const (
 type gap struct {
 	batch *batch
 	// snapshotKeys holds the keys that the source had at its compacted revision, with their mod revisions. It becomes
-	// nil once toDelete is final.
+	// nil once all deletions are planned.
 	snapshotKeys map[string]int64
 	// toDelete lists the keys that remain to be deleted at the destination. They are deleted in chunks of perRevision
 	// keys, one chunk per revision.
@@ -95,8 +95,8 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.toDelete)
-	// Fit all deletions in before g.end, the source's compacted revision. The destination will repeat that compaction
-	// and so drop the tombstones. A leftover tombstone would make the clusters' hashes differ.
+	// Delete enough keys per revision to finish before g.end. The destination will be compacted at g.end, which drops
+	// the tombstones. A leftover tombstone would make the clusters' hashes differ.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
@@ -113,8 +113,8 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 
 // replan checks which keys remain to be deleted at the destination. It schedules their deletion for the given revision.
 //
-// This check is needed because two migration processes can run at once. If both send revision N, the destination keeps
-// only the first copy, so our deletions may be lost.
+// Deletions that we have already sent may be lost. A concurrent migration process may have used the same revisions for
+// other changes, and the destination skips revisions that it already has.
 func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {
@@ -136,7 +136,7 @@ func (g *gap) replan(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// deleteBefore adds pending deletions to the batch. It takes only those that are due before the given revision.
+// deleteBefore adds pending deletions to the batch, one chunk of keys per revision. It stops before the given revision.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	for ; len(g.toDelete) > 0 && g.nextRev < revision; g.nextRev++ {
 		n := min(g.perRevision, len(g.toDelete))

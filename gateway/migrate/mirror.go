@@ -105,8 +105,8 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 	var err error
 	for n := 0; ; n++ {
 		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
-		// Finish copies the source's auth settings, so the destination may suddenly require a login. If so, retry,
-		// because a new attempt logs in.
+		// The destination may suddenly require a login, because the migration copies the source's auth settings at the
+		// end. If so, retry, because a new attempt logs in.
 		needsLogin := cfg.To.User != "" && err != nil &&
 			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
 		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
@@ -147,8 +147,8 @@ func isTransient(err error) bool {
 	}
 }
 
-// destinationOf returns the index of the destination URL for attempt n. The index must be taken modulo the number of
-// destination URLs. The formula ensures that retries cover every combination of source and destination.
+// destinationOf chooses the destination URL for attempt n, so that retries cover every combination of source and
+// destination. Use the result modulo the number of destination URLs.
 func destinationOf(n, sources int) int { return n%sources + n/sources }
 
 func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
@@ -334,8 +334,8 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	return fmt.Errorf("%w (final revision: %d); there is nothing left to mirror", ErrFinished, st.FinishedRevision)
 }
 
-// forwardCompaction queues the source's latest compaction for the destination. All changes up to the compacted revision
-// must be queued first, so until then the call does nothing.
+// forwardCompaction queues the source's latest compaction for the destination. It does nothing until all changes up to
+// the compacted revision are queued.
 func (m *mirror) forwardCompaction() {
 	if m.compacted > m.sentCompacted && m.compacted <= m.batch.lastAdded {
 		m.batch.next.CompactRevision, m.sentCompacted = m.compacted, m.compacted
@@ -431,8 +431,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld keeps progress reports accurate during a backlog. The source is not polled during a backlog, so this
-// function takes the source's revision from the newest queued watch response.
+// refreshHeadIfOld updates m.head, the source's latest revision, from the queued watch responses. Progress reports need
+// this when the queue is long, because the source is not polled then.
 func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
 	if m.cfg.Clock.Since(queuedAt) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())

@@ -97,8 +97,8 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 	return found, nil
 }
 
-// askProgress periodically requests progress notifications on w until ctx ends. They are needed because Pebbledash,
-// unlike etcd, can have revisions without events.
+// askProgress periodically requests progress notifications on w until ctx ends. They tell the caller which revision the
+// watch has reached. Events alone are not enough, because Pebbledash can have revisions without events.
 func (m *mirror) askProgress(ctx context.Context, w pb.Watch_WatchClient) {
 	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()

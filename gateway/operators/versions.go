@@ -351,8 +351,9 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// First finish the key at which the previous page stopped.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// h.Since says how far back this key's versions go. If the key is excluded from the history, other keys go
-			// back further. So do not report this limit for a query over all resources.
+			// h.Since will tell the client how far back the whole list reaches, but here it describes a single key. If
+			// the history is off for this key (h.Partly), the value would be misleading for a list of all resources. So
+			// clear it.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
@@ -435,7 +436,8 @@ func (q *query) wants(at *objectRef) bool {
 	return at.path == namespacesPath && at.name == q.namespace
 }
 
-// add appends v to the page, unless alreadyListed is set. Either way, v becomes the base for the next version's diff.
+// add appends v to the page, unless alreadyListed is set. Either way, it remembers v in order to describe what the
+// key's next version changed.
 func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
 	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.prefix, v.Key))

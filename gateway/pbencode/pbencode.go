@@ -60,8 +60,8 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// For values of at least largeValue bytes, [Event] grows its buffer with append instead of preallocating. This is
-// faster, because append avoids zeroing the memory first.
+// largeValue is the value size from which the function [Event] stops preallocating room for the value. Preallocated
+// memory must be zeroed first, so it is faster to let append allocate it.
 const largeValue = 16 << 10
 
 // Event encodes the fields of ev, except PrevKv. It also returns a copy of ev.Kv that shares no memory with ev.

@@ -59,7 +59,7 @@ func (s *Call) notifyEnded(err error) {
 	s.conn.mu.Lock()
 	if err == ErrTimeLimit && !s.timeLimit.IsZero() { //nolint:errorlint // The sentinel is never wrapped.
 		s.conn.mu.Unlock()
-		return // The old limit expired, but OnEnd has already set a new limit.
+		return // The handler has already replaced the expired time limit with a new one.
 	}
 	onEnd := s.onEnd
 	s.onEnd = nil

@@ -171,8 +171,8 @@ func (s *Call) decode(v any) error {
 
 // answer replies to a unary call with a message or an error.
 //
-// If the client has too many unread answers, a large read result is discarded to save memory. The call then stays open,
-// and its handler runs again later.
+// If too many answers are already queued for the client, a large answer to a read-only call is discarded to save
+// memory. The call then stays open, and its handler runs again later.
 func (s *Call) answer(answer any, err error) {
 	if again := s.sendAnswer(answer, err); !again {
 		s.end(context.Canceled)

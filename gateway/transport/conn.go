@@ -64,8 +64,7 @@ type conn struct {
 	// heardClosing is set once the client has acknowledged the ping that starts a graceful close.
 	heardClosing bool
 
-	// mu guards the fields below. It also guards the fields of [Call] that say so. No other lock is taken while it is
-	// held.
+	// mu guards the fields below, and some fields of each [Call]. No other lock is taken while it is held.
 	mu    sync.Mutex
 	calls map[uint32]*Call
 	// err is the reason why the connection ended, or nil while it is open.
@@ -84,7 +83,8 @@ type conn struct {
 	forgotten  recentStreams
 	deadlines  deadlines
 	closing    closing
-	// pingedAt is when the unanswered keepalive ping was sent, on the server's coarse clock. It is 0 if there is none.
+	// lastAnswers is the batch of answers that last scheduled a flush of this connection. It keeps [Answers.Add] from
+	// scheduling the flush twice.
 	pingedAt uint32
 	// lastAnswers lets [Answers.Add] detect that it has already scheduled this connection for a flush.
 	lastAnswers *Answers

@@ -92,7 +92,7 @@ func (c *conn) expire() {
 		s.cancelHandler(context.DeadlineExceeded)
 	}
 	for _, s := range late {
-		// The call stays open, and its handler must answer it.
+		// This only tells the handler that its time is up. The handler remains responsible for answering the call.
 		s.notifyEnded(ErrTimeLimit)
 	}
 	c.flushAsync()

@@ -70,21 +70,23 @@
 //     reads nothing for Config.WriteTimeout, the connection is closed. A client that reads slowly stays
 //     connected, because the server sees the client's progress in the socket's send queue (keepalive.go).
 //  6. Useless frames, such as empty DATA frames: 1,000 in a row within a minute.
-//  7. Early pings: two. A ping is early if it follows the previous ping within Config.KeepaliveMinTime, and the
-//     server has sent nothing in between.
+//  7. Pings that come too early: the third closes the connection. A ping is too early if it follows the previous ping
+//     within Config.KeepaliveMinTime, and the server has sent nothing in between.
 //
 // A slow client delays only its own connection. Goroutines that answer other clients never wait for it.
 //
 // # Unread answers
 //
-// An answer stays in memory until the client reads it. A budget is a soft limit of 64 MiB on this memory (budget.go).
-// The server's response to a full budget depends on the kind of answer:
+// An answer stays in memory until the client takes it. Each connection has three budgets of 64 MiB for this memory
+// (budget.go):
 //
-//   - A large answer to a read is discarded, and the call runs again when there is room. Answers that exceed their
-//     stream's flow-control window have a separate budget, because they can stay queued for long.
-//   - A small answer, or an answer to a write, is queued anyway, and new calls wait instead.
+//   - The general budget covers small answers and answers to writes. When it is full, new calls wait.
+//   - The second budget covers large answers to read-only calls. When it is full, the server discards the answer, and
+//     runs the call again when there is room.
+//   - The third budget works like the second, but for answers that exceed their stream's flow-control window. These
+//     answers can stay queued for a long time.
 //
-// Each budget also has a hard limit of 256 MiB. Above it, the client gets an error in place of a large answer.
+// A budget can be overdrawn up to 256 MiB. Beyond that, the client gets an error in place of a large answer.
 //
 // Streaming calls have no budget, because each queues only about one message. If the streams that the client has
 // stopped reading hold more than 64 MiB together, the server resets some of them. Each stream counts as at most 8 MiB
@@ -100,7 +102,7 @@
 // timeout is a twelfth of that. A tick is a step of the server's coarse clock, and lasts at most a second. The reader
 // and the writer are the goroutines that read and write the connection.
 //
-//  1. A new call waits while the budget for writes and small answers is full. dischargeLocked starts the call when
+//  1. A new call waits while the general budget is full. dischargeLocked starts the call when
 //     there is room. If the client never reads, see wait 3. TestPostponedCallsResume.
 //  2. A read-only call whose answer was dropped waits for room in its budget. dischargeLocked starts the call
 //     again. If the client never reads, see wait 3. TestBurstOfReads.
@@ -117,10 +119,9 @@
 //  6. A large upload waits for its turn. At most 64 uploads, totaling at most 96 MiB, run at a time. When an
 //     upload ends, or delivers less than 16 KiB in two ticks, endTurnLocked gives its turn to another upload.
 //     TestStalledUploads.
-//  7. A unary call waits for the rest of its message. DATA completes the message, and a second message fails
-//     the call. If the client never sends, the call is reset after the long timeout. If incomplete messages
-//     hold more than 64 MiB, the short timeout applies instead. TestStalledUploadsGiveMemoryBack,
-//     TestSecondMessage.
+//  7. A unary call waits for DATA frames with the rest of its request. If the client never sends them, the call is
+//     reset after the long timeout. If incomplete messages hold more than 64 MiB, the short timeout applies instead.
+//     TestStalledUploadsGiveMemoryBack, TestSecondMessage.
 //  8. RecvMsg and reads of an HTTP request's Body wait for DATA. If they run on a goroutine that outlives the handler,
 //     they fail when the handler returns. If the client never sends, the stream stays open and blocks nothing else.
 //     TestReceiverEndsWithHandler.

@@ -65,7 +65,7 @@ func (in *input) unparsed() []byte {
 
 // next blocks until more input arrives. It invalidates all slices of earlier input.
 //
-// REQUIRES: every call whose request has fully arrived has been started.
+// REQUIRES: the caller has started all fully received calls, because their requests may point into the input.
 func (in *input) next() error {
 	in.release()
 	if in.from > 0 {

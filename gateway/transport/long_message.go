@@ -17,8 +17,8 @@ import (
 //
 // The stream is reset if the handler returns before the message is complete, or if a unary handler returns an error.
 //
-// NB: a handler that has modified data must not return Unavailable. That error resets the stream with REFUSED_STREAM,
-// which invites the client to repeat the call.
+// NB: once the message has begun, returning Unavailable resets the stream with REFUSED_STREAM. The client may then
+// repeat the call, so a handler that has modified data must not return that code.
 type LongMessage struct {
 	call *Call
 	// left is the number of bytes still to be sent.
@@ -89,8 +89,8 @@ func (s *Call) sendPart(part mem.Buffer) error {
 	return nil
 }
 
-// Ready reports whether the send queue has room for the next part, or the call has ended. Sending before Ready is true
-// makes parts pile up in memory.
+// Ready reports whether the send queue has room for the next part. It also returns true once the call has ended.
+// Sending before Ready is true makes parts pile up in memory.
 func (l *LongMessage) Ready() bool {
 	c := l.call.conn
 	c.mu.Lock()

@@ -51,7 +51,7 @@ type sender struct {
 	sentSincePing bool
 	// probePending is set while the server delays its ack of a [windowProbe] ping.
 	probePending bool
-	// probeAckEnd is the offset in the outgoing byte stream just after the last ack of a [windowProbe] ping.
+	// probeAckEnd is how many bytes the server had output when it last acked one of grpc-go's bandwidth pings.
 	probeAckEnd int64
 	corks       corks
 
@@ -297,7 +297,7 @@ func (c *conn) dropOutLocked() {
 // write without blocking.
 func (c *conn) writeOut(out *output, wait bool) (left [][]byte, err error) {
 	if c.in.socket == nil {
-		_, err := c.nc.Write(out.b) // Without direct socket access, all output has been copied into out.b.
+		_, err := c.nc.Write(out.b) // On this kind of connection, out.b holds the entire output.
 		return nil, err
 	}
 	c.parts = out.parts(c.parts[:0])

@@ -44,8 +44,8 @@ type Config struct {
 	// Unary and Stream are the interceptors that wrap the handlers.
 	Unary  grpc.UnaryServerInterceptor
 	Stream grpc.StreamServerInterceptor
-	// Repeatable, if set, reports whether an answer comes from a read-only unary call. To save memory, the server may
-	// drop such an answer and run the call again later.
+	// Repeatable, if set, reports whether an answer comes from a read-only unary call. If too many answers are queued
+	// for a slow client, the server may drop such an answer and run the call again later.
 	Repeatable func(answer any) bool
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending.
 	// It must not block.

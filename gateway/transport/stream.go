@@ -18,7 +18,8 @@ import (
 type incoming struct {
 	call *Call
 
-	// current[at:] is the data that the handler reads next. Only the handler uses the fields above mu.
+	// current[at:] is the data that the handler reads next. These three fields need no lock, because only the handler
+	// uses them.
 	current []byte
 	at      int
 	// charged is how many bytes this stream counts against maxIncompleteBytes, the connection's memory limit for
@@ -271,7 +272,7 @@ func (ss *serverStream) SendMsg(m any) error {
 	c.mu.Unlock()
 	switch {
 	case large, ss.usesCorks && !held:
-		c.flush() // Write at once: either the output is large, or there is no corked stream to wait for.
+		c.flush() // Write at once: either the output is large, or no other stream is about to add to it.
 	case !held:
 		c.flushSoon()
 	}

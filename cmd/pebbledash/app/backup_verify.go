@@ -160,8 +160,7 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	err = withScratch(cmd, scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
 		return r.WithRestored(cmd.Context(), p, s, func(restored *backup.Restored) (err error) {
 			if want.Compacted < restored.Compacted() {
-				// The hashes cannot match, because the cluster's hash covers old versions that the backup lacks. This
-				// happens after a compaction at exactly p.Revision, where HashKV returns the pre-compaction hash.
+				// The cluster's hash includes compacted versions that the backup lacks, so the hashes cannot match.
 				return fmt.Errorf("cannot compare hashes at revision %d, because the cluster was compacted at exactly "+
 					"that revision; write any key to the cluster, take a new backup, and try again", p.Revision)
 			}

@@ -22,7 +22,7 @@ const (
 	minLiveBytes = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
-	// If the garbage collector has little work for calmTime, the heap growth allowed between collections is halved.
+	// calmTime is how long the garbage collector must stay mostly idle before the heap's headroom is halved.
 	calmTime = 5 * time.Second
 	// busyRate and calmRate are in collections per second. Above busyRate, the headroom doubles.
 	busyRate, calmRate = 4.0, 1.0

@@ -17,7 +17,7 @@ import (
 // mayExist reports whether the history contains any key in the range t. It also returns true if the user lacks
 // permission to look.
 //
-// If no key is found, the hint may tell the user how far back the history reaches.
+// If it finds no key, it may return a hint for the user about how far back the history reaches.
 func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	ask, errFound := *hr, errors.New("found")
 	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false

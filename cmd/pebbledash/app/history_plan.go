@@ -19,8 +19,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// plan works out the changes that "history apply" will make. If a needed namespace or CRD is terminating, it waits for
-// the deletion to finish, so that the object can be recreated.
+// plan works out the changes that "history apply" will make. If a needed namespace or CRD is terminating, plan waits
+// until it is gone and can be recreated.
 func (u *undoRun) plan() (*undo.Plan, error) {
 	prefix, err := route.ParsePrefix(u.flags.etcdPrefix)
 	if err != nil {

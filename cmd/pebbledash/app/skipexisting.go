@@ -38,8 +38,8 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
-			// Clear --wal-dir, because the restore below writes to a staging directory and rejects a --wal-dir outside
-			// it. The flag has no other effect on a restore.
+			// The restore requires --wal-dir to be inside --data-dir, and otherwise ignores the flag. That check has
+			// just passed, but would fail after we change --data-dir below. So clear --wal-dir.
 			_ = flags.Set("wal-dir", "")
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.

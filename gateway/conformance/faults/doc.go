@@ -61,10 +61,9 @@
 // A session is one run of a cluster under one kind of fault. Some sessions keep the raft logs very short, so that a
 // member needs a snapshot after a brief absence. With -short-logs, all sessions do.
 //
-// Some faults, such as the one named "in a restore", start a rare operation and then interrupt it. Such an operation
-// is a "stage": a restore, start, stop, membership change, compaction, snapshot or backup. An interruption may
-// come too late, so the test counts the "hits" that arrive while the operation is running. A session fails unless it
-// hits each of its stages at least once. The last table of the report shows the counts.
+// Some faults start a rare operation and then interrupt it: a restore, start, stop, membership change, compaction,
+// snapshot or backup. An interruption may come too late, after the operation has finished. A session passes only if
+// each of its operations was interrupted in time at least once. The last table of the report counts these hits.
 //
 // Three faults test that members remember the cluster's membership after a crash. They change the membership, kill all
 // members, and restart them in the order in which they were killed. Until a majority is up, only serializable reads may

@@ -8,7 +8,7 @@
 //	system_test.go   a system: etcd or Pebbledash, with one member or three
 //	watch_test.go    a system's watch streams, and their responses
 //	runner_test.go   sends the requests, and reports the first difference
-//	lost_test.go     compacts a new watch's start revision (exception 11 below)
+//	lost_test.go     a compaction that cancels a new watch (exception 11 below)
 //	shrink_test.go   shortens a sequence that shows a difference
 //
 // Run it with one of:
@@ -42,8 +42,8 @@
 //     The test skips such requests.
 //  7. The seconds that a lease has left may differ, and so may the order of leases and of a lease's keys.
 //     No lease expires during the test.
-//  8. Pebbledash refuses a transaction if it puts and then deletes a key in two separate nested transactions.
-//     etcd refuses it only if the delete comes first. The test does not send such transactions.
+//  8. If one nested transaction puts a key and a later one deletes it, Pebbledash refuses the request, while etcd
+//     accepts it. The test does not send such requests.
 //  9. If a compaction cancels a watch, the header of that response may differ. etcd's header is empty.
 //  10. A member may lag when it answers from its own state (serializable reads, leases, hashes, the start
 //     of a watch). The test therefore sends the member a linearizable read before such a request.

@@ -20,9 +20,10 @@ func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
 		defer close(exited)
-		// dieWithParent ties the child's life to the OS thread that starts it. Lock the thread to keep it alive.
+		// The child is killed when the OS thread that started it exits. So reserve this thread while the child runs.
 		//
-		// NB: always unlock the thread, or Go destroys it. Other children may be tied to the same thread.
+		// NB: the deferred unlock is required. Go destroys the thread of a goroutine that ends while locked, which
+		// would kill any other children of that thread.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

@@ -18,7 +18,7 @@ const (
 	// not changed between FieldFrom and FieldTo.
 	FieldChanged = "changed"
 	// FieldSearch holds a query, as for "pebbledash find". If it is set, the list contains the current versions that
-	// match the query. Each result omits ObjectVersion.Object, and shows the matching field in ObjectVersion.Change.
+	// match the query. In each result, ObjectVersion.Object is empty, and ObjectVersion.Change shows what matched.
 	FieldSearch = "search"
 )
 
@@ -119,7 +119,7 @@ type HistoryRange struct {
 	// +optional
 	SinceTime *metav1.MicroTime `json:"sinceTime,omitempty"`
 	// NotKept lists the resources for which the history is turned off, so their old versions may be missing. The entry
-	// "*" stands for all resources that have no history setting of their own. This field omits events and leases.
+	// "*" stands for all resources that have no history setting of their own. Events and leases are never listed.
 	// +optional
 	// +listType=set
 	NotKept []string `json:"notKept,omitempty"`

@@ -172,8 +172,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag returns a flag's name without o.prefix, which the caller adds. Given "crl-file", it returns "client-crl-file" on
-// the client side, where the prefix is empty. On the peer side it returns "crl-file", which becomes --peer-crl-file.
+// flag prepends "client-" to a flag name if o holds the client TLS options, as in --client-crl-file. For the peer
+// options it returns the name unchanged, because the caller prepends "peer-".
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name

@@ -48,8 +48,8 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
-			// Warn that the StatefulSet may create empty claims. The user is restoring only part of the namespace, so
-			// the old claims may be left out.
+			// The user is restoring only part of the namespace, which might not include this StatefulSet's
+			// PersistentVolumeClaims. Warn that its new pods may get empty volumes.
 			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) {
 				s.addRisk(riskMaybeEmptyClaims)
 			}
@@ -60,8 +60,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the steps that restore the creators of a PersistentVolumeClaim. A creator is an object that makes a
-// new claim if the old one is missing: a StatefulSet, or else a direct or indirect owner of the claim.
+// makers finds the objects that would automatically replace a missing PersistentVolumeClaim, and returns their steps.
+// These objects are the claim's StatefulSet, or else its direct and indirect owners.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
@@ -77,8 +77,8 @@ func (u claimUsers) makers(claim *Step) []*Step {
 	return makers
 }
 
-// resolveClaims pairs each recreated claim with its volume. If that is impossible, it refuses to recreate the claim,
-// because an unpaired claim could bind to a volume with someone else's data.
+// resolveClaims finds the volume for each PersistentVolumeClaim that the plan wants to recreate. A claim whose volume
+// is unavailable is refused, because it could bind to a volume with someone else's data.
 func (p *Plan) resolveClaims(ctx context.Context) error {
 	past, users := sync.OnceValues(p.readVolumes), p.claimUsers()
 	for _, s := range slices.Clone(p.Steps) {
@@ -87,8 +87,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// An on-demand claim is restored only along with its namespace or with a workload that uses the claim. Skip the
-		// claim if the plan restores neither.
+		// s.onDemand marks the claim as optional. The claim becomes required if the plan restores its namespace or a
+		// workload that uses it. Skip the claims that remain optional.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -187,7 +187,7 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 // deletion finish.
 func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
-	// An empty name means that there is no volume. An invalid name is unsafe to print in the shell command below.
+	// Return if the claim has no valid volume name. This check also makes the name safe for the shell command below.
 	if len(validation.IsDNS1123Subdomain(name)) > 0 {
 		return
 	}
@@ -207,9 +207,11 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	}
 }
 
-// keepVolumeBinding checks an update of a PersistentVolumeClaim against Kubernetes' rules. A claim cannot switch
-// volumes, so such an update is an error. A volume cannot shrink, so such an update is changed to keep the current
-// size. In that case, isGrowing reports whether an expansion is in progress.
+// keepVolumeBinding adjusts the update of a PersistentVolumeClaim so that Kubernetes will accept it. It returns an
+// error if the update would switch volumes.
+//
+// Volumes cannot shrink, so the claim may have to keep its current size request. isGrowing reports that the request was
+// kept and that the volume is being expanded to that size.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.keepsVolume = was == "" || was == is; !s.keepsVolume {
@@ -220,8 +222,8 @@ func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
 	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
-	// Kubernetes lets a claim lower its size request only to a value above the volume's capacity. If the old request is
-	// too small for that, keep the current request.
+	// Restore the old size request only if it exceeds the volume's capacity. Kubernetes refuses to lower a request any
+	// further.
 	if wanted.Cmp(capacity) > 0 {
 		return false, nil
 	}

@@ -27,8 +27,8 @@ func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 		for n < len(steps) && steps[n].Resource == steps[0].Resource {
 			n++
 		}
-		// A write is retried while earlier steps, such as creating a CRD, take effect. All steps of a resource share
-		// one deadline for these retries.
+		// A write can fail because an earlier step, such as creating a CRD, has not taken effect yet. So writes are
+		// retried, with one deadline per resource.
 		retryCtx, cancel := context.WithTimeout(ctx, catchUpTimeout)
 		inParallel(ctx, steps[:n], func(ctx context.Context, s *Step) error { return p.do(ctx, retryCtx, s) }, func(s *Step, err error) {
 			s.failed = err != nil
@@ -131,8 +131,8 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 // fields belong to controllers.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
-	// After a recreation, all fields of the object belong to our field manager. Collect the controllers' managedFields
-	// entries from the deleted object, so that the controllers get their fields back.
+	// If the undo recreated the object, the controllers must get their fields back. Collect their managedFields entries
+	// from s.newest, the last version before the deletion.
 	var kept []metav1.ManagedFieldsEntry
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)

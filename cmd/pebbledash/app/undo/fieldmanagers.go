@@ -37,8 +37,8 @@ type owner struct {
 // owners are the field managers of one field, or of an object.
 type owners []owner
 
-// ownersOf returns an object's field managers, each classed as a person or a controller. extraTools holds additional
-// name patterns for managers that count as people.
+// ownersOf returns an object's field managers, each classed as a person or a controller. Tools that people run, such as
+// kubectl, count as a person. extraTools holds name patterns for more such tools.
 func ownersOf(obj *unstructured.Unstructured, extraTools []string) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
 		o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
@@ -133,8 +133,8 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields hands the fields of the undo's own field manager over to other managers. It returns the updated
-// managedFields entries.
+// transferFields reassigns the fields that the undo owns to other field managers. It returns the updated managedFields
+// entries.
 //
 // Each field goes to the first preferred manager that lists it, or else to all fallback managers that list it.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {

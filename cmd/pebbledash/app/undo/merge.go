@@ -54,7 +54,7 @@ func isA[T any](f field) bool {
 	return ok || !f.exists
 }
 
-// anyElement takes the owners of a map or list, and returns any one of the map keys or list items that they manage.
+// anyElement returns an arbitrary map key or list item that is owned by one of the given field managers.
 func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	take := func(e fieldpath.PathElement) { element, ok = e, true }
 	for _, o := range all {

@@ -28,8 +28,7 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the values that the object had in the period being undone, oldest first, except for the newest
-	// value. It is set only for PersistentVolumes.
+	// Between holds the object's intermediate values, oldest first. It is set only for PersistentVolumes.
 	Between [][]byte
 }
 
@@ -54,8 +53,8 @@ type Plan struct {
 	Steps []*Step
 
 	byRef map[Ref]*Step
-	// ownersByUID holds the owner references of deleted objects that controllers will recreate. The key is the deleted
-	// object's UID.
+	// ownersByUID maps a deleted object's UID to its owner references. It covers only objects that a controller will
+	// recreate.
 	ownersByUID map[types.UID][]metav1.OwnerReference
 	// releases holds the Helm releases that got a new revision after the undo's target time.
 	releases map[string]bool
@@ -100,8 +99,9 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 	if obj := cmp.Or(s.old, s.newest); obj != nil {
 		s.Resource.Group = obj.GroupVersionKind().Group
 	}
-	// Remember who owned this deleted object, so that the plan can find the indirect owners of PersistentVolumeClaims.
-	// Skip pods and one-off objects such as Jobs, because their claims hold only scratch data.
+	// This deleted object may have owned a PersistentVolumeClaim. Remember the object's own owners, so that the plan
+	// can follow the claim's chain of owners. Skip pods and one-off objects such as Jobs, because their claims hold
+	// only scratch data.
 	if s.Action == Follow && c.Deleted && kindOf(s.old) != kindPod && hazardOf(s.old, nil) != &runsOnce {
 		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
@@ -156,8 +156,9 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Check whether the old and the newest object can be compared: they must have the same apiVersion, and lose the
-	// same unknown fields in decoding. If not, assume that the object has changed, and plan from the old object alone.
+	// Check whether the old and the newest version can be compared. A comparison is unreliable if their apiVersions
+	// differ, or if decoding dropped different fields from each. In that case, treat the object as changed, and use the
+	// old version as a stand-in for the newest.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
@@ -232,8 +233,8 @@ func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(o
 func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 	was, is, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
 	s.After = was
-	// Leave the fields that controllers own at their current values. An object named on the command line is restored in
-	// full instead. Nodes are never restored in full, because many controllers store state in them.
+	// Keep the current values of controller-owned fields, unless the user asked for this object by name. For a Node,
+	// always keep them, because many controllers store state there.
 	if s.specificity != ByName || kindOf(was) == "Node" {
 		var m merger
 		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.newest)})
@@ -245,8 +246,8 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 		copyField(s.After, is, "spec", "replicas")
 		kept = append(kept, "spec.replicas (managed by an autoscaler)")
 	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
-		// The workload was scaled to 0, and no field manager shows who did it. Assume that it was a person, because
-		// autoscalers normally do not scale to or from 0. So restore the old count.
+		// The workload was scaled to 0, and no field manager shows who did it. Autoscalers rarely scale to 0, so treat
+		// this as a person's change and undo it.
 		copyField(s.After, was, "spec", "replicas")
 		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}

@@ -204,8 +204,8 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 	case p.owners(liveParent).names(true) != fieldManager:
 		s.addRisk("its namespace was recreated, so users of the new namespace can read this object")
 	case s.Resource == claims:
-		// An earlier undo recreated the namespace, but stopped before it reached this claim. Finish that work by
-		// restoring the claim.
+		// An earlier undo recreated the namespace, but stopped before it reached this claim. Mark the claim as
+		// required, so that this undo restores it.
 		s.onDemand = false
 	}
 }
