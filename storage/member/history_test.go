@@ -109,7 +109,7 @@ func TestStartFreesSpaceFirst(t *testing.T) {
 	c.open(n)
 }
 
-// A metric shows that the history has failed, at the start or later. The member stays ready.
+// If the history cannot write to its disk, a metric must report the failure, and the member must stay ready.
 func TestHistoryFailureMetric(t *testing.T) {
 	for _, when := range []string{"off", "never", "at the start", "later"} {
 		t.Run(when, func(t *testing.T) {

@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestWindow adds more versions than fit into one window, in several sorted runs with duplicates. Each requested
-// version must be returned once, in order.
+// TestWindow checks the paging of Member.Versions. A window collects one page. The input is out of order and has
+// duplicates, but the pages must be sorted and free of duplicates.
 func TestWindow(t *testing.T) {
 	windows := 0
 	for seed := range uint64(300) {
@@ -75,8 +75,8 @@ func TestWindow(t *testing.T) {
 	require.Greater(t, windows, 900, "too few cases needed several windows")
 }
 
-// TestWindowOfChanges checks that the windows omit every key that has not changed between From and To, no
-// matter where each window ends. The test places each version in the state, in the history, or in both.
+// TestWindowOfChanges lists, page by page, the keys that changed between two revisions. An unchanged key must never be
+// listed, wherever the page breaks fall.
 func TestWindowOfChanges(t *testing.T) {
 	cut := 0
 	for seed := range uint64(500) {

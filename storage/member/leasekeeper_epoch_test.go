@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
-// A lease expires in one epoch, and is renewed in a later epoch of the same member. The first epoch's revocation must not
-// end the lease.
+// A sequencer is about to revoke an expired lease, but loses the leadership first. The lease is then renewed. When the
+// member leads again, it must not carry out the stale revocation.
 func TestExpiryEndsWithItsEpoch(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	leader := c.leader()

@@ -37,8 +37,8 @@ func TestLogsMoveToFiles(t *testing.T) {
 	}
 	require.Equal(t, "log", logs(fs))
 
-	// A single member soon raises its format level to one that allows log files. Until it does, the member can be
-	// downgraded.
+	// Upgrade the member, and wait until it has raised its format level. Its next start will then move the raft logs
+	// from the database to files.
 	m = start(t, fs, nil)
 	require.Eventually(t, func() bool { return m.Formats() == group.NewestFormats }, time.Minute, time.Millisecond)
 	do(t, m, &evaluate.Put{Key: []byte("last")})
@@ -80,8 +80,8 @@ func TestLogsMoveToFiles(t *testing.T) {
 	require.Positive(t, found["raft"])
 }
 
-// TestDiskFullWhileLogsMove: a member stops with an error if the disk fills while its logs move, and starts
-// again when there is room.
+// TestDiskFullWhileLogsMove fills the disk while a member moves its raft logs from a database to files. The member must
+// stop with an error, and start again once there is room.
 func TestDiskFullWhileLogsMove(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	m := start(t, fs, nil, func(cfg *member.Config) { cfg.Formats = group.LogFileFormats - 1 })

@@ -82,7 +82,7 @@ func TestMountPoints(t *testing.T) {
 					require.Equal(t, rev, do(t, m, &evaluate.Put{Key: []byte("k")}).Revision)
 				}
 				if older {
-					if dir != "raft" { // Only newer binaries create this directory.
+					if dir != "raft" { // Mount "raft" later, because the older binary has no such directory.
 						disk.mount(t, "data/"+dir)
 					}
 					m := start(t, disk, nil, func(cfg *member.Config) { cfg.Formats = group.LogFileFormats - 1 })
@@ -105,8 +105,8 @@ func TestMountPoints(t *testing.T) {
 				}
 				names, err := disk.List("data/log")
 				names = slices.DeleteFunc(names, func(name string) bool { return name == "lost+found" })
-				// To move the logs from the older binary's database to files, the member must replace the directory
-				// "raft". A mount point cannot be replaced, so in that case the logs stay in the database.
+				// An upgrade moves the raft logs out of "log", and replaces the directory "raft" to do so. If "raft" is
+				// a mount point, it cannot be replaced, so the logs stay in "log".
 				stay := older && dir == "raft"
 				require.Equal(t, stay, err == nil && len(names) > 0, "%v", names)
 			})

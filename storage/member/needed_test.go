@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A removed member is still admitted while the local state of any group lists it as a replica.
+// A removed member is allowed to connect as long as any group lists it as a replica.
 func TestNeededMember(t *testing.T) {
 	l := newLagging(t)
 	for i, voters := range [][]uint64{{1, 3}, {1, 2, 3}} {

@@ -53,7 +53,7 @@ func TestOtherInitialCluster(t *testing.T) {
 			Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn})),
 		})
 		require.NoError(t, err)
-		require.NoError(t, m.Close()) // After Close it is safe to read log.
+		require.NoError(t, m.Close()) // Close first, so that the member has stopped logging.
 		return log.String()
 	}
 	const warning = "does not match the cluster in the data directory"

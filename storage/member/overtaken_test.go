@@ -55,7 +55,8 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 	require.False(t, res.Succeeded)
 	require.EqualValues(t, 4, res.Revision)
 
-	// If the comparison is still true after the compaction, the read fails with ErrCompacted.
+	// This time, leave the key unchanged during the transaction. The success branch then runs, and fails because it
+	// reads the compacted revision 2.
 	put()
 	once.Compare[0].Number = 5
 	then = func() { do(t, m, &evaluate.Compact{Revision: 5}) }

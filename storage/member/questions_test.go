@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// deafListener is a listener whose existing connections stop reading once isDeaf is set. Connections accepted after
-// that work normally.
+// deafListener is a listener whose existing connections stop reading once isDeaf is set. New connections are
+// unaffected.
 type deafListener struct {
 	net.Listener
 	isDeaf atomic.Bool
@@ -51,7 +51,8 @@ func (c *deafConn) Close() error {
 	return c.Conn.Close()
 }
 
-// calls returns the number of a member's unanswered calls, or 0 while any call is still unsent.
+// calls counts a member's unanswered calls to its peers. It returns 0 until the send queues are empty, so that a test
+// can wait for its calls to be sent.
 func calls(t *testing.T, reg *prometheus.Registry) (n int) {
 	t.Helper()
 	families, err := reg.Gather()

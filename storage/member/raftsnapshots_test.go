@@ -12,7 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestRefusedTransfers checks that the error for an invalid snapshot or long message names the cause.
+// TestRefusedTransfers sends a member invalid data, as raft snapshots and as long messages. Each error must explain
+// what is wrong.
 func TestRefusedTransfers(t *testing.T) {
 	m := newMember(Config{})
 	m.id.MemberID = 1

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// lagging is a partial member with a revision line, compactions and two groups. The test controls the entries that the
-// groups apply, and each [revline.Promise] of the sequencer.
+// lagging is a stub member with two groups. The test decides when the groups apply entries, and when the sequencer's
+// promises arrive.
 type lagging struct {
 	*Member
 	core    *mvcc.Store
@@ -81,16 +81,15 @@ func (l *lagging) decide(revisions ...int64) {
 	}
 }
 
-// promise delivers a [revline.Promise] that the applied entries contain every change up to the given revision.
+// promise imitates a promise from the sequencer. It closes the given revision at the groups' current applied indexes.
 func (l *lagging) promise(closed int64) {
 	l.backend.line.AddPromise(revline.Promise{
 		Closed: closed, Indexes: []uint64{l.applied[0].Index, l.applied[1].Index},
 	})
 }
 
-// A former sequencer must still show every write that it has acknowledged, even before it learns of a
-// successor. This applies to serializable reads. It also applies to new watches, which start after the
-// revision that Member.Revision returns.
+// When a sequencer's epoch ends, the member must not fall back behind the writes that it has acknowledged. Serializable
+// reads must see these writes, and new watches must start after them.
 func TestShownAfterTheEpoch(t *testing.T) {
 	l := newLagging(t)
 	close(l.readiness.ready)
@@ -134,8 +133,8 @@ func TestShownAfterTheEpoch(t *testing.T) {
 	require.EqualValues(t, 2, l.Closed())
 }
 
-// TestShownWithoutPromise tests a serializable read that gives up waiting for the closed revision to advance.
-// The read must still see the newest keys of its group.
+// TestShownWithoutPromise stalls the closed revision by sending no promises. A serializable read of one group must
+// nevertheless see everything that the group has applied.
 func TestShownWithoutPromise(t *testing.T) {
 	l := newLagging(t)
 	close(l.readiness.ready)
@@ -152,8 +151,8 @@ func TestShownWithoutPromise(t *testing.T) {
 	}
 }
 
-// A member that has applied a snapshot in only one of its groups cannot serve any read. It still counts as alive,
-// because a restart would not help.
+// A member can be unable to serve reads while it catches up from raft snapshots. It must pass the liveness check during
+// that time, because a restart would not help.
 func TestAliveBetweenSnapshots(t *testing.T) {
 	l := newLagging(t)
 	l.backend.space.SetCompacted(10)

@@ -65,7 +65,7 @@ func TestPublishAfterCrash(t *testing.T) {
 
 // A restarted member is not ready until it has the records that were written while it was down, such as the users.
 func TestReadyMemberHasTheRecords(t *testing.T) {
-	var opening atomic.Bool // A member opened while this is set gets a disk whose writes hang once it is cleared.
+	var opening atomic.Bool // Set this while opening a member to make that member's later disk writes hang.
 	released := make(chan struct{})
 	release := sync.OnceFunc(func() { close(released) })
 	defer release()
@@ -98,7 +98,7 @@ func TestReadyMemberHasTheRecords(t *testing.T) {
 	opening.Store(false)
 	select {
 	case <-late.Ready():
-	case <-clock.Real{}.After(2 * time.Second): // This only gives a faulty member time to become ready.
+	case <-clock.Real{}.After(2 * time.Second): // As expected, the member is not ready while its disk hangs.
 		release()
 		late.ready()
 	}

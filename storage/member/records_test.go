@@ -125,8 +125,8 @@ func TestRecordsAreGuarded(t *testing.T) {
 	}
 }
 
-// After a change, concurrent callers share one read of the table. Otherwise core's applier would have to wait for all
-// their reads.
+// Concurrent callers must share one read of an uncached table. Each read holds a lock that core's applier needs, so
+// many reads would stall the applier.
 func TestRecordsAreReadOnce(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	defer func() { require.NoError(t, m.Close()) }()

@@ -30,7 +30,7 @@ type removal struct {
 	outcomes [2]mvcc.Outcome
 }
 
-// newRemoval creates a removal with empty states.
+// newRemoval returns a fixture with two empty groups.
 func newRemoval(t *testing.T, beforeFlush func()) *removal {
 	t.Helper()
 	r := &removal{Member: newMember(Config{}), t: t}
@@ -74,14 +74,13 @@ func (r *removal) apply(groupIndex int, voters []uint64, removed ...uint64) {
 	require.NoError(r.t, err)
 }
 
-// report passes a group's last batch to the member. The applier does this before reads can see the batch.
+// report tells the member that a group has applied entries, as the group's applier would.
 func (r *removal) report(groupIndex int) {
 	observer{r.Member, groupIndex}.Applied(r.indexes[groupIndex], &r.outcomes[groupIndex])
 }
 
-// TestRemovalsAtOnce checks that a removal is not missed if it happens during a flush. The core group removes
-// two members, which starts a flush. During the flush, a second group also removes one of these members. In the
-// end, Admit must refuse both members.
+// TestRemovalsAtOnce removes two members from core. While that change is being flushed to disk, a second group also
+// removes one of the two. In the end, connections from both members must be refused.
 func TestRemovalsAtOnce(t *testing.T) {
 	var r *removal
 	var others sync.WaitGroup
@@ -92,7 +91,7 @@ func TestRemovalsAtOnce(t *testing.T) {
 			r.report(1)
 			told.Store(true)
 		})
-		for i := 0; i < 10_000 && !told.Load(); i++ { // Bound the wait: report may block until the flush ends.
+		for i := 0; i < 10_000 && !told.Load(); i++ { // Bound the wait: r.report may block until the flush ends.
 			runtime.Gosched()
 		}
 	}))
@@ -105,9 +104,9 @@ func TestRemovalsAtOnce(t *testing.T) {
 	require.Error(t, handler{r.Member}.Admit(leaves))
 }
 
-// TestNeededMemberIsNotForgotten removes a member from core while another group still needs that member's
-// vote. The removal must not be flushed to disk yet. Only core stores the member's address, and the flush
-// would erase it. After a restart, the other group could then not reach the member.
+// TestNeededMemberIsNotForgotten removes a member from core while another group needs its vote. The removal deletes the
+// member's address, which the other group would need after a restart. So the removal must not be flushed to disk until
+// both groups have removed the member.
 func TestNeededMemberIsNotForgotten(t *testing.T) {
 	var flushes atomic.Int64
 	r := newRemoval(t, func() { flushes.Add(1) })
@@ -122,9 +121,9 @@ func TestNeededMemberIsNotForgotten(t *testing.T) {
 	require.Positive(t, flushes.Load())
 }
 
-// TestRefusalReplacesAnother checks that refusing a newly removed member causes a flush, even if the number of
-// refused members stays the same. In the test, core has removed two members. A lagging group then applies a
-// single batch, which adds one of the two and removes the other.
+// TestRefusalReplacesAnother checks that a member's removal is flushed to disk before its connections are refused. In
+// this test a second member is readmitted at the same time, so the number of refused members does not reveal the
+// change.
 func TestRefusalReplacesAnother(t *testing.T) {
 	r := newRemoval(t, func() {})
 	r.apply(1, []uint64{stays, leaves})

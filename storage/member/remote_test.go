@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
-// TestRemoteErrors checks that errors pass between members unchanged, with two exceptions.
+// TestRemoteErrors checks which error a caller sees for each error that another member returns.
 func TestRemoteErrors(t *testing.T) {
 	for code, err := range remoteErrors {
 		want := err

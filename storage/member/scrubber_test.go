@@ -51,7 +51,7 @@ func (f onMessage) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// CompactWait returns once the versions that its own compaction frees are deleted, although newer compactions keep the
+// CompactWait must wait only until the given compaction is scrubbed. It must return although newer compactions keep the
 // scrubber busy.
 func TestCompactWaitAmongCompactions(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

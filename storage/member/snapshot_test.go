@@ -246,8 +246,8 @@ func TestSnapshotBump(t *testing.T) {
 		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, member.TableVersion{})
 		require.NoError(t, err)
 		require.Len(t, got.KVs, len(groupKeys)-1)
-		// Save and restore the member whose revision was bumped. The bumped revision must survive, although no row
-		// has that revision.
+		// The restore above has bumped the revision past that of every key. The bump must survive another snapshot and
+		// restore.
 		file := save(t, again)
 		status, err := snapshot.ReadStatus(t.Context(), file)
 		require.NoError(t, err)
@@ -363,7 +363,7 @@ func TestSnapshotStops(t *testing.T) {
 	require.NoError(t, err)
 	closed := make(chan error, 1)
 	go func() { closed <- m.Close() }()
-	for !errors.Is(err, group.ErrStopped) { // Wait until Close refuses reads. By then it has cancelled the snapshot.
+	for !errors.Is(err, group.ErrStopped) { // Once reads fail, m.Close has cancelled the snapshot.
 		_, err = m.Previous([]byte("k"), 2)
 	}
 	_, err = io.Copy(io.Discard, r)
@@ -432,7 +432,7 @@ func TestRestoreRefuses(t *testing.T) {
 
 	// Make the disk fail at each write in turn.
 	full := &os.PathError{Op: "write", Path: "file", Err: syscall.ENOSPC}
-	const other = 5 // the attempt during which another process creates a directory
+	const other = 5 // In this attempt, another process creates a directory next to the data directory.
 	for at := int64(1); ; at++ {
 		var n atomic.Int64
 		var over atomic.Bool

@@ -52,8 +52,8 @@ func TestRestoredStateIsGone(t *testing.T) {
 	n.refused("but the restored data is missing")
 }
 
-// All members stop, and a minority of them lose their data. The emptied members restart first, while no other
-// member is running to refuse them. They must not vote for a member that lacks an acknowledged write.
+// All members stop, and a minority lose their data. The emptied members restart first, so no peer can tell them of the
+// loss. They must not vote for a member that lacks an acknowledged write.
 func TestLostDataWhileOthersAreDown(t *testing.T) {
 	for _, size := range []int{3, 5} {
 		c := newCluster(t, size, nil)
@@ -88,8 +88,8 @@ func TestLostDataWhileOthersAreDown(t *testing.T) {
 	}
 }
 
-// A founder that has lost its data stops when a peer tells it that it has run before. A raft message may
-// arrive before that answer, and the founder must ignore the message.
+// An initial member with an empty data directory may be new, or may have lost its data. It must ignore raft messages
+// until its peers confirm that it is new.
 func TestUnconfirmedFounderIgnoresRaft(t *testing.T) {
 	c := newCluster(t, 0, nil)
 	founder, _ := c.add(false), c.add(false)
@@ -99,8 +99,8 @@ func TestUnconfirmedFounderIgnoresRaft(t *testing.T) {
 	require.Less(t, term, uint64(9))
 }
 
-// A founder is restarted with ForceNewCluster, and its peers have never started. The founder must not wait for
-// those peers to confirm that it is a new member.
+// An initial member of a cluster normally waits for its peers to confirm that it has never run before. ForceNewCluster
+// must end this wait, because those peers may never start.
 func TestForcedFounderAcceptsMembers(t *testing.T) {
 	force := false
 	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = force && !cfg.Join })
@@ -118,8 +118,8 @@ func TestForcedFounderAcceptsMembers(t *testing.T) {
 	c.open(added)
 }
 
-// A member loses its data and is removed from the cluster, but keeps restarting with its original flags.
-// It must not store its old identity. Otherwise it could not join after it is added again.
+// A member loses its data and is removed from the cluster, but restarts with its original flags. These flags yield its
+// old ID. The member must not store that ID, so that it can later rejoin under a new ID.
 func TestRemovedMemberWithoutData(t *testing.T) {
 	c := newCluster(t, 3, nil)
 	first, lost := c.nodes[0], c.nodes[2]
@@ -137,7 +137,8 @@ func TestRemovedMemberWithoutData(t *testing.T) {
 	c.open(lost)
 }
 
-// A first start that is cancelled has not learned whether the cluster is new, so the next start must ask again.
+// At its first start, a member asks its peers whether the cluster is new. If that start is cancelled, the next start
+// must ask again.
 func TestCancelledFirstStartIsRepeated(t *testing.T) {
 	n := newCluster(t, 3, nil).nodes[2]
 	n.close()

@@ -51,8 +51,8 @@ func TestTableVersion(t *testing.T) {
 	}
 }
 
-// A linearizable read waits for the first change of a table, even if the read does not touch core. So a member that
-// lags in core cannot miss that authentication was enabled.
+// A linearizable read of any group must wait until core has applied the creation of a table of records. Otherwise a
+// lagging member could miss that authentication was enabled.
 func TestReadWaitsForFirstRecords(t *testing.T) {
 	var stalled atomic.Value // the name of the member whose replica of core stalls
 	release := make(chan struct{})

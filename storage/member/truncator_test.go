@@ -47,8 +47,8 @@ func metricOf(t *testing.T, reg *prometheus.Registry, name, group string) (sum f
 	return sum
 }
 
-// TestSnapshotCount checks that the log is truncated after a few small changes, even though they do not fill a
-// memtable. A member that has missed these changes must then receive a snapshot.
+// TestSnapshotCount checks that the raft log is truncated after SnapshotCount entries, however small they are. A member
+// that has missed these entries must then receive a snapshot.
 func TestSnapshotCount(t *testing.T) {
 	registries := map[string]*prometheus.Registry{}
 	c := newCluster(t, 3, func(cfg *member.Config) {
@@ -163,7 +163,7 @@ func TestLogIsHeld(t *testing.T) {
 	l.eventually(func() bool { return l.lags.log.count("receiving a snapshot") > 0 }, "no snapshot is sent")
 	at := l.metric(leader, "pebbledash_group_applied_index")
 	l.write(200, 1000)
-	// The up-to-date follower truncates its log at once, because it is not sending a snapshot.
+	// The up-to-date follower truncates its log. The leader must keep its entries for the snapshot's receiver.
 	l.truncated(l.nodes[1-slices.Index(l.nodes, leader)], at)
 	require.Greater(t, l.metric(leader, "pebbledash_member_held_log_bytes"), 100_000.0)
 	require.LessOrEqual(t, l.metric(leader, "pebbledash_group_log_first_index"), at+1)
@@ -171,15 +171,15 @@ func TestLogIsHeld(t *testing.T) {
 	l.lags.ready()
 	l.same()
 	require.Equal(t, 1, l.lags.log.count("receiving a snapshot"))
-	// The log is released once no replica needs it.
+	// The lagging member has caught up, so the leader can truncate its log again.
 	l.write(100, 1000)
 	l.truncated(leader, at+200)
 	// The leader may still keep entries for the member that is catching up. It releases them at a later check.
 	l.eventually(func() bool { return l.metric(leader, "pebbledash_member_held_log_bytes") == 0 }, "the log is still held")
 }
 
-// TestHeldLogIsBounded: the leader stops keeping the log for a replica that needs too much of it, and sends
-// another snapshot.
+// TestHeldLogIsBounded writes heavily while a replica receives a snapshot. The leader keeps the new log entries for
+// that replica, but must truncate its log once they exceed HeldLogBytes.
 func TestHeldLogIsBounded(t *testing.T) {
 	fs, open := gate()
 	defer open()
@@ -198,7 +198,7 @@ func TestHeldLogIsBounded(t *testing.T) {
 	l.same()
 }
 
-// A leader that a CORRUPT alarm names must not copy its data to another member. A healthy leader must do so.
+// A leader with a CORRUPT alarm must send no snapshots. A lagging member gets its snapshot once a healthy member leads.
 func TestCorruptLeaderSendsNoSnapshot(t *testing.T) {
 	l := newLagging(t, func(fs engine.FS) engine.FS { return fs }, nil)
 	corrupt := l.leader()
@@ -219,7 +219,7 @@ func TestCorruptLeaderSendsNoSnapshot(t *testing.T) {
 	require.Positive(t, healthy.log.count("sending a snapshot"))
 }
 
-// A leader must abort a snapshot if a CORRUPT alarm names it during the transfer.
+// If a leader gets a CORRUPT alarm while sending a snapshot, it must abort the transfer.
 func TestCorruptAlarmAbortsSnapshot(t *testing.T) {
 	fs, open := gate()
 	defer open()
@@ -239,8 +239,8 @@ func TestCorruptAlarmAbortsSnapshot(t *testing.T) {
 	require.Less(t, l.metric(l.lags, "pebbledash_group_applied_index"), l.metric(corrupt, "pebbledash_group_log_first_index"))
 }
 
-// farLogs pretends that a replica is more than MaxCatchUpBytes behind if its index is in [first, upTo]. Keeping
-// log entries for such a replica is too costly.
+// farLogs makes the log entries in [first, upTo] look too costly to keep. It reports that they pin more than
+// MaxCatchUpBytes.
 type farLogs struct {
 	*raftlog.Files
 	first, upTo uint64
@@ -290,8 +290,8 @@ func (largeRows) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) error) (
 	return s, true, err
 }
 
-// TestLargeEntriesInDatabase checks that a byte limit applies to the entries that the log keeps for slightly
-// lagging replicas, even if the log is stored in a database.
+// TestLargeEntriesInDatabase checks that truncation keeps fewer than CatchUpEntries entries if they are very large. It
+// covers the older format, which stores the raft log in a database.
 func TestLargeEntriesInDatabase(t *testing.T) {
 	log, err := group.OpenLog(largeRows{}, 1)
 	require.NoError(t, err)
@@ -300,8 +300,8 @@ func TestLargeEntriesInDatabase(t *testing.T) {
 	require.EqualValues(t, 50, cfg.CatchUpBehind(log, 50), "entries after the applied index must be kept")
 }
 
-// TestNoRoom checks that the leader retries a snapshot with backoff while the receiver's disk has no room for
-// it. Neither member may log every attempt. Once there is room, the receiver must accept the snapshot.
+// TestNoRoom sends a snapshot to a member whose disk is full. The leader must retry with backoff, and succeed once
+// there is room. Both members must throttle their log messages about the failures.
 func TestNoRoom(t *testing.T) {
 	disk := &smallDisk{}
 	l := newLagging(t, func(fs engine.FS) engine.FS { disk.FS = fs; return disk }, nil)
@@ -319,9 +319,9 @@ func TestNoRoom(t *testing.T) {
 	disk.left.Store(1 << 30)
 	l.lags.ready()
 	l.same()
-	// The leader may learn that the snapshot has succeeded only after the member has begun to serve.
+	// Poll, because the receiver can be ready before the leader learns of the success.
 	l.eventually(func() bool { return leader.log.count("sent a snapshot after earlier failures") > 0 }, "the leader did not log the recovery")
-	// Allow more than one line, because failures in other groups or at the stopped member may log the same messages.
+	// Do not expect exactly one log line, because other failed snapshots can cause the same messages.
 	for _, lines := range []int{leader.log.count("could not send a snapshot; retrying with backoff"), l.lags.log.count("cannot accept a snapshot")} {
 		require.Positive(t, lines)
 		require.Less(t, lines, int(failures()), "each attempt was logged")

@@ -34,6 +34,7 @@ func TestMessagesThatWait(t *testing.T) {
 	))
 	require.Equal(t, []bool{true, false}, member.CanWait(false,
 		message(raftpb.MsgHeartbeat, nil),
-		message(raftpb.MsgApp, nil), // Urgent: the sequencer needs this commit index to answer requests.
+		// Urgent: an empty append carries the commit index, and the receiver may be the sequencer.
+		message(raftpb.MsgApp, nil),
 	))
 }

@@ -17,9 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// host lets a test pause a member. It serves as the member's clock and listener. A paused member gets no ticks,
-// and does not read from the connections that it has accepted. The other members stay connected to a paused
-// member, because no member sends periodic pings.
+// host lets a test pause a member, by serving as its clock and listener. A paused member gets no ticks, and reads
+// nothing from the connections that it has accepted. Pings are disabled, so these connections do not time out.
 type host struct {
 	clock.Real
 	net.Listener
@@ -106,11 +105,12 @@ func (c *cluster) except(n *node) []*node {
 
 // A stopping leader hands over to the healthy follower, even if it asks a frozen follower first.
 func TestHandOverWithFrozenFollower(t *testing.T) {
-	// An election timeout of 6 s exceeds the time limit of the handover.
+	// Use a long election timeout, so that the handover cannot succeed by waiting for the frozen follower to time out.
 	c, hosts := onHosts(t, func(cfg *member.Config) { cfg.ElectionTicks = 200 })
 	leader := c.leader()
 	leader.awaitPublished()
-	// A later entry would change the order of the candidates, so wait for the last one that a new cluster writes.
+	// The leader ranks its possible successors by how much of the log they have. To get a stable ranking, wait for the
+	// cluster's last startup write, which raises the format level.
 	c.eventually(func() bool { return leader.Formats() == group.NewestFormats }, "the format level is not raised")
 	frozen, healthy := c.except(leader)[0], c.except(leader)[1]
 	c.eventually(func() bool {
@@ -256,9 +256,8 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 	c, hosts := onHosts(t, steady)
 	leader := c.leader()
 	stranger := c.except(leader)[0]
-	// Wait until all members know each other's client URLs. Otherwise the member that the stranger replaces might
-	// have no client URLs yet. checkNotMeantToJoin would conclude that this member has never served clients, and
-	// would keep the stranger from starting.
+	// The test restarts one member as part of another cluster. Let it publish its client URLs first. Without them it
+	// would look like a newly added member with wrong flags, and would refuse to start.
 	for _, n := range c.nodes {
 		n.awaitPublished()
 	}

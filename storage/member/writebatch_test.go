@@ -31,8 +31,7 @@ func TestWriteBatchDeletesNoRanges(t *testing.T) {
 	require.False(t, add(&evaluate.Txn{Failure: []evaluate.Op{one, many}}))
 }
 
-// tally counts successful and failed proposals. It also increments the counter in each finished proposal's Caller
-// field.
+// tally counts successful and failed proposals. It also counts how often each proposal finishes, in Proposal.Caller.
 type tally struct{ done, failed atomic.Int64 }
 
 func (a *tally) Finished(ps []*group.Proposal) {

@@ -25,7 +25,7 @@ type twins struct {
 	fs           *engine.MemFS
 	db           *engine.DB
 	perKey, bulk *mvcc.Store
-	// log holds the entries of the bulk store, to replay the unflushed ones after a crash.
+	// log holds the entries applied to twins.bulk, for replay after a crash.
 	log  [][]byte
 	keys map[string]mvcc.Head
 	main int64
@@ -75,9 +75,8 @@ func (tw *twins) crash() {
 	tw.open()
 }
 
-// restore imitates receiving a snapshot from a slower replica. It exports the store tw.bulk, and has the store
-// write a few more tombstones. It then ingests the export into the same store, and calls check during the
-// ingest.
+// restore gives tw.bulk a snapshot from a replica that has written fewer tombstones. An earlier export of tw.bulk
+// serves as that snapshot. The check function runs during the ingest.
 func (tw *twins) restore(check func()) {
 	rows := chunks(tw.t, tw.bulk, 1000)
 	_, err := tw.bulk.WriteTombstones(tw.t.Context(), 1+tw.rng.IntN(20))
@@ -243,8 +242,8 @@ func TestBulkDeletes(t *testing.T) {
 	require.Greater(t, missing, 16*seeds)
 }
 
-// TestTombstonesAreWrittenInSteps checks that WriteTombstones visits a limited number of rows per call. Stale lease
-// attachments ('a' rows) from an earlier delete count towards the limit.
+// TestTombstonesAreWrittenInSteps checks that WriteTombstones visits a limited number of rows per call. The limit must
+// include stale rows that attach deleted keys to a lease.
 func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	const keys, step = 100, 10
 	tw := newTwins(t, 1)
@@ -314,8 +313,8 @@ func verified(t *testing.T, s *mvcc.Store) mvcc.Rows {
 	return rows
 }
 
-// TestBackupAmidTombstones adopts a checkpoint that was taken while the tombstones of bulk deletes were only
-// partly written. Bulk deletes up to the backup's revision must be completed, and later ones must be undone.
+// TestBackupAmidTombstones restores a backup that was taken while bulk deletes were writing their tombstones. The
+// restored store must show exactly the deletions up to the backup's revision.
 func TestBackupAmidTombstones(t *testing.T) {
 	amid, before := 0, 0
 	for seed := range uint64(40) {
@@ -445,7 +444,7 @@ func TestReadsAmidAnIngest(t *testing.T) {
 			require.NoError(t, err)
 			require.Zero(t, found)
 			require.True(t, came)
-			if name != "versions" { // The "versions" read writes the missing tombstones itself.
+			if name != "versions" { // In the case "versions", the missing tombstones have been written by now.
 				require.EqualValues(t, 3, tw.bulk.MissingTombstones())
 			}
 		})
@@ -463,11 +462,11 @@ func (c hookContext) Err() error {
 	return c.Context.Err()
 }
 
-// TestViewAmidAnIngest checks that a View has all tombstones even if an ingest happens while the View is being
-// created. The test has two stores. While NewView is working on the second store, the first store ingests rows
-// that lack tombstones.
+// TestViewAmidAnIngest checks that NewView finishes the bulk deletes of all its stores. While NewView works on the
+// second store, the first ingests a snapshot with an unfinished bulk delete. NewView must go back and finish that
+// delete.
 func TestViewAmidAnIngest(t *testing.T) {
-	const keys = 1100 // enough keys that the walk checks its context
+	const keys = 1100 // A scan of only a few keys would never call ctx.Err, which triggers the ingest below.
 	tw := newTwins(t, 1)
 	second, err := mvcc.Open(tw.db, 2)
 	require.NoError(t, err)

@@ -53,8 +53,8 @@ func TestEffectsCutShort(t *testing.T) {
 	s.checkLayout(t)
 }
 
-// HasApplied tells the applied effects from all others with the same revision, before and after the tombstones of a bulk
-// delete are written.
+// TestHasApplied applies a change, and checks that HasApplied recognizes it but rejects slightly different changes. The
+// answers must be the same before and after a bulk delete's tombstones are written.
 func TestHasApplied(t *testing.T) {
 	type change struct {
 		put, value, deleted, bulkLast string
@@ -78,7 +78,7 @@ func TestHasApplied(t *testing.T) {
 		e.Put(int64(i), []byte(key), mvcc.Head{Create: 2, Version: 1, Lease: int64(min(i, 1))}, 0, nil)
 	}
 	applied := change{"k", "v", "a", "c", 2, 1}
-	asRange := change{"k", "v", "a", "c", 2, 0} // This range deletes the same keys as the lease's revocation.
+	asRange := change{"k", "v", "a", "c", 2, 0} // deletes the same keys, but by range instead of by lease 1
 	s := newScript(t)
 	b := s.store.NewBatch()
 	require.NoError(t, b.Add(1, 1, append(e.Bytes(), encode(applied)...)))

@@ -106,7 +106,7 @@ func newEtcdScript(tb testing.TB) *etcdScript {
 	return &etcdScript{server: srv, client: client}
 }
 
-// TestHashesAreEtcds checks the hashes that testdata/hash.txt expects against a real etcd.
+// TestHashesAreEtcds checks that a real etcd produces the hashes in testdata/hash.txt.
 func TestHashesAreEtcds(t *testing.T) {
 	s := newEtcdScript(t)
 	datadriven.RunTest(t, filepath.Join("testdata", "hash.txt"), func(t *testing.T, d *datadriven.TestData) string {

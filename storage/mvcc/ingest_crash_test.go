@@ -58,7 +58,8 @@ type ingestCrash struct {
 	mem *engine.MemFS
 	db  *engine.DB
 	fs  engine.FS
-	// applied[g] is the applied index of group g. durable[g] is the index of the group's last ingest.
+	// applied[g] is the applied index of group g. durable[g] is the index of its last ingested snapshot, which must
+	// survive a crash.
 	applied, durable [crashGroups]atomic.Uint64
 	committing       atomic.Int32
 	linkMu           sync.RWMutex // see linkFS; a leaf lock
@@ -217,8 +218,8 @@ func (c *ingestCrash) apply(s *mvcc.Store, g int, rng *rand.Rand, member bool) e
 	}
 	closed := c.closedAt(func(g int) uint64 { return c.applied[g].Load() })
 	if !member {
-		// Give the source a closed revision that is too high for the receiver. This checks that an export does not
-		// carry the source's closed revision.
+		// Give the exporting store the highest possible closed revision, so that the test fails if this value leaks
+		// into a snapshot.
 		closed = crashEntries
 	}
 	if rng.IntN(3) == 0 {

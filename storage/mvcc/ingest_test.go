@@ -233,7 +233,7 @@ func TestExportAndIngest(t *testing.T) {
 				for _, r := range want[g] {
 					tables[r.key[2]] = true
 				}
-				// The store's cached state equals that of a freshly opened one.
+				// The store must match the source, both as it is and after reopening.
 				for _, s := range []*mvcc.Store{s, openStore(t, to, g)} {
 					require.Contains(t, []int64{compacted, source.Compacted()}, s.Compacted())
 					require.Equal(t, source.Applied(), s.Applied())
@@ -251,8 +251,8 @@ func TestExportAndIngest(t *testing.T) {
 				hash, _, _, err := openStore(t, to, g).HashKV(t.Context(), 0)
 				require.NoError(t, err)
 				require.Equal(t, wantHash, hash)
-				// Both stores must behave the same from here on. The receiver may still have a higher compacted
-				// revision from its old, unrelated rows. Reopening resets that revision.
+				// Apply the same changes to both stores, and compare them. An ingest never lowers the compacted
+				// revision in memory, so first reopen the receiver if that revision is too high.
 				if s.Compacted() > source.Compacted() {
 					s = openStore(t, to, g)
 				}
@@ -264,7 +264,7 @@ func TestExportAndIngest(t *testing.T) {
 			}
 		})
 	}
-	// The runs must have filled every table except the table of bulk deletes, which bulk_test.go covers.
+	// The test must have covered every kind of row, except the rows of bulk deletes (see bulk_test.go).
 	require.Len(t, tables, 10, "not every table was filled: %v", tables)
 }
 
@@ -342,7 +342,7 @@ func TestIteratorsOutliveIngest(t *testing.T) {
 	require.NoError(t, sc.Close())
 	require.Equal(t, []string{"a", "b", "c", "d"}, keys)
 
-	// A new read is refused at a revision that the new rows do not cover.
+	// New reads see the ingested snapshot, in which revision 5 is compacted.
 	_, err = s.store.Scan(t.Context(), mvcc.Span{}, 5)
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 	kv, err := s.store.Get([]byte("b"), 8)
@@ -494,8 +494,7 @@ func TestIngestRefuses(t *testing.T) {
 	}
 }
 
-// TestIngestNeedsTheEnd: an ingest is refused if it lacks its last chunk, has no chunks, or holds
-// an older state.
+// TestIngestNeedsTheEnd checks that a store refuses a snapshot that is incomplete, or older than the store's own state.
 func TestIngestNeedsTheEnd(t *testing.T) {
 	from := newScript(t)
 	from.apply([]string{"put a 1", "put a 2"})
@@ -580,8 +579,8 @@ func TestIngestNoticesDamage(t *testing.T) {
 	sameRows(t, want, dump(t, s.db, 1))
 }
 
-// TestReadersBesideAnIngest checks that no read is served from incomplete rows during an ingest. It reads after the
-// rows are replaced, but before the store reloads.
+// TestReadersBesideAnIngest reads in the middle of an ingest, when the rows are new but the store's in-memory state is
+// old. No read may return incomplete data.
 func TestReadersBesideAnIngest(t *testing.T) {
 	for _, deferred := range []bool{true, false} {
 		t.Run(fmt.Sprintf("deferred=%t", deferred), func(t *testing.T) {

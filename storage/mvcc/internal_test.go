@@ -3,7 +3,8 @@ package mvcc
 // SetTableBytes makes the ingest write tables of about n bytes.
 func (in *Ingest) SetTableBytes(n uint64) { in.tableBytes = n }
 
-// WhenReplaced makes Commit call fn after the new rows have become readable, but before the store loads them.
+// WhenReplaced makes Commit call fn after replacing the rows in Pebble, and before updating the store's in-memory
+// state.
 func (in *Ingest) WhenReplaced(fn func()) { in.afterReplaceHook = fn }
 
 // Scrubbing reports whether a step of Scrub is running or blocked.
@@ -15,8 +16,7 @@ func (s *Store) Scrubbing() bool {
 	return true
 }
 
-// WhenListed installs fn as a hook for all later reads. A read calls fn after it loads the pending BulkDeletes,
-// and before it opens its view.
+// WhenListed makes every read call fn between listing the pending bulk deletes and opening a Pebble read view.
 func (s *Store) WhenListed(fn func()) { s.beforeViewHook = fn }
 
 // IsCut reports whether Scrub has stopped in the middle of a revision.

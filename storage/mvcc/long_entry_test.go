@@ -210,7 +210,8 @@ func TestAdoptUnfinished(t *testing.T) {
 	sameRows(t, want, adopt(db))
 }
 
-// TestStaged: staged pieces keep their order and survive a restart, until Unstage drops them.
+// TestStaged stores the pieces of a large entry with Batch.Stage. They must keep their order and survive a restart,
+// until Unstage drops them.
 func TestStaged(t *testing.T) {
 	db, _ := openMem(t)
 	s := openStore(t, db, mvcc.CoreGroup)

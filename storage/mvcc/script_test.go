@@ -34,8 +34,8 @@ func TestDataDriven(t *testing.T) {
 	})
 }
 
-// A script plays a log against a store. It stands in for storage/evaluate, and derives the effects of a put or a
-// deletion from the store's newest versions.
+// script runs text commands, such as "put a 1", against a store. It computes their effects itself, without
+// storage/evaluate.
 type script struct {
 	fs    *engine.MemFS
 	db    *engine.DB
@@ -72,13 +72,17 @@ func openDB(fs engine.FS) (*engine.DB, error) {
 func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	t.Helper()
 	switch d.Cmd {
-	// apply applies the input lines in one batch, and prints the events. Each line becomes one entry: a transaction
-	// or another kind of entry. The parts of a line are separated by ";":
+	// apply applies the input lines in one batch, and prints the events. Each line becomes one log entry.
+	// A line has one or more of these operations, separated by ";":
 	//
 	//	put KEY VALUE [lease=ID]    the create revision, the version and the previous
 	//	                            lease are derived from the key's earlier versions
 	//	del KEY
-	//	grant ID TTL, revoke ID, checkpoint ID REMAINING, join ID GROUP, leave ID GROUP
+	//	grant LEASE TTL
+	//	revoke LEASE
+	//	checkpoint LEASE REMAINING
+	//	join LEASE GROUP            lets the group attach keys to the lease
+	//	leave LEASE GROUP           undoes a join
 	//	compact REVISION
 	//	nothing                     an entry without effects
 	//	@REVISION                   at the start of a line: use this revision instead
@@ -93,7 +97,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return s.apply(lines(d.Input))
 
-	// read answers the lines below, one by one:
+	// read runs one query for each input line. The queries are:
 	//
 	//	get KEY [@REVISION]
 	//	range KEY END [@REVISION] [limit=N] [keys-only]
@@ -101,7 +105,9 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	//	                            "\x00" selects all keys from KEY on
 	//	count KEY END [@REVISION]   counts the keys by scanning them
 	//	known-count KEY END @REVISION
+	//	                            prints the cached number of keys
 	//	note-count KEY END @REVISION N
+	//	                            caches N as the number of keys
 	//	changes FROM TO [KEY END]
 	//	hash [@REVISION]
 	//	leases                      lists the leases and their keys
@@ -153,8 +159,8 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		}
 		return fmt.Sprintf("applied to entry %d, then replayed to %d", first, len(s.log))
 
-	// adopt at=REVISION [revision=N] [compacted=N] turns the store into the initial state of a new member, as
-	// of the given revision.
+	// adopt at=REVISION [revision=N] [compacted=N] restores the store as if it were a backup taken at REVISION. The
+	// options set the current and the compacted revision of the result.
 	case "adopt":
 		var a mvcc.Adoption
 		d.ScanArgs(t, "at", &a.At)
@@ -221,7 +227,7 @@ func numbered(args []string, prefix string, otherwise int64) ([]string, int64, e
 	return slices.Delete(slices.Clone(args), i, i+1), n, err
 }
 
-// entry encodes the lines of one batch.
+// entry turns the input lines of one "apply" command into effects.
 type entry struct {
 	s *script
 	// heads holds the versions that earlier lines have written.
@@ -587,7 +593,8 @@ func (s *script) rows(t *testing.T) string {
 	return b.String()
 }
 
-// checkLayout checks invariants 2 and 5 of doc.go, the order of versions, and the byte count.
+// checkLayout checks that the stored versions are in order. It also checks that they agree with the revision index, the
+// lease attachments and the store's byte count.
 func (s *script) checkLayout(tb testing.TB) {
 	tb.Helper()
 	indexed := map[row]bool{}

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// keeper is an mvcc.Keeper that records versions as text, by revision. A version is pending until its round ends.
+// keeper is an mvcc.Keeper that stores versions as text, by revision. A version is pending until EndRound is called.
 type keeper struct {
 	t       *testing.T
 	kept    map[mvcc.Revision]string
@@ -70,8 +70,7 @@ func (k *keeper) Keep(key []byte, rev mvcc.Revision, record []byte) {
 	require.NoError(k.t, err)
 	k.versions++
 	k.bytes += int64(len(key) + len(record))
-	// A round cannot shrink below two changes, which free up to four versions. Such a round may exceed the byte
-	// limit.
+	// Up to four versions are exempt from the byte limit, because Scrub's smallest unit of work can contain that many.
 	require.True(k.t, k.bytes <= k.maxBytes || k.versions <= 4, "%d bytes in %d versions", k.bytes, k.versions)
 	k.pending[rev] = fmt.Sprintf("%s deleted=%t v%d %s", v.Key, v.Tombstone, v.Head.Version, v.Value)
 	if k.lastKey != nil {
@@ -93,8 +92,8 @@ func (k *keeper) EndRound(to int64) {
 	k.to = max(k.to, to)
 }
 
-// TestKeeper compacts random changes in steps of any size, with crashes in between. The Keeper must receive
-// exactly the versions that were removed.
+// TestKeeper runs random changes, compactions and crashes. Scrub must pass exactly the versions that it deletes to the
+// store's [mvcc.Keeper].
 func TestKeeper(t *testing.T) {
 	seeds := uint64(60)
 	if testing.Short() {
@@ -167,8 +166,8 @@ func TestKeeper(t *testing.T) {
 	}
 }
 
-// TestKeeperReplaced ingests new rows between two steps of a scrub. The scrub must drop the steps that it
-// prepared for the old rows.
+// TestKeeperReplaced ingests a snapshot in the middle of a scrub. Scrub plans its deletions ahead, and must discard the
+// plan for the old rows.
 func TestKeeperReplaced(t *testing.T) {
 	s, other := newScript(t), newScript(t)
 	for _, s := range []*script{s, other} {

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestPartScrubKeepsTombstone reopens a store whose scrub is unfinished. The reopened store reports the last
-// scrubbed revision as its compacted revision. Store.Changes must still deliver a deletion at that revision.
+// TestPartScrubKeepsTombstone interrupts a scrub and reopens the store. If a key was deleted exactly at the reopened
+// store's compacted revision, Store.Changes must deliver that deletion.
 func TestPartScrubKeepsTombstone(t *testing.T) {
 	for steps := 1; steps <= 6; steps++ {
 		t.Run(fmt.Sprint(steps), func(t *testing.T) {
@@ -29,8 +29,8 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 				revs = append(revs, e.Kv.ModRevision)
 				return nil
 			}))
-			// Store.Changes must deliver the compacted revision and all later ones. There is one exception: the
-			// compacted revision may be missing if it is 2, 4 or 6. These are puts that a later revision supersedes.
+			// Every revision after the compacted revision must be delivered. So must the compacted revision itself,
+			// unless it is a put that the scrub may have deleted (2, 4 or 6).
 			for rev := max(2, store.Compacted()); rev <= 7; rev++ {
 				if rev != 2 && rev != 4 && rev != 6 || rev > store.Compacted() {
 					require.Contains(t, revs, rev, "compacted at %d", store.Compacted())
@@ -40,9 +40,8 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 	}
 }
 
-// TestStepEndsWithRevision checks that a step of Scrub never ends in the middle of a revision. Such a step
-// would delete versions that reads at the previous revision need. After a restart, the store would still allow
-// those reads.
+// TestStepEndsWithRevision checks that each step of Scrub handles whole revisions. After a restart, a store allows
+// reads at the last fully scrubbed revision. These reads would miss keys if the next revision were partly scrubbed.
 func TestStepEndsWithRevision(t *testing.T) {
 	for i := range 30 {
 		rows, steps := 1+i/3, 1+i%3
@@ -83,7 +82,8 @@ func TestScrubOfManyKeys(t *testing.T) {
 				}
 				require.NotContains(t, s.apply([]string{strings.Join(line, ";")}), "error")
 			}
-			// reads returns the results of all reads from the given revision on.
+			// reads returns a dump of the store: the keys at the given and the current revision, and the changes in
+			// between.
 			reads := func(from int64) (all []string) {
 				for _, rev := range []int64{from, s.store.Revision()} {
 					for i := range keys {
@@ -125,9 +125,8 @@ func TestScrubOfManyKeys(t *testing.T) {
 					}
 					s.run(t, &datadriven.TestData{Cmd: "crash"})
 					s.store.SetKeeper(k)
-					// A restart forgets which compaction was in effect. Until that compaction takes effect again, the
-					// store's compacted revision is the last scrubbed revision. Clients may read there, so such reads
-					// must be correct.
+					// A restart lowers the compacted revision to the revision that the scrub had reached. Clients can
+					// then read at that revision, so the results must be correct.
 					store, err := mvcc.Open(s.db, mvcc.CoreGroup)
 					require.NoError(t, err)
 					store.DeferCompactions()

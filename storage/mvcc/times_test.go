@@ -10,8 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// timed applies the revisions [from, to]. If the map named seconds has an entry for a revision, timed records
-// that entry as the revision's time.
+// timed applies one put for each revision in [from, to]. A revision gets the timestamp seconds[rev], if present.
 func timed(t *testing.T, s *mvcc.Store, index uint64, seconds map[int64]int64, from, to int64) {
 	t.Helper()
 	b := s.NewBatch()
@@ -86,7 +85,7 @@ func TestTimes(t *testing.T) {
 	_, err = store.Verify(t.Context(), func([]byte) bool { return true }, func(damage string) { t.Error(damage) })
 	require.NoError(t, err)
 
-	// Adopt drops the times of all revisions later than the backup's revision.
+	// Restoring to revision 12 drops the times of all later revisions.
 	_, err = mvcc.Adopt(t.Context(), s.db, []mvcc.GroupID{mvcc.CoreGroup}, mvcc.Adoption{At: 12, Revision: 20})
 	require.NoError(t, err)
 	require.Equal(t, [2]int64{10, 21}, of(100))

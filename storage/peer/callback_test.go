@@ -53,7 +53,8 @@ func TestCallbackCarriesSnapshots(t *testing.T) {
 		}
 		return new(handler).Snapshot(ctx, from, header, next)
 	}})
-	for range 40 { // More than the limit of concurrent callbacks.
+	for range 40 {
+		// Each snapshot makes the receiver dial back. Send enough to hit the limit on such connections if they leak.
 		require.NoError(t, a.SendSnapshot(t.Context(), 2, nil, chunks(3, 1<<10)))
 	}
 	const endless = -1
@@ -72,8 +73,8 @@ func TestBrokenCallbackIsNotLost(t *testing.T) {
 	a.expect(t, "connected 2")
 }
 
-// Member a does not know b's URLs at first, and reaches b through a callback. So a has never failed to dial b.
-// Once a learns the URLs, it must notice without delay when b stops.
+// Member 1 does not know the URLs of member 2 at first, so it asks member 2 to open the connection. Once member 1 has
+// learned the URLs, it must notice at once when member 2 stops.
 func TestUnknownPeer(t *testing.T) {
 	unhurried := func(c *peer.Config) { c.Dial.Timeout, c.MaxSilence, c.RedialMax = patience, time.Hour, time.Hour }
 	a, b := start(t, 1, &handler{}, unhurried), start(t, 2, &handler{})

@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
-// The zone of an IPv6 address must not break gRPC's target, and is not part of the name in a certificate.
+// The dialer must accept an IPv6 address with a zone, such as ::1%lo. The TLS server name must omit the zone.
 func TestURLWithZone(t *testing.T) {
 	config := &tls.Config{}
 	d := dialer{buffers: new(bufferpool.Pool), cfg: DialConfig{TLS: func() *tls.Config { return config }}}

@@ -133,7 +133,7 @@ func startAt(tb testing.TB, l net.Listener, id uint64, h *handler, change ...fun
 	return n
 }
 
-// connect makes member a dial member b, and waits for the connection.
+// connect dials from the first node to the second, and waits for the connection.
 func connect(tb testing.TB, a, b *node) {
 	tb.Helper()
 	a.SetPeer(b.id, []string{b.url})
@@ -286,7 +286,7 @@ func (p *proxy) copy(to, from net.Conn, there bool) {
 			p.cut()
 			return
 		}
-		<-held // Wait before checking err, so that the gate also delays the close of the connection.
+		<-held // Wait before checking err, so that a paused proxy also delays closing the connection.
 		if err != nil {
 			return
 		}

@@ -71,8 +71,8 @@ func TestNoticesReplaceOlderOnes(t *testing.T) {
 	require.Empty(t, o.frames())
 }
 
-// TestNoticeIsNotPutOffForEver checks that notices are sent even if the queue never empties and a newer notice arrives
-// after every frame.
+// TestNoticeIsNotPutOffForEver checks that notices (see Transport.Notify) do not starve in a busy queue. They are at
+// risk because a new notice can replace an unsent notice, and starts at the back of the queue.
 func TestNoticeIsNotPutOffForEver(t *testing.T) {
 	o, _ := testOutbox()
 	half := strings.Repeat("x", maxFrameBytes/2-maxRecordHead)
@@ -97,14 +97,14 @@ func TestNoticeIsNotPutOffForEver(t *testing.T) {
 	require.Equal(t, "12", string(unsent.payload))
 }
 
-// TestNoticesBehindWhatWasSentBefore checks the guarantees of notices under random operations. A notice arrives after
-// all records queued before it, and the newest notice always arrives.
+// TestNoticesBehindWhatWasSentBefore randomly mixes raft messages with notices (see Transport.Notify). A notice must
+// never overtake an earlier message, and the newest notice must always arrive.
 func TestNoticesBehindWhatWasSentBefore(t *testing.T) {
 	for seed := range uint64(50) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		o, _ := testOutbox()
 		pushed, notices, got, newest := 0, 0, 0, -1
-		before := map[int]int{} // for each notice, the number of records pushed before it
+		before := map[int]int{} // before[n] counts the messages pushed before the n-th call of o.notify.
 		take := func() {
 			for _, r := range o.take(nil) {
 				if r.kind != recordNotice {
@@ -149,7 +149,7 @@ func TestQueueIsBounded(t *testing.T) {
 	o.frames()
 	require.Zero(t, o.bytes.Load())
 
-	// A single payload may exceed the limit of the whole queue.
+	// An empty queue accepts one payload that exceeds its byte limit.
 	require.NoError(t, o.push(raftRecord(strings.Repeat("x", 9<<20)), false))
 	require.ErrorIs(t, o.push(raftRecord("x"), false), errFull)
 	require.NoError(t, o.push(record{kind: recordFailure, id: 1}, false))
@@ -170,7 +170,7 @@ func TestWithdrawnCallIsNotSent(t *testing.T) {
 	require.Zero(t, o.messages.Load())
 }
 
-// TestLazyRecordsWait checks the conditions under which the outbox wakes its writer.
+// TestLazyRecordsWait checks that a non-urgent message stays queued until a timer fires or an urgent message arrives.
 func TestLazyRecordsWait(t *testing.T) {
 	o, c := testOutbox()
 	woken := make(chan string)
@@ -209,8 +209,7 @@ func TestLazyRecordsWait(t *testing.T) {
 	require.NoError(t, o.push(raftRecord("d"), false))
 	require.Equal(t, "c, d", <-woken)
 
-	// "c" started the timer, but has already been sent. The next lazy message must not inherit that timer: it
-	// must wait for a full delay.
+	// The non-urgent message "e" must wait for a full delay. The timer left over from "c" must not send it early.
 	idle()
 	c.Advance(time.Millisecond / 2)
 	require.NoError(t, o.push(raftRecord("e"), true))

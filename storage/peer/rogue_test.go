@@ -50,7 +50,8 @@ type rogue struct {
 	other *Transport
 }
 
-// newRogue starts a member that waits at most greetedWithin for each greeting, and returns a rogue that can dial it.
+// newRogue starts a normal member, and returns a misbehaving peer that can dial it. greetedWithin is the member's
+// handshake timeout.
 func newRogue(t *testing.T, greetedWithin time.Duration) *rogue {
 	t.Helper()
 	l, err := ports.Listen()
@@ -223,8 +224,8 @@ func TestSnapshotWithoutItsEnd(t *testing.T) {
 	require.ErrorAs(t, err, new(*RemoteError))
 }
 
-// TestOlderMemberIsNotAskedToCallBack checks that no callback record is sent to an older member. That member would
-// close the connection if it received one.
+// TestOlderMemberIsNotAskedToCallBack checks that a member of an older release is never asked to dial back. It would
+// not understand the request, and would close the connection.
 func TestOlderMemberIsNotAskedToCallBack(t *testing.T) {
 	for newest, want := range map[byte]int64{callbackVersion - 1: 0, callbackVersion: 1} {
 		r := newRogue(t, time.Minute)

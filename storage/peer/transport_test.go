@@ -153,7 +153,8 @@ func TestOrder(t *testing.T) {
 	require.Zero(t, from.gathered(t, "etcd_network_peer_sent_failures_total"))
 }
 
-// TestNoticesWhileNothingGoesThrough blocks the connection, and checks that newer notices replace older ones.
+// TestNoticesWhileNothingGoesThrough calls Notify repeatedly on a blocked connection. Newer payloads must replace the
+// unsent older payloads.
 func TestNoticesWhileNothingGoesThrough(t *testing.T) {
 	notices := make(chan string, 1000)
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{notice: func(_ uint64, p []byte) { notices <- string(p[:4]) }})
@@ -237,8 +238,7 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	require.Equal(t, uint16(5), receive(t, got))
 	_, err := a.Call(t.Context(), 3, 1, nil)
 	require.NoError(t, err)
-	// The queue is full, but the writer may still free a little room. So make the call so large that it fits only
-	// in an empty queue.
+	// A call must fail if the queue is full. Use the largest payload, because the queue may have drained a little.
 	_, err = a.Call(t.Context(), 2, 1, make([]byte, peer.MaxPayloadBytes))
 	require.ErrorIs(t, err, peer.ErrBusy, "there is no room for the call")
 
@@ -260,11 +260,10 @@ func TestStalledMemberHoldsUpNothing(t *testing.T) {
 	require.ErrorIs(t, err, peer.ErrNotSent)
 }
 
-// patient keeps a node from closing a silent connection.
+// patient is an option that keeps silent connections open.
 func patient(c *peer.Config) { c.PingInterval = time.Hour }
 
-// TestSilentConnectionIsGivenUp blocks an established connection. Each side must detect the silence on its own. Only
-// the dialing side has a manual clock.
+// TestSilentConnectionIsGivenUp blocks an established connection. Each side must detect the silence on its own.
 func TestSilentConnectionIsGivenUp(t *testing.T) {
 	t.Parallel()
 	c := clock.NewManual(time.Unix(1, 0))
@@ -379,7 +378,7 @@ func TestBrokenConnectionIsNotLost(t *testing.T) {
 	}
 	require.InDelta(t, 3, a.gathered(t, "etcd_network_disconnected_peers_total"), 0)
 
-	// Lost is not called either if only some of the member's URLs refuse connections.
+	// A member must not be reported as lost if only some of its URLs refuse connections.
 	nowhere := start(t, 9, &handler{})
 	nowhere.Close()
 	a.SetPeer(2, []string{nowhere.url, p.url, nowhere.url})

@@ -112,7 +112,8 @@ func (l *modelLog) change(rng *rand.Rand, g mvcc.GroupID) Change {
 		}
 		l.entries, c.Entries = append(l.entries, e), append(c.Entries, e)
 	}
-	if len(c.Entries) == 0 { // Write at least one entry: old entries are removed only by overwriting.
+	if len(c.Entries) == 0 {
+		// The model may have dropped its last entries. The real log needs a new entry to do the same.
 		e := entry(from, l.begins.Term, "one")
 		l.entries, c.Entries = append(l.entries, e), []*raftpb.Entry{e}
 	}
@@ -288,7 +289,8 @@ func TestCrashAnywhere(t *testing.T) {
 	require.Positive(t, written[1])
 }
 
-// TestKilledThenPowerLost reopens a log with an unsynced entry, and then loses power. The entry must survive.
+// TestKilledThenPowerLost checks that Open syncs the entries that it finds. An entry that was written without a sync
+// must survive a power loss after the log is reopened.
 func TestKilledThenPowerLost(t *testing.T) {
 	fs := engine.NewCrashableMem()
 	f := openFiles(t, fs, 1<<20)
@@ -344,8 +346,8 @@ func (f *cachedFile) Sync() error {
 	return nil
 }
 
-// TestSyncFailedThenPowerLost fails the sync of an entry, reopens the log, and then loses power. The entry must
-// survive, because raft treats loaded entries as durable.
+// TestSyncFailedThenPowerLost reopens the log after a failed sync has left an entry only in the page cache. Raft treats
+// every loaded entry as durable, so the entry must now survive a power loss.
 func TestSyncFailedThenPowerLost(t *testing.T) {
 	fs := &cachedFS{MemFS: engine.NewMem()}
 	require.NoError(t, fs.MkdirAll(testDir, 0o700))
@@ -379,7 +381,7 @@ func TestSyncFailedThenPowerLost(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// written writes some records, and returns the path of their file and the end offset of each record.
+// written creates a small log. It returns the path of the file, and the offset at which each entry's record ends.
 func written(t *testing.T, fs engine.FS) (path string, ends []int64) {
 	t.Helper()
 	f := openFiles(t, fs, 1<<20)
@@ -470,9 +472,8 @@ func TestFilesMissing(t *testing.T) {
 	}
 }
 
-// TestLastReplacementLost damages the last record of a segment. That record had overwritten an earlier entry.
-// The damage looks like a torn write, so Open can detect it only because the next segment records where the
-// log ended.
+// TestLastReplacementLost damages a segment's last record, which overwrites an earlier entry. This looks like a
+// harmless torn write. Open must detect the damage from the next segment, which states where the log ended.
 func TestLastReplacementLost(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 1<<20)
@@ -585,7 +586,7 @@ func TestDiskHangs(t *testing.T) {
 		defer close(done)
 		for i := uint64(2); i <= 3*kept; i++ {
 			c := Change{Group: 1, Entries: []*raftpb.Entry{entry(i, 1, strings.Repeat("x", 1000))}}
-			if i%kept == 0 { // Free more segments at once than Files keeps for reuse.
+			if i%kept == 0 { // Free more segments at once than the log keeps for reuse.
 				c.Truncate = &Position{i - 1, 1}
 			}
 			if err := f.Write([]Change{c}, true); err != nil {

@@ -18,7 +18,7 @@ import (
 type rig struct {
 	*Line
 	groups []mvcc.Applied
-	// heard records the calls of the sink and the callbacks, in order.
+	// heard lists the notifications that the Line has sent, in order.
 	heard []string
 }
 
@@ -120,8 +120,8 @@ func TestNew(t *testing.T) {
 	require.Panics(t, func() { l.Next(3) }, "there is no group 3")
 }
 
-// TestNext checks that all groups share one sequence of revisions. Revisions close in that sequence, even if they are
-// applied out of order.
+// TestNext checks that all groups take their revisions from one counter. A revision must not become closed until all
+// earlier revisions are applied.
 func TestNext(t *testing.T) {
 	r := newRig(3, nil)
 	r.apply(0, 4)
@@ -238,8 +238,8 @@ func TestBegin(t *testing.T) {
 	require.PanicsWithValue(t, "revline: epoch 6 is not greater than the current epoch 6", func() { r.Begin(6) })
 }
 
-// TestNewerEpochEndsTheOlder applies an entry of the next sequencer. This member's epoch must end, and the entry's
-// revisions must raise neither Present nor Closed.
+// TestNewerEpochEndsTheOlder has a sequencer apply an entry from its successor. Its own epoch must end, and its current
+// and closed revisions must not advance.
 func TestNewerEpochEndsTheOlder(t *testing.T) {
 	for name, apply := range map[string]func(*rig){
 		"applied": func(r *rig) {
@@ -274,9 +274,8 @@ func TestNewerEpochEndsTheOlder(t *testing.T) {
 	}
 }
 
-// TestAppliedBehindTheEpoch applies changes after their epoch has ended, but before the next fence. Clients
-// still get answers for these changes, so Line.Present must advance to include them. Such a change can be read
-// once all earlier changes are applied.
+// TestAppliedBehindTheEpoch applies changes after their epoch has ended, but before the next fence. These changes are
+// acknowledged to clients, so the member's current revision must advance to include them.
 func TestAppliedBehindTheEpoch(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)
@@ -299,7 +298,7 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	require.Equal(t, [2]int64{7, 1}, r.at())
 	require.True(t, r.HasAppliedOwnChanges(0b1110, 7))
 
-	// Changes that the next sequencer has evaluated do not raise the revision that Line.Present returns.
+	// Applying the next sequencer's changes does not raise this member's current revision.
 	require.EqualValues(t, 8, r.next(0))
 	require.EqualValues(t, 9, r.next(0))
 	r.apply(0, 8)
@@ -324,8 +323,8 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	require.True(t, r.HasAppliedOwnChanges(0b1110, 22))
 }
 
-// TestNextBehindTheFence calls Line.Next for a group after the next sequencer has fenced that group. The
-// returned revision must be void. Such a call can happen if the group's loop has not yet learned of the fence.
+// TestNextBehindTheFence has a deposed sequencer hand out a revision to a group that is already fenced. The Line must
+// never count this revision as applied, because the new sequencer may give it to another write.
 func TestNextBehindTheFence(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -342,9 +341,8 @@ func TestNextBehindTheFence(t *testing.T) {
 	require.True(t, r.HasAppliedOwnChanges(0b110, 2))
 }
 
-// TestObserveRevisionDuringTheEpoch calls ObserveRevision with a revision from a later sequencer, before that
-// sequencer's fences arrive. This member has not applied the revision. So the revision must not raise Present or Closed
-// while this member's epoch lasts.
+// TestObserveRevisionDuringTheEpoch tells a sequencer about a revision that its successor has created. The old
+// sequencer has not applied this revision, so it must not report it until a fence ends its epoch.
 func TestObserveRevisionDuringTheEpoch(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -360,7 +358,8 @@ func TestObserveRevisionDuringTheEpoch(t *testing.T) {
 	require.False(t, r.HasAppliedOwnChanges(0b110, 9))
 }
 
-// If a later sequencer has reported a revision that is not applied yet, Begin must refuse to start an epoch.
+// A member is about to begin its epoch, but hears of a revision that it has not applied. So another sequencer has taken
+// over, and Begin must fail.
 func TestObserveRevisionBeforeTheEpoch(t *testing.T) {
 	r := newRig(2, nil)
 	r.fence(1, 0)
@@ -401,7 +400,7 @@ func (f sinkFunc) PublishBulk([]*mvccpb.Event, []mvcc.Span, int64) { f() }
 // Restored implements Sink.
 func (f sinkFunc) Restored(int64) { f() }
 
-// TestRestoredAtTheSequencer: the revisions that a snapshot contains are no longer outstanding.
+// TestRestoredAtTheSequencer checks that the sequencer counts the revisions in a received snapshot as applied.
 func TestRestoredAtTheSequencer(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)
@@ -437,7 +436,7 @@ func TestRestored(t *testing.T) {
 	r.AddPromise(Promise{Closed: 10, Indexes: []uint64{21, 5}})
 	require.Equal(t, []string{"publish 10: b@9 b@10"}, r.hear())
 
-	// If all revisions in a snapshot are already closed, the line skips no events when the snapshot is restored.
+	// This snapshot brings no new revisions, so it causes no gap in the published events.
 	r.groups[1].Index++
 	r.Line.Restored(2, r.groups[1])
 	r.apply(0, 11)
@@ -459,8 +458,8 @@ func TestOpenedAgain(t *testing.T) {
 	require.Equal(t, []string{"restored 8", "publish 9: b@9"}, r.hear())
 }
 
-// TestWhoIsTold checks the order of notifications: the sink, Config.Advanced, the waiters, and then Config.Tell. The
-// two callbacks must be able to call the Line without a deadlock.
+// TestWhoIsTold checks the order of notifications: Config.Sink, Config.Advanced, waiting goroutines, Config.Tell. It
+// also checks that Advanced and Tell can call the Line without a deadlock.
 func TestWhoIsTold(t *testing.T) {
 	var r *rig
 	r = newRig(1, func(c *Config) {
@@ -527,7 +526,7 @@ func TestWhenSettled(t *testing.T) {
 	}
 	require.ErrorIs(t, ask(2, 0b0010, 4).err, ErrEpochEnded)
 	require.ErrorIs(t, ask(0, 0b0010, 4).err, ErrEpochEnded)
-	r.next(0) // The read does not wait for later revisions.
+	r.next(0) // Hand out revision 5. The reads above are at lower revisions, so they must not wait for it.
 	r.apply(0, 2)
 	now(first, 4, 3, 2, 3)
 	require.ErrorIs(t, both.err, context.Canceled)
@@ -690,8 +689,8 @@ func (s *ordered) PublishBulk(events []*mvccpb.Event, _ []mvcc.Span, revision in
 // Restored implements Sink.
 func (s *ordered) Restored(revision int64) { s.t.Errorf("restored at %d", revision) }
 
-// TestNextMultiGroupAt checks that a revision chosen by the caller is treated like any other, and that later revisions
-// are greater.
+// TestNextMultiGroupAt lets the caller choose the revisions of a multi-group change. They must be closed only when the
+// change is complete, and Line.Next must continue after them.
 func TestNextMultiGroupAt(t *testing.T) {
 	r := newRig(3, nil)
 	r.begin(t, 1)

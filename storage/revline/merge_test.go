@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// history feeds random changes of several groups to a line. Some revisions span several groups.
+// history is a fixture that feeds random changes to a [Line]. Some revisions span several groups.
 type history struct {
 	t    *testing.T
 	rng  *rand.Rand
@@ -166,7 +166,7 @@ func (h *history) restore(g int) {
 	h.line.Restored(mvcc.GroupID(g+1), h.applied[g])
 }
 
-// promise gives the line a valid promise for a random revision, which might not be applied yet.
+// promise delivers a valid Promise for a random revision. The revision may be ahead of the applied changes.
 func (h *history) promise() {
 	closed := h.truth[h.rng.IntN(len(h.truth))].Kv.ModRevision
 	if h.rng.IntN(3) > 0 {
@@ -207,8 +207,8 @@ func (h *history) check() {
 	require.Equal(h.t, h.line.Closed(), h.published)
 }
 
-// TestMerge applies the changes of several groups in random order, and delivers promises in random order. The
-// published events must equal history.truth, except for gaps that were reported to the sink.
+// TestMerge applies the changes of several groups, and delivers promises, in random order. The Line must publish the
+// events in revision order, and report any gap.
 func TestMerge(t *testing.T) {
 	var restored, together, bulk int
 	for seed := range uint64(300) {
@@ -255,8 +255,8 @@ func TestMerge(t *testing.T) {
 	require.Greater(t, bulk, 1000)
 }
 
-// TestSequencersPublish is like TestMerge, but on the sequencer, which itself hands out, applies and closes the
-// revisions.
+// TestSequencersPublish applies the changes of several groups in random order on the sequencer. The Line must publish
+// the events in revision order.
 func TestSequencersPublish(t *testing.T) {
 	for seed := range uint64(100) {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
@@ -301,7 +301,7 @@ func TestSequencersPublish(t *testing.T) {
 				}
 				g := h.rng.IntN(len(h.entries))
 				if h.at[g] < len(h.entries[g]) && h.entries[g][h.at[g]].revision <= handedOut {
-					// Apply one change at a time, because a revision must be handed out before it is applied.
+					// Apply only one change, because the next change's revision might not be handed out yet.
 					c := h.entries[g][h.at[g]]
 					h.at[g]++
 					h.applied[g].Index++
@@ -336,9 +336,8 @@ func TestMergeOfTheSamePlace(t *testing.T) {
 	})
 }
 
-// TestOneRevisionIsLargerThanTheBound checks that a single revision whose events exceed MaxHeldBytes is
-// published, and that no earlier events are dropped. It tests this on the sequencer, and on another member,
-// which closes the revision only when a promise arrives.
+// TestOneRevisionIsLargerThanTheBound checks that no events are dropped when a single revision exceeds MaxHeldBytes. It
+// covers both the sequencer and another member.
 func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	const many = 100
 	large := make([]int64, many)
@@ -375,7 +374,7 @@ func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	require.Equal(t, many+2, published(r.hear()))
 	require.Zero(t, forgot)
 
-	// If the buffered events of many revisions together exceed MaxHeldBytes, the line drops them.
+	// Buffered events are dropped if many small revisions together exceed MaxHeldBytes.
 	for rev := int64(5); rev < 5+many; rev++ {
 		r.apply(0, rev)
 	}

@@ -13,8 +13,8 @@ func promise(closed int64, indexes ...uint64) Promise {
 	return Promise{Epoch: 1, Closed: closed, Indexes: indexes}
 }
 
-// TestPromise checks that the sequencer's promise covers no outstanding revision, and carries the current applied
-// indexes.
+// TestPromise checks that the sequencer's promise ends before the first unapplied revision, and carries the current
+// applied indexes.
 func TestPromise(t *testing.T) {
 	r := newRig(2, nil)
 	_, ok := r.Promise()

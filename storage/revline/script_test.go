@@ -18,7 +18,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// TestScripts runs the scenarios in testdata. A scenario has groups, each with a log, and members. Each
+// TestScripts runs the scenarios in testdata. A scenario has members, and one log per group. Each
 // member has a Line, and applies the logs when the script says so. There is no raft: an entry that a
 // script commits stays in the log.
 //
@@ -28,8 +28,8 @@ import (
 //	pods/a@5           revision 5 changes the key pods/a
 //	pods 3: ...        the entry with index 3 in the log of pods
 //	m1: core 2, pods 3; present 5, closed 4
-//	                   member m1 has applied the logs up to these indexes. 5 is the greatest
-//	                   revision that it may show, and it has every change up to 4. This line
+//	                   member m1 has applied the logs up to these indexes. It reports revision 5
+//	                   to clients, and has every change up to 4. This line
 //	                   is printed when any of these values changes.
 func TestScripts(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
@@ -44,7 +44,7 @@ func TestScripts(t *testing.T) {
 }
 
 type script struct {
-	// ctx is the context of the waits.
+	// ctx cancels any blocked commands when the script ends.
 	ctx    context.Context
 	groups []string
 	// logs holds each group's committed entries.
@@ -52,7 +52,7 @@ type script struct {
 	members map[string]*scriptMember
 	// promise is the last promise of a sequencer.
 	promise Promise
-	// point is the read point from the last "ask" command.
+	// point is the sequencer's answer to the last "ask" command.
 	point Point
 	out   strings.Builder
 
@@ -166,12 +166,12 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		s.log(g, m.proposed[g][0])
 		m.proposed[g] = m.proposed[g][1:]
 
-	// release MEMBER GROUP... tells the member that core has applied its part of a multi-group transaction. The
-	// named groups have not applied their parts yet.
+	// release MEMBER GROUP... tells the member that a multi-group transaction is applied in core, but not yet in these
+	// groups.
 	case "release":
 		m.line.SetMultiGroupScope(s.set(args))
 
-	// settle MEMBER tells the member that all groups have applied their parts.
+	// settle MEMBER tells the member that a multi-group transaction is applied in all groups.
 	case "settle":
 		m.line.SettleMultiGroup()
 		m.show()
@@ -221,11 +221,11 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		rev := number(t, args[0])
 		m.wait(fmt.Sprintf("everything up to %d", rev), func() error { return m.line.WaitClosed(s.ctx, rev) })
 
-	// ask MEMBER GROUP...: a reader asks the sequencer for a read point for a linearizable read of these groups.
+	// ask MEMBER GROUP... asks the sequencer which revision and log indexes a linearizable read of these groups needs.
 	case "ask":
 		m.ask(args)
 
-	// reach MEMBER GROUP...: the member waits until it can read these groups at the last read point.
+	// reach MEMBER GROUP... waits until the member can read these groups at the revision from the last "ask" command.
 	case "reach":
 		p, groups := s.point, s.set(args)
 		m.wait(fmt.Sprintf("%s at %d", strings.Join(args, " and "), p.Revision),

@@ -194,8 +194,8 @@ func TestDecode(t *testing.T) {
 		require.Equal(t, "core=1", table.String())
 		require.Empty(t, table.EtcdPrefix())
 	}
-	// Group numbers may have gaps, a route may cover a single key, and a group may have the same name as the field
-	// "etcd-prefix".
+	// This table is unusual but valid: its group numbers have gaps, the route /a covers a single key, and group 3 is
+	// named "etcd-prefix".
 	table, err := Decode("etcd-prefix=/ core=1 etcd-prefix=3:/a,/b z=9:/registry/pods/,/registry/podt")
 	require.NoError(t, err)
 	require.Equal(t, []Group{{1, "core"}, {3, "etcd-prefix"}, {9, "z"}}, table.Groups())

@@ -179,8 +179,8 @@ func ownersOf(segments []Segment) (owners mvcc.GroupSet) {
 	return owners
 }
 
-// TestSegmentsAndOf checks that Segments splits a span into the largest possible parts that each have one
-// owner. The methods Segments and Of must report the same owners as the table's text.
+// TestSegmentsAndOf checks that Table.Segments splits a span exactly where the owning group changes. Table.Segments and
+// Table.Of must both report the configured owners.
 func TestSegmentsAndOf(t *testing.T) {
 	const seed = 7
 	rng := rand.New(rand.NewPCG(seed, 0))
@@ -258,7 +258,7 @@ func randomKey(rng *rand.Rand) []byte {
 	return key
 }
 
-// Appending to the Key or End of a returned segment must not modify the table.
+// Appending to a key returned by Table.Segments must not modify the table.
 func TestSegmentsAreSafe(t *testing.T) {
 	table := mustParse(t, DefaultResourceGroups)
 	for _, s := range table.Segments(mvcc.Span{}, nil) {

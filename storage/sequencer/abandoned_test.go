@@ -14,7 +14,8 @@ import (
 
 // stored describes one replica for FindAbandoned.
 type stored struct {
-	// epoch, completed, revisions and decision describe the state. The decision has the ID 50.
+	// The next four fields describe the applied state. stored.completed is the ID of the last completed decision.
+	// stored.decision, if set, gets the ID 50.
 	epoch, completed uint64
 	revisions        []int64
 	decision         []byte
@@ -83,7 +84,7 @@ func TestFindAbandoned(t *testing.T) {
 
 	for name, c := range map[string]struct {
 		core, pods stored
-		// want holds the first abandoned index in core and in pods.
+		// want holds the index of the first log entry to discard, in core and in pods. 0 means none.
 		want [2]uint64
 		// missing is the expected Findings.MissingDecision.
 		missing uint64
@@ -112,7 +113,8 @@ func TestFindAbandoned(t *testing.T) {
 		"a later epoch in the same log":     {core: logOf(write(2, 11), write(3, 12)), pods: logOf()},
 		"an abandoned decision":             {core: logOf(write(2, 10), decision(2, 11)), pods: stored{epoch: 3, revisions: []int64{11}}, want: [2]uint64{101, 0}},
 
-		// In these cases, the next epoch has logged another decision at or below the index of an abandoned one.
+		// In these cases, core's log has a decision of epoch 2 that was never committed. The group pods has the
+		// completion of a different decision, which epoch 3 logged at the same or a lower index.
 		"replaced in a log":           {core: logOf(decision(2, 11)), pods: logOf(completion(3, 100, 11, 12)), missing: 100},
 		"replaced in a state":         {core: logOf(decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{10}}, missing: 100},
 		"replaced in another group":   {core: logOf(decidedElsewhere), pods: logOf(completion(3, 100, 11)), missing: 100},

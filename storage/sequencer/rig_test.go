@@ -152,7 +152,7 @@ type rig struct {
 	progress  [4]atomic.Pointer[mvcc.Applied] // copies of each store's progress, safe for any goroutine to read
 }
 
-// applied returns the progress of the group at index place.
+// applied returns how far the given group has applied its log.
 func (r *rig) applied(place int) mvcc.Applied { return *r.progress[place].Load() }
 
 // saw records the group's progress. Only the applier may call it.
@@ -309,8 +309,8 @@ func (r *rig) begin() uint64 {
 	return epoch
 }
 
-// until blocks until done() returns true. If r.gate is closed, this method lets syncs pass the gate one at a
-// time while it waits.
+// until waits for done() to return true. If the test has blocked the syncs of the raft log, this method lets them
+// through one at a time.
 func (r *rig) until(done func() bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -327,8 +327,7 @@ func (r *rig) until(done func() bool) {
 	}
 }
 
-// await waits until done returns true. Unlike rig.until, it never releases the log syncs that wait at the
-// gate.
+// await waits for done() to return true. Unlike rig.until, it never unblocks a sync of the raft log.
 func (r *rig) await(done func() bool) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -429,6 +428,5 @@ func (r *rig) all() (out []string) {
 	return out
 }
 
-// same returns four copies of value, such as "x@4". Tests compare the result with rig.all, to check that all
-// four keys have that value and revision.
+// same returns the expected result of rig.all when every key has the given value, such as "x@4".
 func same(value string) []string { return []string{value, value, value, value} }

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// TestRoundsAreShort checks that a round ends at maxRoundChangeBytes. Waiting single-group requests must then run
-// before the next round.
+// TestRoundsAreShort checks that a batch of multi-group requests ends once its changes reach maxRoundChangeBytes.
+// Single-group requests must get their turn before the next batch.
 func TestRoundsAreShort(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -20,11 +20,11 @@ func TestRoundsAreShort(t *testing.T) {
 	r.gate.closed.Store(true)
 	busy := r.async(put(keys[3], "busy"))
 	r.await(func() bool { return r.gate.waiting.Load() > 0 })
-	// The first of five requests gets a round of its own. The other four queue up together for the next round.
+	// Send five multi-group requests. The first starts alone, and the other four queue up behind it.
 	value := strings.Repeat("x", maxRoundChangeBytes/len(keys)*3/4)
 	wait := func(done func() bool) {
 		for !done() {
-			runtime.Gosched() // Unlike rig.until, this loop keeps all syncs blocked at the gate.
+			runtime.Gosched() // Do not use rig.until, which would unblock the raft log.
 		}
 	}
 	multis := []chan answer{r.async(everywhere(value))}

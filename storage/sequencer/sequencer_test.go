@@ -157,8 +157,8 @@ func sumAt(t *testing.T, r *rig, account func(int) string, n int, rev int64) (to
 	return total
 }
 
-// TestRounds checks that waiting requests share a round, and that each request in the round sees the changes
-// of the earlier ones. A request must wait for the next round if it reads at a revision created in this round.
+// TestRounds checks that queued multi-group requests run as one batch, in which each request sees the earlier changes.
+// A read at a revision that the batch creates must wait for the next batch.
 func TestRounds(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -238,7 +238,8 @@ func TestCoreGoesOn(t *testing.T) {
 	multi := r.async(everywhere("x"))
 	r.until(func() bool { return r.applied(0).Revision == 2 })
 	one := r.async(put(keys[0], "y"))
-	// Wait until core has evaluated the put. The gate still holds back the other groups' completions.
+	// Wait until core has evaluated the put. The raft log is blocked, so the other groups cannot complete the
+	// transaction yet.
 	r.await(func() bool { return !r.line.IsSettled(mvcc.OnlyCore, 3) })
 	require.True(t, r.line.IsSettled(mvcc.OnlyCore, 2), "core can be read")
 	require.False(t, r.line.IsSettled(mvcc.GroupSet(0).With(r.members[1].ID()), 2))
@@ -280,8 +281,8 @@ func TestOneGroupAfterAll(t *testing.T) {
 	}
 }
 
-// TestLeases checks leases with keys in several groups. When a group attaches its first key to a lease, core records
-// that group. The group can then attach more keys on its own. Revoking the lease deletes all its keys atomically.
+// TestLeases checks leases with keys in several groups. Only the first key that a group attaches to a lease needs a
+// decision in core. Revoking the lease deletes all its keys atomically.
 func TestLeases(t *testing.T) {
 	fs := engine.NewMem()
 	r := newRig(t, fs)
@@ -411,7 +412,7 @@ func TestQueueIsBounded(t *testing.T) {
 	require.Zero(t, r.queued())
 }
 
-// TestRoundIsBounded checks the limits on the number of requests and of bytes in a round.
+// TestRoundIsBounded checks the count and size limits on a batch of multi-group requests.
 func TestRoundIsBounded(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()
@@ -438,8 +439,7 @@ func TestRoundIsBounded(t *testing.T) {
 		require.NoError(t, c.err)
 		require.EqualValues(t, i+3, c.res.Revision)
 	}
-	// The queued requests run in four rounds: (1) 512 small requests, (2) one small and two large requests,
-	// (3) two large requests, (4) one large request.
+	// The first request got revision 2. Then came maxRound+1 small requests and 5 large requests.
 	require.EqualValues(t, maxRound+1+5+2, r.line.Present())
 }
 
@@ -525,7 +525,7 @@ func TestEndInEachState(t *testing.T) {
 	}
 }
 
-// pastEvaluation reports whether the current round has been evaluated and has entries in flight.
+// pastEvaluation reports whether a batch of multi-group requests has been evaluated and is in flight.
 func (r *rig) pastEvaluation() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -689,9 +689,8 @@ func FuzzDecodeEffects(f *testing.F) {
 	})
 }
 
-// TestAnsweredBehindTheEpoch ends the epoch while a change is being applied. This can happen when the next sequencer
-// fences another group. The change must still be acknowledged, and the member must not report a lower revision
-// afterwards.
+// TestAnsweredBehindTheEpoch ends the epoch while a change is being applied. The change must be acknowledged, and the
+// member's current revision must include it.
 func TestAnsweredBehindTheEpoch(t *testing.T) {
 	r := newRig(t, engine.NewMem())
 	defer r.stop()

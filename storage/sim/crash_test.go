@@ -177,7 +177,7 @@ func (l *lineage) recover(calls []*sim.Call, crashBegin, crashEnd int64) {
 	require.NoError(l.tb, target.sink.check(l.model.History()))
 }
 
-// witness returns a function for Replay.Witness, which reads the store's events at a revision.
+// witness returns a function that reads the store's events at a revision. Use it as Replay.Witness.
 func witness(target *memberTarget) func(int64) ([]*mvccpb.Event, error) {
 	return func(revision int64) ([]*mvccpb.Event, error) {
 		return target.Changes([]byte{0}, []byte{0}, revision, revision)

@@ -177,7 +177,7 @@ func tally(calls []*sim.Call) sim.Tally {
 	return t
 }
 
-// follower reads a store's changes as they happen, like a watch that always lags.
+// follower polls a store for new changes.
 type follower struct {
 	target *memberTarget
 	reads  []followed

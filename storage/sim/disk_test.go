@@ -19,8 +19,8 @@ import (
 // disk is an in-memory file system that outlives a member. By default, only synced data survives a power loss.
 type disk struct {
 	mem guarded
-	// If journal is set, some unsynced data survives too: a random choice of blocks, and all directory entries.
-	// The entries are not dropped at random, because Pebble requires that changes to a directory survive in order.
+	// journal lets some unsynced data survive a power loss. File blocks survive at random. Directory changes all
+	// survive, because Pebble relies on their order.
 	journal bool
 }
 
@@ -36,8 +36,8 @@ func (d disk) fs() engine.FS {
 	return d.mem
 }
 
-// guarded wraps a MemFS to prevent a deadlock. MemFS.Lock and MemFS.ReuseForWrite each acquire an internal lock twice.
-// They would block forever if CrashClone asked for that lock between the two acquisitions.
+// guarded wraps a MemFS to prevent a deadlock. MemFS.Lock and MemFS.ReuseForWrite each take a read lock twice. They
+// would block forever if CrashClone asked for the write lock in between.
 type guarded struct {
 	*engine.MemFS
 	mu *sync.Mutex

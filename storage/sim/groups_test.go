@@ -608,7 +608,8 @@ func (s *groupsTarget) checkRows(m *sim.Model) {
 		rows++
 	}
 	require.NoError(s.tb, it.Close())
-	// Each version has two rows. A lease has one row, plus one for each attached key and each joined group.
+	// Each version has two rows. A lease has one row, plus one for each attached key and each group that uses the
+	// lease.
 	want := 2*m.Kept() + len(m.Leases())
 	for _, id := range m.Leases() {
 		_, keys, err := m.Lease(id)

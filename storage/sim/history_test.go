@@ -43,8 +43,8 @@ func TestHistories(t *testing.T) {
 	t.Logf("%+v", total)
 }
 
-// TestConcurrentHistories runs concurrent callers against a member, and checks their responses with
-// a Replay. In half of the histories the member has four groups.
+// TestConcurrentHistories runs concurrent callers against a member, and compares their responses with the model's. For
+// half of the seeds, the member has four groups.
 func TestConcurrentHistories(t *testing.T) {
 	var total sim.Tally
 	for i := range histories(40) {

@@ -37,9 +37,9 @@ type memberTarget struct {
 	// maxListed is the member's Config.MaxListed. It is small, so that many deletes become bulk deletes.
 	maxListed int
 	sink      *sink
-	// failure receives the member's fatal error.
+	// failure is the channel for the member's fatal error.
 	failure chan error
-	// broken holds the error that was received from failure, if any.
+	// broken holds the member's fatal error, once it has been received.
 	broken error
 }
 
@@ -263,8 +263,8 @@ func (s *sink) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision i
 	s.Publish(events, revision)
 }
 
-// Restored implements revline.Sink. It is called if the member starts at a later revision, and so does not
-// publish the earlier events.
+// Restored implements revline.Sink. It notes that the events up to the given revision were skipped. This is an error if
+// any event has already been published.
 func (s *sink) Restored(revision int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

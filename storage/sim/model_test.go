@@ -95,7 +95,7 @@ func TestGeneratorRepeats(t *testing.T) {
 	require.NotEqual(t, first, ops(2))
 }
 
-// TestReplay shows which histories a Replay rejects.
+// TestReplay checks that sim.Replay accepts valid recordings of concurrent calls, and rejects invalid recordings.
 func TestReplay(t *testing.T) {
 	call := func(worker int, begin, end int64, op evaluate.Op, res evaluate.Result) *sim.Call {
 		return &sim.Call{Worker: worker, Op: op, Result: res, Begin: begin, End: end}

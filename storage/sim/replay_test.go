@@ -20,8 +20,8 @@ func (l oneLease) Compacted() int64                     { return l.compacted }
 func (oneLease) Leases() ([]int64, error)               { return []int64{7}, nil }
 func (l oneLease) Lease(int64) (int64, [][]byte, error) { return l.ttl, nil, nil }
 
-// A lease may be revoked and granted again during a crash, so its TTL is uncertain. Adopt must copy the TTL of
-// a lease only if that lease is marked as uncertain.
+// A crash can leave the outcome of a lease request unknown. Model.Adopt must copy the TTL of such a lease from the
+// store, and leave other leases unchanged.
 func TestAdoptCopiesTTL(t *testing.T) {
 	for uncertain, want := range map[bool]int64{true: 200, false: 100} {
 		m := sim.NewModel()
@@ -45,7 +45,8 @@ func overwritten(t *testing.T) *sim.Model {
 	return m
 }
 
-// An unanswered compaction at the last revision may survive a crash. The model must accept the resulting hash.
+// A store may compact, and then crash before it answers. Compaction changes the result of HashKV. So the model must
+// accept the new hash once Model.Adopt has copied the store's compacted revision.
 func TestAdoptRecordsCompaction(t *testing.T) {
 	store, m := overwritten(t), overwritten(t)
 	_, err := store.Do(&evaluate.Compact{Revision: 3})
@@ -57,7 +58,8 @@ func TestAdoptRecordsCompaction(t *testing.T) {
 	require.True(t, m.IsHashKV(0, hash))
 }
 
-// A read may see an unanswered compaction, but only if the compaction had begun and the store has kept it.
+// A compaction gets no answer because of a crash, and a read fails with ErrCompacted. This is valid only if the
+// compaction began before the read ended, and survived the crash.
 func TestReplayUnansweredCompaction(t *testing.T) {
 	run := func(begin, kept int64) error {
 		return (&sim.Replay{Model: overwritten(t), UpTo: 4, Compacted: kept, Calls: []*sim.Call{

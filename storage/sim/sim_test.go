@@ -25,12 +25,12 @@ func histories(n int) int {
 	case testing.Short():
 		n /= 10
 	case invariants.Enabled:
-		n /= 8 // The assertions make each history about eight times slower, mostly in Pebble.
+		n /= 8 // The assertions make each run about eight times slower, mostly in Pebble.
 	}
 	return max(1, int(float64(n)**factorFlag))
 }
 
-// seedOf returns the seed of the i-th history.
+// seedOf returns the seed for the i-th run of a randomised test.
 func seedOf(i int) uint64 {
 	if *seedFlag != 0 {
 		return *seedFlag
@@ -38,7 +38,7 @@ func seedOf(i int) uint64 {
 	return base + uint64(i)
 }
 
-// replay makes a failing test log the command that reruns it with the same seed.
+// replay registers a cleanup that prints how to rerun the test with this seed, if the test has failed.
 func replay(tb testing.TB, seed uint64) {
 	tb.Helper()
 	tb.Cleanup(func() {

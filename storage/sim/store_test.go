@@ -149,7 +149,7 @@ func (s *storeTarget) apply(n int) error {
 	return nil
 }
 
-// checkRows checks that compactions have left no row behind.
+// checkRows checks that a full scrub deletes the rows of all compacted versions.
 func (s *storeTarget) checkRows(m *sim.Model) {
 	s.tb.Helper()
 	require.NoError(s.tb, s.settle())

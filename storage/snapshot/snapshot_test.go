@@ -135,7 +135,7 @@ func TestFormat(t *testing.T) {
 			"\x00\x00\x00\x00\x00\x00\x00\x03_\x00\x00\x00\x00\x00\x00\x00\x00": kv(&mvccpb.KeyValue{Key: []byte("z"), Value: []byte("2"), CreateRevision: 2, ModRevision: 3, Version: 2}),
 		},
 		"lease": {
-			// Lease 7 was revoked after revision 3, so the file records its TTL as revokedTTL.
+			// Lease 7 was revoked after the snapshot's revision. Its real TTL is lost, so the file gives it one second.
 			"\x00\x00\x00\x00\x00\x00\x00\x07": "\x08\x07\x10\x01",
 			"\xff\xff\xff\xff\xff\xff\xff\xf7": "\x08\xf7\xff\xff\xff\xff\xff\xff\xff\xff\x01\x10\x46\x18\x1e",
 		},
