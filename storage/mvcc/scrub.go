@@ -201,8 +201,8 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 	}
 }
 
-// findAllReplaced looks up the old version that each of r.changes replaced, and passes these versions to r.keeper for
-// archiving. It reads the same snapshot of the database as the given iterator.
+// findAllReplaced looks up the old version that each of r.changes replaced, and offers these versions to r.keeper, if
+// set. It uses the same read view as the given iterator.
 func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	s := r.store
 	data, err := s.cloneForData(it)
@@ -259,7 +259,7 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 // looksPerYield is the number of lookups after which findReplaced lets other goroutines run.
 const looksPerYield = 16
 
-// findReplaced looks up the version that each change replaced, and passes that version to the history.
+// findReplaced looks up the version that each change replaced, and offers that version to r.keeper, if set.
 func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) error {
 	byKey := make([]*scrubChange, len(changes))
 	for i := range changes {

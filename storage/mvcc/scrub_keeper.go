@@ -10,8 +10,8 @@ import (
 // Keeper receives the compacted versions that [Store.Scrub] is about to delete. The same version may arrive again after
 // a crash or a raft snapshot. All methods run on Scrub's goroutine.
 type Keeper interface {
-	// BeginRound announces that Keep will receive the versions that were overwritten or deleted at revisions in (from,
-	// to]. If Scrub stops before calling EndRound, it sends these versions again later.
+	// BeginRound announces that Keep will receive the versions that were overwritten or deleted at revisions in
+	// (from, to]. Scrub can abandon a round without calling EndRound. It then sends these versions again later.
 	BeginRound(from, to int64)
 	// MaxRoundBytes returns the approximate limit on the bytes that Keep receives between BeginRound and EndRound.
 	MaxRoundBytes() int64

@@ -40,8 +40,8 @@ func (r *scrubRound) cutLong(main int64) {
 // scrubLong scrubs revision fromRev+1, which is too large for one [scrubRound]. It returns early if the store ingests a
 // raft snapshot.
 func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause func() bool) (goOn bool, err error) {
-	// Go over the revision twice, so that all old versions are archived before any is deleted. The first pass hands the
-	// versions to s.keeper, which archives them. The second pass has no keeper, and deletes them.
+	// Go over the revision twice, so that the history gets the old versions before any is deleted. The first pass hands
+	// the versions to s.keeper. The second pass has no keeper, and deletes them.
 	keepers := []Keeper{s.keeper, nil}
 	if s.keeper == nil {
 		keepers = keepers[1:]

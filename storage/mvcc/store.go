@@ -158,7 +158,7 @@ func (s *Store) WorkDone() int64 { return s.worked.Load() }
 // Group returns the store's group.
 func (s *Store) Group() GroupID { return s.group }
 
-// StoresOf returns a single segment, which assigns the whole span to s.
+// StoresOf returns a single [Segment], which assigns the whole span to s.
 func (s *Store) StoresOf(span Span) []Segment { return []Segment{{s, span}} }
 
 // Revision returns the greatest revision that readers may see.

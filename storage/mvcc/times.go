@@ -11,8 +11,8 @@ import (
 )
 
 // This file stores the times at which revisions were created. Only some revisions have a timestamp, because the
-// sequencer adds at most one per second in each group. Every other revision was created within a second after the
-// timestamp that precedes it.
+// sequencer normally adds at most one per second in each group. Every other revision was created within a second after
+// the timestamp that precedes it.
 //
 // All members store the same timestamps. The times can jump backwards when a new sequencer's clock takes over.
 

@@ -418,7 +418,7 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	// last holds the metadata of the previously visited version.
 	var last *Head
 	// A bulk delete writes its tombstones later, so the iterator can miss a deletion. maybeEmitTombstone looks for such
-	// a deletion in the revisions (last.Mod, upTo], and passes it to fn.
+	// a deletion in the revisions (last.Mod, upTo], and passes it to fn. That tombstone has no sub-revision yet.
 	maybeEmitTombstone := func(upTo int64) error {
 		if last == nil {
 			return nil

@@ -37,7 +37,7 @@ type Handler interface {
 	// *RemoteError with code 0.
 	Call(ctx context.Context, from uint64, method byte, payload []byte) ([]byte, error)
 	// Snapshot receives a snapshot, one chunk per call of nextChunk. The handler owns the chunks. nextChunk returns
-	// io.EOF only if the snapshot is complete. If the handler returns an error, the sender gets that error.
+	// io.EOF only if the snapshot is complete. An error from the handler reaches the sender as described for Call.
 	Snapshot(ctx context.Context, from uint64, header []byte, nextChunk func() ([]byte, error)) error
 	// Admit returns an error to refuse a member's connection. It must not block.
 	Admit(from uint64) error
@@ -70,8 +70,8 @@ type Config struct {
 	HandleBatch func(from uint64, calls []*Incoming)
 	// Answered receives the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
-	// TLSOnly is set if all Listeners use TLS. This member then refuses a peer's request to call it back at a URL
-	// without TLS (see callback.go).
+	// TLSOnly is set if all Listeners use TLS. This member then uses only URLs with TLS when a peer asks it to call
+	// back (see callback.go).
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener

@@ -20,6 +20,6 @@
 //  4. Events are published once, in revision order, in whole revisions, and only up to the closed revision.
 //     Events can be missing, for example after a group is restored from a snapshot. Sink.Restored reports the gap.
 //
-// All methods may be called concurrently. They run callbacks on the calling goroutine, so a callback must not block.
+// All methods may be called concurrently. A callback runs on the goroutine whose call triggers it, and must not block.
 // The methods of the [Sink] run under a lock, one at a time. All other callbacks run without locks.
 package revline

@@ -67,7 +67,7 @@ type Line struct {
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
 	// ownRevision is set on a former sequencer, and is 0 otherwise. It is the highest applied revision from the
-	// member's own epoch.
+	// member's own last epoch or an earlier one.
 	ownRevision int64
 	// seenRevision is the greatest revision that this member has heard of from others (see [Line.ObserveRevision]).
 	seenRevision int64

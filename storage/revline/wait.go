@@ -19,8 +19,8 @@ type Point struct {
 	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
 	Compacted int64
-	// MinCoreIndex is the log index that the core group must apply before the read is served. Every read waits for it,
-	// because core holds the users and their permissions.
+	// MinCoreIndex is the log index that the core group must apply before the read is served. The read waits for it
+	// even if its keys are in other groups, because core holds the users and their permissions.
 	MinCoreIndex uint64
 }
 
@@ -130,9 +130,9 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 	})
 }
 
-// HasAppliedOwnChanges reports whether a former sequencer can read the groups at the given revision without waiting.
-// The revision must date from before the member stepped down, and the groups must have applied all writes up to it. The
-// result is always false on the current sequencer.
+// HasAppliedOwnChanges reports whether a former sequencer can read the groups at the given revision without waiting. It
+// can if the revision is from its own last epoch or an earlier one, and the groups have applied all writes up to it.
+// The result is always false on the current sequencer.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -27,7 +27,7 @@ type Findings struct {
 	// NewestEpoch is the highest epoch in the applied state or the raft log of any of this member's replicas.
 	NewestEpoch uint64
 	// MissingDecision is the log index of the first committed decision that this member lacks, or 0 if none was found.
-	// If this member has entries in core's log at or after that index, they are invalid.
+	// If this member has entries in core's log at or after that index, they were never committed.
 	MissingDecision uint64
 	// Unverified is set if the search for missing decisions was incomplete, because it needed compacted revisions.
 	Unverified bool

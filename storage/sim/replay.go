@@ -78,7 +78,7 @@ type Replay struct {
 	// UpTo is the last revision to replay, or 0 for no limit.
 	UpTo int64
 	// Witness returns the store's events at a revision. The replay uses them to find out which unanswered call created
-	// that revision. Witness may be nil if every write was answered.
+	// that revision. Witness may be nil if every write was answered and Crash is 0.
 	Witness func(revision int64) ([]*mvccpb.Event, error)
 	// Crash is the logical time at which the store crashed, or 0 if it did not.
 	//
@@ -435,7 +435,7 @@ type bounds struct {
 	// returned by then.
 	byEnd []bound
 	// byBegin has one element per call, sorted by start time. Each element holds the highest revision returned by that
-	// call or by any call that started earlier.
+	// call or by any call that started earlier. An unanswered call counts as math.MaxInt64.
 	byBegin []bound
 }
 
