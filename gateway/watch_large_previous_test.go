@@ -133,7 +133,8 @@ func (w *watchRig) compactAtPrevious(i int) {
 }
 
 // A compaction may remove large previous values while the server reads them for a watch. As in etcd, the events then
-// arrive without PrevKv, and the watch continues.
+// arrive without PrevKv, and the watch continues. For a response that is sent in parts, see
+// TestPreviousValuesInPartsAreCompacted.
 func TestWatchLargePreviousValuesAreCompacted(t *testing.T) {
 	for _, mode := range []string{"fragments", "assembled", "measured"} {
 		// Compact either early, just after the values have exceeded MaxRevisionBytes, or at the last key.

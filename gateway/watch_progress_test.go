@@ -81,7 +81,7 @@ func TestReadPushesProgress(t *testing.T) {
 	w.store.write("/r/leases/a=3")
 	w.expect("#0@6")
 
-	// Each read triggers its own progress notification. The notification for revision 7 does not wait for revision 8.
+	// The notification for the read at revision 7 does not wait for the later read at revision 8.
 	readAt(7, root)
 	expectNothing("6")
 	readAt(8, root)

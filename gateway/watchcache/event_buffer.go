@@ -17,8 +17,8 @@ type eventBuffer struct {
 
 	// mu guards the fields below, but the atomics may be read without it. No other lock is taken while it is held.
 	mu sync.Mutex
-	// events[head:] are the retained events. The buffer gives each event a sequence number as it arrives: 0, 1, 2 and
-	// so on. eventBuffer.first is the number of events[head].
+	// events[head:] are the retained events. They have consecutive numbers, which can be negative for preloaded events.
+	// eventBuffer.first is the number of events[head].
 	events []*Event
 	head   int
 	first  int64

@@ -68,7 +68,7 @@ type Config struct {
 	// are 1000 and 1 MiB.
 	ChunkEvents, ChunkBytes int
 	// ChunkRevisions limits how much a lagging watcher reads in one step. It counts revisions when reading from the
-	// store, and events when reading from memory. The default is 10,000.
+	// store, and events when reading from the window. The default is 10,000.
 	ChunkRevisions int64
 	// MaxRevisionBytes limits the memory for the events of one revision. A larger revision is read in parts with
 	// Stream.ReadLarge. The default is 16 MiB.
@@ -173,8 +173,8 @@ type Hub struct {
 	previousWanted int
 	// previous is the cache that supplies PrevKv. It is updated only while at least one watcher wants PrevKv.
 	previous previousValues
-	// Each watched key range has a log of events. logs[logsAt:] lists these logs in the order in which the hub will
-	// drop their old events. No log appears twice.
+	// Each watched key range has a log of events. logs[logsAt:] lists all logs that hold events, in the order in which
+	// the hub will drop their old events. No log appears twice.
 	logs   []*span
 	logsAt int
 

@@ -727,8 +727,8 @@ func TestProgressBarrier(t *testing.T) {
 	require.Greater(t, events, 100)
 }
 
-// The hub first queues new events for watchers, and then wakes their streams. Progress must not advance between these
-// two steps, because it would overtake the events.
+// The hub first adds new events to the spans' logs, and then wakes the watchers' streams. Progress must not advance
+// between these two steps, because it would overtake the events.
 func TestProgressInsidePass(t *testing.T) {
 	r := newRig(t, Config{WindowBytes: 8 * eventOverhead})
 	s, other := r.hub.NewStream(), r.hub.NewStream()

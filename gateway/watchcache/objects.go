@@ -257,8 +257,8 @@ type undoEntry struct {
 	kv  *mvccpb.KeyValue
 }
 
-// cursor is an mvcc.Cursor that reads cached objects at a given revision. It walks a snapshot of the latest objects,
-// and substitutes the older version for each key that has changed since that revision.
+// cursor is an mvcc.Cursor that reads cached objects at a given revision. It walks a copy of the latest objects, and
+// substitutes the older version for each key that has changed since that revision.
 type cursor struct {
 	ctx  context.Context //nolint:containedctx // It is the context of the cursor's owner.
 	err  error

@@ -48,8 +48,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// A transaction can change a key twice, but PrevKv must be the version from before the transaction. So ignore a
-	// version that has the same revision as the event.
+	// PrevKv must be a version from before the event's revision. Returning nil is safe, and costs at most a read from
+	// the store.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}

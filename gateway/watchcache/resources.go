@@ -35,8 +35,8 @@ const (
 	// objectsShare keeps large resources out of the cache. The size limit for loading a resource's objects is
 	// Config.MaxBytes/objectsShare. Once loaded, the objects may grow to twice that limit.
 	objectsShare = 8
-	// unusedAfter determines when a resource's objects may be evicted: when the resource has had none of the last
-	// unusedAfter cache hits.
+	// unusedAfter determines when a load may evict another resource's objects: when that resource has had none of the
+	// last unusedAfter cache hits.
 	unusedAfter = 100
 )
 
@@ -94,7 +94,7 @@ type resources struct {
 	// ctx is canceled when the hub closes.
 	ctx    context.Context //nolint:containedctx // It is the hub's lifetime.
 	cancel context.CancelFunc
-	// loads is used to wait for the goroutines that load objects from the store.
+	// loads is used to wait for the goroutines that load objects or the events of bulk deletes from the store.
 	loads sync.WaitGroup
 	// startMu serializes startLoad with resources.close, so that no load starts once the hub is closing.
 	startMu sync.Mutex

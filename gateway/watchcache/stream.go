@@ -65,7 +65,7 @@ type Watcher struct {
 
 	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
 	queued bool
-	// queuedFrom is the revision from which a queued watcher resumes reading. Stream.mu guards it.
+	// queuedFrom is a lower bound on the revisions of a queued watcher's unread events. Stream.mu guards it.
 	queuedFrom int64
 }
 
@@ -216,7 +216,8 @@ func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 		h.keyBytes.Add(-size)
 		return nil, 0, ErrTooManyWatchers
 	}
-	// Find the current revision. The store can be slightly ahead of the hub, so take the higher of the two.
+	// Find the current revision. Ask the store too, because it may have acknowledged a write that the hub has not
+	// received yet.
 	revision = max(h.window.published.Load(), h.source.Revision())
 	w = &Watcher{
 		stream: s, key: watch.Key, end: watch.End, start: watch.Start, next: watch.Start,

@@ -192,6 +192,8 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
 	// w.limit() is a soft limit. It applies only once the oldest segment's events have been distributed to watchers.
+	//
+	// NB: keep the segment if oldestEnd equals w.fanned, because Hub.pos may still point into it.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 

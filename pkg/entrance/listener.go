@@ -26,7 +26,8 @@ func (l listener) Accept() (net.Conn, error) {
 // conn wraps a net.Conn, and records whether any data has been read from it.
 type conn struct {
 	Wrapper
-	// gotData is set once Read has returned data.
+	// gotData is set once Read has returned data. Reads through SyscallConn need not set it, because they come after
+	// the handshake.
 	gotData atomic.Bool
 }
 

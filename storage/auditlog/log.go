@@ -77,8 +77,7 @@ type Log struct {
 	bytesSinceTrim atomic.Int64
 	// floor is a Unix time in minutes. Requests that ended before floor may have been deleted because the log was full.
 	floor atomic.Int64
-	// sequence is the number of the last batch of audit events written. Only the writer goroutine uses this field after
-	// startup.
+	// sequence is the number of the last outbox entry. Only the writer goroutine uses this field after startup.
 	sequence uint64
 
 	closeMu sync.RWMutex // read-locked while db is in use; guards closed

@@ -1,6 +1,6 @@
 // Package auth contains etcd's users, roles and permissions.
 //
-// This data is stored in the auth table, which raft replicates. A [State] is an immutable snapshot of that table. So a
+// This data is stored in the auth table, which raft replicates. A [State] is an immutable copy of that table. So a
 // method such as [State.AddUser] only validates a change, and returns the rows to write. The caller commits these rows
 // through raft, and then calls [Load] to get a new State. Nothing here waits, reads files or uses a network.
 //
@@ -18,7 +18,8 @@
 //
 // # Errors
 //
-// The error messages must match etcd's, because some reach clients verbatim. These are the causes and their errors:
+// The gateway translates most errors to etcd's. The messages of ErrNoPasswordUser and ErrVerifyOnly reach clients
+// unchanged, so they must match etcd's. These are the causes and their errors:
 //
 //	a change lacks a name or permission  ErrUserEmpty, ErrRoleEmpty, ErrPermissionNotGiven
 //	something is missing                 ErrUserNotFound, ErrRoleNotFound, ErrRoleNotGranted,

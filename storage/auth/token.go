@@ -53,8 +53,8 @@ func (noTokens) Verify(*State, string) (Identity, bool) { return Identity{}, fal
 // Each member signs with its own key, and shares that key with the other members. The signature also covers a secret
 // from the auth table. Disabling authentication deletes the secret, and so invalidates all tokens.
 //
-// While any member runs an older release, tokens are signed with the secret alone. This is weaker, because every backup
-// contains the secret.
+// While the cluster might contain an older release, tokens are signed with the secret alone. This is weaker, because
+// every backup contains the secret.
 //
 // As in etcd, a token expires one TTL after its last use. Each member tracks this time separately. A restarted member
 // refuses the tokens that it issued before the restart.

@@ -173,7 +173,7 @@ func (l *Line) HoleAfter(span Span) *Hole {
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
 		// Ignore the segments from the next backup onward. A restore applies them on top of that backup, so an earlier
-		// gap does not affect them.
+		// gap does not affect them. Prune may have left such a gap on purpose.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

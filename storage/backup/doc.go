@@ -57,10 +57,12 @@
 //  2. A manifest exists only if all its files do. A backup writes its manifest last. Only Prune removes
 //     files, and it removes manifests first. A backup that has lost its lock removes its own manifest if
 //     files are missing.
-//  3. Prune never deletes the files of a backup in progress. A lock keeps Prune from running during a backup. Locks in
-//     a bucket can expire, so Prune also spares every file that was uploaded to a bucket after the newest backup.
+//  3. Prune never deletes the files of a backup in progress while that backup holds its lock. The lock keeps Prune
+//     from starting. In a bucket, a stalled Prune can lose its own lock, and a backup can then start. Prune spares
+//     that backup's files too (see [Repository.Prune]).
 //  4. Segments need no lock. If two processes store the same changes, a restore skips the duplicates.
-//  5. A backup's age is measured against the newest backup, not the clock. So a clock jump cannot expire all backups.
+//  5. A backup's age is measured against the newest backup, not the clock. Each new backup adds only a limited
+//     amount to that age (nextSteadyTime). So a clock jump cannot expire all backups.
 //  6. A repository cannot be created in a place that holds unrelated files, because they could be deleted as garbage.
 //
 // A [Repository] is safe for concurrent use. A backup in progress ([Creation]) or a [Restore] is not.

@@ -132,7 +132,8 @@ type File struct {
 	// Generation is a suffix of the file's name in an S3 bucket. It is empty in a directory.
 	//
 	// A bucket's locks can expire, so [Repository.Prune] might run during a backup. The suffix protects the files being
-	// uploaded: it is the ID of the newest finished backup, and Prune spares all files that end in this ID.
+	// uploaded: it is the ID of the backup that was newest when the file was written, or firstGeneration. Prune spares
+	// these files until a newer backup exists.
 	Generation string `json:"generation,omitempty"`
 }
 

@@ -97,8 +97,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd finds the most recently backed-up [Line], and returns its last revision. It skips a line whose backup was
-// taken from a lagging member.
+// newestEnd finds the most recently backed-up [Line], and returns its last revision. It skips a line that came from a
+// lagging member and has older data than an earlier line.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -254,7 +254,8 @@ func (span *Span) segmentAfter(i int) *Segment {
 
 // plan returns the [Plan] that restores revision rev.
 //
-// REQUIRES: rev lies between the revisions of span.steps[last] and span.steps[last+1], inclusive.
+// REQUIRES: rev lies between the revisions of span.steps[last] and span.steps[last+1], inclusive. If no step follows
+// span.steps[last], rev is that step's revision.
 func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	first := last
 	for span.steps[first].backup == nil {

@@ -26,8 +26,8 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || rule.Within < 0 || rule == (Retention{}) {
 		return p, errors.New("the --keep flags must not be negative, and at least one must be positive")
 	}
-	// If this process stalls, its lock can expire, and another process can start a backup while Prune is deleting. To
-	// protect that concurrent backup, Prune follows three rules (see TestFrozenPrune):
+	// If this process stalls, its lock on a bucket can expire, and another process can start a backup while Prune is
+	// deleting. To protect that concurrent backup, Prune follows three rules (see TestFrozenPrune):
 	//
 	//  1. Delete only files that existed before Prune took the lock, so that the concurrent backup's uploads are safe.
 	//  2. Keep the last finished backup, because the concurrent backup may reuse its files.
