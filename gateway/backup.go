@@ -19,7 +19,7 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes limits how much file data is read to compute the checksums for one such message.
+	// maxAnnouncedBytes ends such a message early, once this many bytes have been read to compute its checksums.
 	maxAnnouncedBytes = 64 << 20
 )
 

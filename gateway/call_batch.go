@@ -36,7 +36,7 @@ func (s *Server) newBatch() callBatch {
 }
 
 // serveBatch starts the calls that arrived together on a connection. It does not block. Calls that cannot join the
-// batch each get their own goroutine. serveBatch returns the number of calls that needed no goroutine.
+// batch each get their own goroutine. serveBatch returns the number of calls that became asyncCalls.
 func (s *Server) serveBatch(calls []*transport.Call) (async int) {
 	b, now := s.newBatch(), s.clock.Now()
 	for _, call := range calls {

@@ -16,8 +16,8 @@ const maxComparisons = 3
 // for that member. Only the leader of the core group performs the checks.
 type corruptionMonitor struct{ *serviceBase }
 
-// run compares the members' data at regular intervals and after each new compaction, until ctx ends. checkedRev is the
-// revision of the last compaction that counts as already checked.
+// run compares the members' data every CorruptCheckTime, until ctx ends. It also compares them every
+// CompactHashCheckTime if there is a new compaction. Compactions up to checkedRev count as already checked.
 func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 	always, stopAlways := m.tickEvery(m.cfg.CorruptCheckTime)
 	defer stopAlways()

@@ -22,7 +22,8 @@ var errNoLeaderKey = errors.New(`"leader" field must be provided`)
 // observerLease is a placeholder lease ID for a session that only observes an election.
 const observerLease = -1
 
-// Campaign waits until the caller is the leader. Cancelling the call withdraws the caller from the election.
+// Campaign waits until the caller is the leader. Cancelling the call during this wait withdraws the caller from the
+// election.
 func (s *electionServer) Campaign(ctx context.Context, r *electionpb.CampaignRequest) (*electionpb.CampaignResponse, error) {
 	return asCaller(ctx, s.clients, func(ctx context.Context, client *clientv3.Client) (*electionpb.CampaignResponse, error) {
 		session, err := orphanSession(ctx, client, r.Lease)

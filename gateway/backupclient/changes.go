@@ -17,8 +17,8 @@ import (
 // the next endpoint.
 var errOldMember = status.Error(codes.Unavailable, "the server does not support \"backup follow\": it is etcd, or an older Pebbledash")
 
-// isDiverged reports whether err means that the cluster's history differs from the backed-up history. This happens, for
-// example, after the cluster is restored.
+// isDiverged reports whether err means that the backed-up revisions are not part of the cluster's past. This happens,
+// for example, after the cluster is restored.
 func isDiverged(err error) bool { return status.Code(err) == codes.Aborted }
 
 // isCompacted reports whether err means that some of the requested changes have been compacted.

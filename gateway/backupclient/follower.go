@@ -54,7 +54,7 @@ type Follower struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// next is where the next segment starts. If it is nil, no segments are stored until a backup begins.
 	next *position
-	// restorable is true if the stored segments have a completed backup to build on. Segments alone cannot be restored.
+	// restorable is true if a completed backup and the segments after it reach Follower.next without a gap.
 	restorable bool
 	// baseID is the ID of a backup that the segments build on. It is valid while restorable is true.
 	baseID string

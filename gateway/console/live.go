@@ -75,7 +75,7 @@ type changes struct {
 	Next int64 `json:"next"`
 	// Missed is set if the requested revisions are compacted.
 	Missed bool `json:"missed,omitempty"`
-	// Cut is set if the response reached its size limit in the middle of a revision.
+	// Cut is set if the response reached maxChanges in the middle of a revision. The rest of that revision is skipped.
 	Cut bool `json:"cut,omitempty"`
 	// OlderFrom and OlderTo give a range of older revisions whose changes did not fit on the page when it was first
 	// loaded. They are 0 if there is no such range.

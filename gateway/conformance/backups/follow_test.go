@@ -249,7 +249,7 @@ func TestGapsAndLines(t *testing.T) {
 	require.NotContains(t, log, "yellow")
 }
 
-// If someone removes its base backup, "backup follow" takes a new backup ahead of schedule.
+// If someone removes all backups on which its segments build, "backup follow" takes a new backup ahead of schedule.
 func TestLineIsRemoved(t *testing.T) {
 	t.Parallel()
 	member := server.Run(t, server.Config{Binary: program(t)})

@@ -181,8 +181,8 @@ func (s *session) reconfigure(ctx context.Context, doneSuffix string, call func(
 // voters.
 func (s *session) agree(ctx context.Context) error {
 	for range 2 {
-		// Write twice, so that every log on disk shows the membership change as committed. A member saves its commit
-		// index only together with later entries.
+		// Write in two rounds, so that every log on disk shows the membership change as committed. A member saves a new
+		// commit index with its next write to the log.
 		if err := s.ensureAll(ctx); err != nil {
 			return err
 		}

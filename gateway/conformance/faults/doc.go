@@ -74,5 +74,5 @@
 // never produces this case, except on etcd or with -short-logs.
 //
 // The load is paused during most membership changes. This tests that a member saves its commit index even when no
-// write follows.
+// client writes afterwards.
 package faults

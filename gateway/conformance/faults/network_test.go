@@ -21,7 +21,7 @@ const (
 	// slots is the maximum number of networks on one machine at a time.
 	slots = 16
 
-	// clients is the last byte of the IP address that the test's clients share.
+	// clients is the node number of the test process, in which all clients run.
 	clients = 254
 
 	// nowhere is a MAC address that no node has. Packets to it are lost silently.

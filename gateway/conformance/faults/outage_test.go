@@ -40,8 +40,8 @@ func outageArgs(shortLogs bool) []string {
 	return args
 }
 
-// addMembers grows the cluster to its full size, and then kills and restarts all members. If the cluster is already
-// full, addMembers first removes the oldest members.
+// addMembers grows the cluster to its full size. If the cluster is already full, it first removes the oldest members.
+// It kills and restarts all members once, after either the removals or the additions.
 func addMembers(ctx context.Context, s *session, n int) error {
 	s.beginChanges()
 	shrunk := len(s.vacant()) == 0
@@ -152,8 +152,8 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	if err := s.perform(ctx, acts[last:last+1]); err != nil {
 		return err
 	}
-	// After a removal, kill all members at once. The aim is to stop them before any of them records on disk that the
-	// removal is committed.
+	// After a removal, kill all members at once. This tests that they remember that the removal is committed. A member
+	// that kept running would soon learn of the commit, and so could hide a bug.
 	if err := s.outage(ctx, leader, change == memberRemoved || s.rounds%2 == 0); err != nil {
 		return fmt.Errorf("after the %s: %w", change, err)
 	}

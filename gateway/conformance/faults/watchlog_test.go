@@ -14,7 +14,7 @@ import (
 type kind int
 
 const (
-	// opened is not a response: it marks the moment when the client requested the watch.
+	// opened is not a response: it marks when the client requested the watch. Its rev is the start revision.
 	opened kind = iota
 	created
 	events

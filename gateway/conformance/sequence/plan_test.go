@@ -80,7 +80,7 @@ func (p *planner) plan(n int) []step {
 
 func (p *planner) oneIn(n int) bool { return p.rng.IntN(n) == 0 }
 
-// focus chooses the keys that the next request can use. They come from one, two or all raft groups.
+// focus chooses the keys that the next request can use. They come from one, two or all of the key sets in [families].
 func (p *planner) focus() {
 	order := p.rng.Perm(len(families))[:[]int{1, 2, len(families)}[p.rng.IntN(3)]]
 	p.gen.Keys = nil
