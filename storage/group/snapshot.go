@@ -91,7 +91,7 @@ func (g *Group) restore(m *raftpb.Message) {
 // restore replaces the group's state with a snapshot's rows, and then asks the loop to reset the raft log. A crash in
 // between leaves the state ahead of the log (see log_restart.go).
 func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
-	// The snapshot lacks the revisions that its sender has compacted. Start refusing reads at those revisions before
+	// The snapshot lacks the versions that its sender has scrubbed. Start refusing reads at those old revisions before
 	// the snapshot becomes readable.
 	a.g.cfg.Observer.Restoring(in.Rows.Floor())
 	err := in.Rows.Commit()

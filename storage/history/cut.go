@@ -108,7 +108,7 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 
 // noteCut records that the history is incomplete before revTime. Call it before carrying out the deletion plan c.
 //
-// REQUIRES: the plan deletes nothing newer than revision rev, and rev was written at or before revTime.
+// REQUIRES: the plan deletes only versions that were replaced at or before rev. revTime is at or after the time of rev.
 func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
 		st.writeMu.Lock()

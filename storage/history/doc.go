@@ -56,7 +56,8 @@
 //     was current at that time or later is in the history or in the state.
 //  3. If scrubs pass the same version to the history twice, it may be stored in two slots. A read may thus return
 //     it twice.
-//  4. Writing or trimming the history can delay a scrub, but never an etcd request.
+//  4. Writing or trimming the history can delay a scrub, and so a physical Compact request, which waits for the scrub.
+//     Reads and writes of etcd clients do not wait for the history.
 //
 // A Store may be used concurrently. Each group has its own [mvcc.Keeper], which only that group's scrubs may use.
 package history

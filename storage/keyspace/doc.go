@@ -17,7 +17,7 @@
 //  2. A compaction takes effect in all groups at once. All reads check one shared compacted revision,
 //     which is raised before any group's store is compacted.
 //  3. A read that races with a compaction either fails or returns a complete result. To ensure this, the
-//     store checks the compacted revision again after it has opened its view of the data.
+//     store checks the compacted revision again after it has opened its read view.
 //
 // All methods may be called concurrently.
 package keyspace

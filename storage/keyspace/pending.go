@@ -7,8 +7,8 @@ import "slices"
 type PendingCompactions struct {
 	// Decided is the highest compaction revision queued so far, whether or not that compaction is still pending.
 	Decided int64
-	// revisions holds the pending compactions, in ascending order. A lagging member carries them out one by one as it
-	// catches up.
+	// revisions holds all pending compactions, in ascending order. If only the newest were kept, a member that always
+	// lags might never compact.
 	revisions []int64
 }
 

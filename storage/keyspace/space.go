@@ -91,8 +91,8 @@ func (s *Space) SetCompacted(rev int64) {
 	}
 }
 
-// RaiseFloor makes reads below rev fail with mvcc.ErrCompacted. Call it before applying a raft snapshot that was
-// compacted at rev. It does not compact the stores, so it is safe to call while some groups are behind rev.
+// RaiseFloor makes reads below rev fail with mvcc.ErrCompacted. Call it before applying a raft snapshot that may lack
+// versions below rev. It does not compact the stores, so it is safe to call while some groups are behind rev.
 func (s *Space) RaiseFloor(rev int64) {
 	for {
 		before := s.compacted.Load()

@@ -239,8 +239,8 @@ func (le *Lessor) Pause(on bool, extension time.Duration) {
 	}
 }
 
-// restartLocked gives each lease a new expiry time and checkpoint time. It does not cancel revocations or checkpoints
-// in progress, because raft may yet commit them.
+// restartLocked restarts the countdown of each lease that is not being revoked, and schedules new checkpoints. It does
+// not cancel revocations or checkpoints in progress, because raft may yet commit them.
 func (le *Lessor) restartLocked(extension time.Duration) {
 	now := le.now()
 	all := make([]entry, 0, len(le.leases))

@@ -13,8 +13,8 @@ import (
 // amnesiaGuard keeps a member that has lost its data out of raft. Such a member could help to elect a leader that lacks
 // acknowledged writes.
 //
-// A member with an empty log cannot tell whether it is new or its disk was wiped. So it drops all raft messages until
-// its peers confirm that it is new. If the peers are down, it keeps asking.
+// An initial member with an empty log cannot tell whether it is new or its disk was wiped. So it drops all raft
+// messages until its peers confirm that it is new. If the peers are down, it keeps asking.
 type amnesiaGuard struct {
 	*env
 	backend *backend
@@ -35,8 +35,8 @@ func (g *amnesiaGuard) looksNew() bool {
 	return !g.id.Joined && len(g.id.Voters) > 1 && g.backend.core.log.IsUnused()
 }
 
-// arm turns the guard on if the raft log is empty, which may mean data loss. The member then drops raft messages until
-// its peers confirm that it is new.
+// arm turns the guard on if this member is one of several initial members and its raft log is empty. The member then
+// drops raft messages until its peers confirm that it is new.
 //
 // Call it after handling --force-new-cluster, which writes to the log.
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }

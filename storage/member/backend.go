@@ -52,7 +52,7 @@ type replica struct {
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64
-	// completed is the ID of the last multi-group transaction that this group applied before the current epoch.
+	// completed is the ID of the last multi-group change that this group applied before the current epoch.
 	completed atomic.Uint64
 }
 

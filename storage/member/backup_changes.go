@@ -129,9 +129,9 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	return m.withDatabases(ctx, func(ctx context.Context) error { return m.backups.checkMark(ctx, mark, head) })
 }
 
-// WriteChanges writes an incremental backup to out. It covers all changes after the given mark, including every write
-// acknowledged before the call. With allowGap, it skips any compacted changes, and reports this in
-// [backup.ChangesHead.Gap].
+// WriteChanges writes a change set to out. It covers all changes after the given mark, including every write
+// acknowledged before the call. If some changes are compacted and allowGap is set, it writes the versions that remain,
+// and sets [backup.ChangesHead.Gap].
 //
 // Without allowGap, compacted changes cause mvcc.ErrCompacted. A mark that does not match this cluster causes
 // ErrDiverged. With either error, nothing is written.

@@ -54,7 +54,8 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// Compact all stores while holding c.mu, so that other holders of c.mu never see only some of them compacted.
+		// Compact the stores even if a raft snapshot has already made the key space refuse reads below rev. Do so under
+		// c.mu, so that lastEffective never sees only some stores compacted.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

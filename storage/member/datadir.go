@@ -27,7 +27,7 @@ import (
 //	<dir>/LOCK.pid      the process that has the lock, for error messages
 //	<dir>/PEERS         the peer URLs of the cluster that this member has joined (peersfile.go)
 //	<dir>/ORIGIN        identifies the data that the cluster started from (origin.go)
-//	<dir>/STARTED       empty; if it exists, an empty state/ means data loss (started.go)
+//	<dir>/STARTED       empty; if it exists, an empty log and state mean data loss (started.go)
 //	<dir>/raft/         the raft logs (storage/raftlog); named raft.tmp/ during conversion from log/
 //	<dir>/log/          the raft logs in their old format, a Pebble database
 //	<dir>/state/        the state, in Pebble
@@ -36,8 +36,8 @@ import (
 //	<dir>/fixtures/     certificates of --auto-tls and --peer-auto-tls
 //	<dir>/member/snap   an empty file that keeps etcd from starting here (see blockEtcd)
 //
-// Initialization ends by writing VERSION, and data is stored only after that. So a directory without VERSION
-// can safely be initialized again.
+// Initialization ends by writing VERSION, and a member stores data only after that. So an interrupted initialization
+// can safely be repeated. A restore writes state/ before VERSION. A directory with data but no VERSION is refused.
 //
 // The names are part of the file format, and should not be changed.
 const (
@@ -216,7 +216,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
 	// A member of a new cluster starts at the format level LogFileFormats. A joining member starts at the lowest level,
-	// so that it can be downgraded to the release that its peers run.
+	// and bindDir raises it to the cluster's level. So it can be downgraded to the release that its peers run.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}

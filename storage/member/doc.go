@@ -72,8 +72,8 @@
 //
 //  1. A data directory belongs to one member of one cluster forever. Only the process that holds its lock
 //     may use it.
-//  2. A log entry is deleted only after its effects are flushed to the state on disk. The member forces a flush
-//     once Config.SnapshotCount entries are waiting to be deleted. For slow followers, the log keeps
+//  2. A log is truncated only up to the last entry that the state has on disk. A periodic check flushes the state
+//     once Config.SnapshotCount entries are waiting to be truncated. For slow followers, the log keeps
 //     Config.CatchUpEntries extra entries, unless they take too much disk space.
 //  3. A read is answered at one revision. On this member, the groups that the read touches have applied
 //     everything up to that revision. A linearizable read sees every write that was acknowledged before the

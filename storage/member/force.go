@@ -87,8 +87,8 @@ func (m *Member) mightBeInOldCluster(id uint64) bool {
 		// Suspect every peer for now, because the removal of the old members might not be applied yet.
 		return true
 	}
-	// Suspect any unknown peer, because it may have joined the old cluster while we were down. A peer with ID 0 is
-	// harmless, because it belongs to no cluster yet.
+	// Suspect any unknown peer, because it may have joined the old cluster while we were down. Allow ID 0, which marks
+	// an anonymous call, such as a request to join.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }
@@ -119,8 +119,8 @@ func (be *backend) checkNotHalfRestored() error {
 	return nil
 }
 
-// warnIfGroupLagged logs a warning if a group is missing changes after --force-new-cluster. This is not treated as an
-// error, because this member may have the only copy of the data.
+// warnIfGroupLagged logs a warning if it finds signs that a group is missing changes after --force-new-cluster. This is
+// not treated as an error, because this member may have the only copy of the data.
 //
 // Call it at the start of an epoch, before any request is evaluated.
 func (m *Member) warnIfGroupLagged() error {

@@ -45,7 +45,7 @@ func (ho *handover) beforeStop() {
 // resignSequencer pauses the sequencer for good, and transfers core's leadership to another member.
 func (ho *handover) resignSequencer(ctx context.Context) {
 	to := ho.successor(ctx)
-	// Stop accepting writes. There is no need to resume later, because this member is shutting down.
+	// NB: pause the sequencer and never resume it, because the shutdown would interrupt any new write.
 	_, _ = ho.seq.local.Pause(ctx)
 	for to != 0 {
 		err := ho.transferCoreLeadership(ctx, to)
