@@ -125,7 +125,7 @@ func (g *stallGuard) waitReady(m *transport.LongMessage) error {
 	})
 }
 
-// nextStallBudget returns how long a call may wait for its client to read the next message.
+// nextStallBudget returns how long a call may wait for its client to read or send the next message.
 func nextStallBudget(left, waited time.Duration) time.Duration {
 	return min(maxStall, left-waited+stallCredit)
 }

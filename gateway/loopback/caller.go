@@ -23,7 +23,8 @@ const (
 )
 
 // forwardedKeys lists the gRPC metadata keys that [Loopback.OnBehalfOf] copies from the client's request. The list must
-// include every key that affects authentication, so that the loopback call runs as the same user.
+// include every key that affects authentication, so that the loopback call runs as the same user. For example, without
+// users.JSONHeader a JSON client would get the permissions of its proxy's certificate.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }

@@ -95,8 +95,8 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.toDelete)
-	// Delete enough keys per revision to finish before g.end. The destination will be compacted at g.end, which drops
-	// the tombstones. A leftover tombstone would make the clusters' hashes differ.
+	// Try to delete enough keys per revision to finish before g.end. The destination will be compacted at g.end, which
+	// drops the tombstones. A leftover tombstone would make the clusters' hashes differ.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
@@ -113,8 +113,8 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 
 // replan checks which keys remain to be deleted at the destination. It schedules their deletion for the given revision.
 //
-// Deletions that we have already sent may be lost. A concurrent migration process may have used the same revisions for
-// other changes, and the destination skips revisions that it already has.
+// Deletions that we have already sent may be lost. A delayed batch or a concurrent migration may have used the same
+// revisions for other changes, and the destination skips revisions that it already has.
 func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {

@@ -110,7 +110,7 @@ func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstruc
 	return changedIn(&owned, before.Object, after.Object)
 }
 
-// changedIn compares two versions of a value, and reports whether any of the owned fields has changed.
+// changedIn compares two versions of a value, and reports whether any owned leaf field has changed.
 func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	old, _ := before.([]any)
 	items, _ := after.([]any)

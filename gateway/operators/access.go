@@ -84,8 +84,8 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes. Pebbledash users may always read. Kubernetes users may read
-// only if a fallback authorizer is given and allows it.
+// readOnly returns an authorizer that denies all writes. It lets the reads of Pebbledash users pass, because the
+// handlers check their permissions. Kubernetes users may read only if a fallback authorizer is given and allows it.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {

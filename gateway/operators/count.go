@@ -92,7 +92,7 @@ func (c *counter) load(context.Context) ([]object, error) {
 	return copies(c.last), nil
 }
 
-// copies returns deep copies of the given objects.
+// copies returns deep copies of the given objects, so that the caller can set their resource versions.
 func copies(all []object) []object {
 	out := make([]object, 0, len(all))
 	for _, o := range all {

@@ -436,8 +436,8 @@ func (q *query) wants(at *objectRef) bool {
 	return at.path == namespacesPath && at.name == q.namespace
 }
 
-// add appends v to the page, unless alreadyListed is set. Either way, it remembers v in order to describe what the
-// key's next version changed.
+// add appends v to the page, unless alreadyListed is set or the label selector excludes v. Either way, it remembers v
+// in order to describe what the key's next version changed.
 func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
 	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.prefix, v.Key))

@@ -38,9 +38,9 @@ func (s *Call) Serve() { s.conn.server.assign(s) }
 // ErrTimeLimit means that a call has exceeded the time limit that was passed to [Call.OnEnd].
 var ErrTimeLimit = errors.New("transport: the call exceeded its time limit")
 
-// OnEnd registers a callback that runs when the call's context ends or timeLimit passes, whichever comes first. The
-// callback receives the context's error or ErrTimeLimit. It runs immediately if the context has already ended. After
-// ErrTimeLimit, the call stays open and needs an answer.
+// OnEnd registers a callback that runs once, when the call's context ends or timeLimit passes, whichever comes first.
+// The callback receives the context's error or ErrTimeLimit. It runs immediately if the context has already ended.
+// After ErrTimeLimit, the call stays open and needs an answer.
 //
 // NB: the callback may run while another goroutine is answering the call. The caller must ensure that only one answer
 // is sent.

@@ -39,8 +39,8 @@ const (
 	maxUnreadBytes = 64 << 20
 	// maxCharge caps how much one answer counts toward maxUnreadBytes, so that one large list cannot delay other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit on the memory used by unread answers. Beyond it, the client gets an error instead
-	// of a large answer.
+	// maxOverdrawn is the hard limit of one [budget]. Answers to writes are queued even beyond maxUnreadBytes, because
+	// a write must not run twice. Beyond maxOverdrawn, the client gets an error instead of a large answer.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

@@ -83,8 +83,7 @@ type conn struct {
 	forgotten  recentStreams
 	deadlines  deadlines
 	closing    closing
-	// lastAnswers is the batch of answers that last scheduled a flush of this connection. It keeps [Answers.Add] from
-	// scheduling the flush twice.
+	// pingedAt is when the unanswered keepalive ping was sent, in Server.ticks. It is 0 if there is no such ping.
 	pingedAt uint32
 	// lastAnswers lets [Answers.Add] detect that it has already scheduled this connection for a flush.
 	lastAnswers *Answers

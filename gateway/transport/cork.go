@@ -5,8 +5,9 @@ import "time"
 // maxCorkDelay limits how long a message may wait to share a write with the messages of other streams.
 const maxCorkDelay = 5 * time.Millisecond
 
-// Corker combines messages on several streams of a connection into one socket write, much like TCP_CORK. Call Cork on
-// each stream, send the messages, and call Uncork on each stream. The last Uncork does the write.
+// Corker combines messages on several streams of a connection into one socket write, much like TCP_CORK. Each stream
+// must first opt in with UseCorks. Then call Cork on each stream, send the messages, and call Uncork on each stream.
+// The last Uncork does the write.
 //
 // All streams of a Server implement Corker.
 type Corker interface {
@@ -14,7 +15,8 @@ type Corker interface {
 	//
 	// REQUIRES: the stream has sent nothing yet.
 	UseCorks()
-	// Cork makes the connection hold back small messages until Uncork. Any goroutine may call Cork at any time.
+	// Cork makes the connection hold back small messages until Uncork, for at most maxCorkDelay. It affects only the
+	// streams that have called UseCorks. Any goroutine may call Cork at any time.
 	Cork()
 	// Uncork undoes Cork. It does nothing if the stream is not corked.
 	Uncork()

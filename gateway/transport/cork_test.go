@@ -60,8 +60,8 @@ func TestCorksMakeOneWrite(t *testing.T) {
 	require.Equal(t, 51*frame, socket.out.Len(), "a message was held back although no stream is corked")
 }
 
-// TestCorksEnd calls Cork on a stream, which delays the output of the whole connection. The stream never calls Uncork,
-// but the other streams' messages must eventually be sent.
+// TestCorksEnd calls Cork on a stream, which delays the messages of other streams. The stream never calls Uncork, but
+// those messages must eventually be sent.
 func TestCorksEnd(t *testing.T) {
 	for name, c := range map[string]struct {
 		patience time.Duration

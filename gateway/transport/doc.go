@@ -86,7 +86,8 @@
 //   - The third budget works like the second, but for answers that exceed their stream's flow-control window. These
 //     answers can stay queued for a long time.
 //
-// A budget can be overdrawn up to 256 MiB. Beyond that, the client gets an error in place of a large answer.
+// Calls that are already running can overdraw the general budget, up to 256 MiB. Beyond that, the client gets an error
+// in place of a large answer.
 //
 // Streaming calls have no budget, because each queues only about one message. If the streams that the client has
 // stopped reading hold more than 64 MiB together, the server resets some of them. Each stream counts as at most 8 MiB

@@ -197,7 +197,7 @@ func isSent(name string) bool {
 // detailsField is the header field that carries a status with its details.
 const detailsField = "grpc-status-details-bin"
 
-// maxText is the maximum length of a gRPC error message, in bytes.
+// maxText is the maximum length of a gRPC error message, in bytes before percent-encoding.
 const maxText = 4 << 10
 
 // appendStatus appends the header fields of a gRPC status. To stay within maxBytes, it may shorten the error message or

@@ -61,8 +61,8 @@ type decoder struct {
 
 	// fields holds the most recently decoded block, without grpc-timeout.
 	fields []*field
-	// timeout is the latest grpc-timeout header. It is stored separately because it differs for every call, and would
-	// defeat the cache of parsed header lists.
+	// timeout is the grpc-timeout header of the most recently decoded block, or nil. It is stored separately because it
+	// differs for every call, and would defeat the cache of parsed header lists.
 	timeout *field
 }
 

@@ -68,8 +68,8 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 // right after each ack, which wastes CPU. So the server delays these acks, by up to a second.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
-	// probeBytes is the amount of output after which a delayed ack is sent. Keep it below 42 KiB, or the delay will
-	// mislead grpc-go into enlarging its flow-control windows.
+	// probeBytes is the amount of output after which a delayed ack is sent. grpc-go enlarges its flow-control windows
+	// when an ack follows 42 KiB of data. Keep probeBytes below that, so that the delay does not slow their growth.
 	probeBytes = 32 << 10
 )
 

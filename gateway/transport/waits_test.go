@@ -110,8 +110,8 @@ func TestPostponedCallsResume(t *testing.T) {
 	}
 }
 
-// TestSendersAreWoken ends calls whose handlers are blocked in a send. The handlers must wake up, and a call that is
-// queued behind them must succeed.
+// TestSendersAreWoken ends calls whose handlers are blocked in a send. The handlers must wake up, and another call on
+// the same connection must succeed.
 func TestSendersAreWoken(t *testing.T) {
 	for name, end := range map[string]func(*proxy, ...uint32){
 		"expired": (*proxy).expire, "canceled": (*proxy).cancel,
