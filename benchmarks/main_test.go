@@ -212,8 +212,8 @@ func TestReportKnowsTheTables(t *testing.T) {
 	}
 	for name, own := range columns {
 		for _, m := range report.Metrics(name) {
+			// Skip the overload and lease tables, because their charts combine the columns of two tables.
 			if !strings.HasPrefix(name, "overload") && !strings.HasPrefix(name, "lease-") {
-				// Skip the overload and lease tables, because their charts combine the columns of two tables.
 				require.Contains(t, own, m, name)
 			}
 		}

@@ -64,7 +64,8 @@ func (a *admitter) waitEnded(ctx context.Context, req any, err error) {
 	}
 }
 
-// serveList serves an admitted list request and frees its seats. The caller must not call v.Leave.
+// serveList serves an admitted list request. It takes over the request's seats, and may hold them until the answer is
+// sent. The caller must not call v.Leave.
 func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
 	held := false
 	defer func() {
@@ -171,7 +172,7 @@ func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req
 		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || a.store.Leader() != 0 {
 			return err
 		}
-		// The cluster lost its leader while this request waited for a CPU slot. Give the slot back, and check again for
+		// This member lost its leader while the request waited for a CPU slot. Give the slot back, and check again for
 		// a quorum.
 		v.ReleaseProcessor()
 	}

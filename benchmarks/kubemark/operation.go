@@ -32,7 +32,7 @@ var operations = map[string]operation{
 type step struct {
 	name   string
 	took   time.Duration
-	failed int // failed counts the API calls that failed during this step or in the pause after it.
+	failed int // failed counts the failed API calls, from this step's start until the next step or the load's end.
 }
 
 // step runs and times one step of an operation.

@@ -100,7 +100,7 @@ var Goals = []Goal{
 // Verdict is the result for a goal.
 type Verdict struct {
 	Goal
-	// Measured summarizes the measurements for this goal. Its median is NaN if there are none.
+	// Measured summarizes the values or ratios to compare with Bound. Its median is NaN if there are none.
 	Measured stats.Summary
 	// File names the result file from which Measured was computed.
 	File string

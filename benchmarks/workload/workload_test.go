@@ -92,8 +92,8 @@ func TestRun(t *testing.T) {
 	require.NoError(t, Prepare(t.Context(), conn))
 	require.Equal(t, int64(1+readKeys), f.rev)
 
+	// Run each load twice. The second run finds the keys that the first run wrote.
 	for _, l := range slices.Concat(All(), All()) {
-		// Run each load twice. The second run finds the keys that the first run wrote.
 		began, ended, before := 0, 0, f.rev
 		r, err := Run(t.Context(), Config{
 			Load: l, Shape: Shape{Conns: 2, Clients: 5}, Addresses: []string{address}, Warmup: time.Millisecond, Measure: 100 * time.Millisecond,

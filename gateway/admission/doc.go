@@ -2,7 +2,7 @@
 // elsewhere, by pkg/entrance.
 //
 // A request needs seats to run. A gate is a fixed number of seats, with queues for the requests that wait for them.
-// Requests are divided into classes, such as lists and writes, and each class has its own gate.
+// Requests are divided into classes, such as lists and writes, and each class with a limit has its own gate.
 //
 // The gateway calls [Limiter.Arrive] before it serves a request, and [Visit.Leave] afterwards. If the request has to
 // wait, the gateway also calls [Visit.Wait] or [Ticket.Enqueue].
@@ -25,7 +25,7 @@
 //
 // Most requests occupy one seat. A list occupies one seat for each 256 KiB that it is expected to return, judging by
 // earlier lists of the same kind. A transaction occupies the seats of all its lists, including those in nested
-// transactions. A list or transaction is capped at a quarter of its class's seats.
+// transactions. No request takes more seats than a quarter of the limit for lists.
 //
 // A request that finds no free seat waits in a fair queue, as in kube-apiserver. A flow consists of the requests of one
 // client for one resource. Shuffle sharding gives each flow a few of the many queues, so that a flood fills only its
@@ -69,8 +69,8 @@
 // more than one seat may use only half of the GOMAXPROCS threads ([Visit.AcquireProcessor]). They also yield
 // periodically.
 //
-// On a small machine, cmd/pebbledash/app doubles GOMAXPROCS, so that lists can use every processor. For example, two
-// processors get four threads: two for lists, and two that stay free for other requests.
+// On a small machine, cmd/pebbledash/app doubles GOMAXPROCS, so that lists can use every processor. The remaining
+// threads stay free for other requests.
 //
 // # Invariants
 //

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// numQueues is the number of queues over which waiting requests are spread. kube-apiserver's API Priority and
-	// Fairness also uses this number.
+	// numQueues is the number of queues over which waiting requests are spread. Each gate has this many, as do some
+	// of kube-apiserver's priority levels.
 	numQueues = 64
 	// handSize is the number of queues that one flow may use, as in kube-apiserver. Two flows share all their queues
 	// with a chance of one in several billion.

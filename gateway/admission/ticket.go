@@ -22,8 +22,7 @@ type Ticket struct {
 	done  chan struct{}
 	timer clock.Timer
 
-	// mu guards the fields below while the request waits. Afterwards they need no lock. Lock order: take mu before
-	// gate.mu.
+	// mu guards the fields below until the request is admitted or refused. Lock order: take mu before gate.mu.
 	mu           sync.Mutex
 	visit        Visit
 	err          error

@@ -9,8 +9,8 @@
 //  1. A client may send events only if its certificate is verified and has an allowed common name.
 //  2. An event may contain request and response bodies. Only an object's name, UID and resource version
 //     are kept from them. No part of a body is logged or sent back.
-//  3. Every user whose request could have made a change is shown as an author, so a change can have several. If
-//     unreadable events could make this list incomplete, no author is shown.
+//  3. If a change has proven authors, only they are shown. Otherwise every user whose request could have made the
+//     change is shown. If unreadable events could make that list incomplete, no author is shown.
 //  4. An author is marked as exact (Author.Exact) only if kube-apiserver's response to the request identifies the new
 //     version or the deleted object.
 //  5. The author of a patch is normally marked as exact only if the object's managedFields also confirm the write.

@@ -20,7 +20,7 @@ import (
 )
 
 // plan works out the changes that "history apply" will make. If a needed namespace or CRD is terminating, plan waits
-// until it is gone and can be recreated.
+// until it is gone or its deletion stalls.
 func (u *undoRun) plan() (*undo.Plan, error) {
 	prefix, err := route.ParsePrefix(u.flags.etcdPrefix)
 	if err != nil {

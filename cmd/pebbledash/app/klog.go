@@ -47,6 +47,7 @@ func (h libraryHandler) Handle(ctx context.Context, r slog.Record) error {
 	r.Level = libraryLevel(r.Level)
 	if r.Message == retryMessage {
 		// Lower this message to the debug level, because it repeats on every retry and would flood the log.
+		// If a file cannot be loaded, gateway/serving reports that itself.
 		if r.Level = slog.LevelDebug; !h.Handler.Enabled(ctx, r.Level) {
 			return nil
 		}

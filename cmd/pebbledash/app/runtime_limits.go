@@ -73,7 +73,7 @@ const (
 	minCacheMiB   = 8
 	minTableMiB   = 4
 	// memTables is the number of Pebble memtables to reserve memory for: two for the state, and four for the raft log.
-	// (Older data directories keep the raft log in Pebble.)
+	// (Older data directories keep the raft log in Pebble.) Further memtables take their memory from the block cache.
 	memTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10

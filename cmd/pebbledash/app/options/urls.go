@@ -60,8 +60,9 @@ func (us *URLs) checkAdvertised(flag string) []error {
 	return errs
 }
 
-// replaceLocalhost makes the default advertised URL reachable from other machines, as etcd does. If the member listens
-// on 0.0.0.0, the URL gets the given host and the listener's port. URLs other than the default stay unchanged.
+// replaceLocalhost makes the default advertised URL reachable from other machines, as etcd does. If the first listen
+// URL is on 0.0.0.0, the advertised URL gets the given host and that listener's port. URLs other than the default stay
+// unchanged.
 func (us *URLs) replaceLocalhost(host string, listen URLs, defaultURL string) {
 	if us.String() == defaultURL && len(listen) > 0 && listen[0].Hostname() == net.IPv4zero.String() {
 		(*us)[0].Host = net.JoinHostPort(host, listen[0].Port())

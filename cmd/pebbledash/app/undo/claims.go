@@ -78,7 +78,8 @@ func (u claimUsers) makers(claim *Step) []*Step {
 }
 
 // resolveClaims finds the volume for each PersistentVolumeClaim that the plan wants to recreate. A claim whose volume
-// is unavailable is refused, because it could bind to a volume with someone else's data.
+// is unavailable is refused, because it could bind to a volume with someone else's data. If the disk is gone or
+// unknown, the user can accept that risk by naming the claim.
 func (p *Plan) resolveClaims(ctx context.Context) error {
 	past, users := sync.OnceValues(p.readVolumes), p.claimUsers()
 	for _, s := range slices.Clone(p.Steps) {
@@ -182,9 +183,9 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 	}
 }
 
-// guardDeletingClaim handles a terminating PersistentVolumeClaim whose disk is about to be erased. It adds a warning to
-// the plan. It also refuses to update the workloads that use the claim, because restarting their pods would let the
-// deletion finish.
+// guardDeletingClaim checks whether a terminating PersistentVolumeClaim is about to lose its disk. If so, it puts an
+// urgent warning in the claim's step. It then also refuses to update the workloads that use the claim, because
+// restarting their pods would let the deletion finish.
 func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
 	// Return if the claim has no valid volume name. This check also makes the name safe for the shell command below.

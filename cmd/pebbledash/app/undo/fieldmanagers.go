@@ -137,6 +137,7 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 // entries.
 //
 // Each field goes to the first preferred manager that lists it, or else to all fallback managers that list it.
+// The undo gives up its remaining fields too.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

@@ -28,7 +28,8 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the object's intermediate values, oldest first. It is set only for PersistentVolumes.
+	// Between holds the values before Last, starting with the value at the target time. It is set only for
+	// PersistentVolumes.
 	Between [][]byte
 }
 
@@ -189,7 +190,7 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 // controller wrote, and objects that a [rule] excludes, such as Jobs. The user can override most of these decisions by
 // naming the object on the command line.
 //
-// The parameter current is the object's newest version, or nil if the object is deleted.
+// current is nil for a deleted object.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	r := ruleFor(s.old, current)
 	if r == nil && hasRun(s.newest) {

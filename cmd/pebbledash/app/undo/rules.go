@@ -89,7 +89,7 @@ var (
 	leaving = rule{reason: "it was being deleted at the requested time", override: ByName}
 )
 
-// schedulerKinds matches the kinds that start jobs on a schedule, such as CronJob. Their names resemble those of
+// schedulerKinds matches the kinds that only schedule jobs, such as CronJob. Their names resemble those of
 // one-off jobs, which an undo skips, but they are safe to restore.
 var schedulerKinds = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
