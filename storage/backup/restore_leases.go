@@ -12,8 +12,9 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback holds the leases seen during the restore, including revoked ones. If the restore stops partway through a
-	// change set, the restored keys may need these leases.
+	// fallback holds the leases seen during the restore, including revoked ones. It supplies a restored key's lease if
+	// the live map lacks it. For example, the restore may stop partway through a change set, or the lease may have been
+	// revoked after the set's last revision.
 	fallback map[int64]mvcc.Lease
 }
 

@@ -134,8 +134,8 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole adds a range of missing revisions to v.Damage, unless the loss is harmless. A loss is harmless if a
-// compaction caused it and a newer backup exists. An error means that the cause could not be determined.
+// checkHole adds a range of missing revisions to v.Damage, unless a compaction caused the loss and a newer backup
+// exists. An error means that the cause could not be determined.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

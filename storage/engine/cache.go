@@ -122,7 +122,7 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 		// A full scan is running (see LimitGrowth). It reads each block only once, so ignore the cache misses.
 	case float64(misses) > busyMisses*elapsed.Seconds():
 		// Misses are frequent, but a larger cache helps only if the current space is being used. Misses in a mostly
-		// empty cache can come from Pebble's compactions, which do not cache the blocks that they read.
+		// empty cache can come from LSM compactions, which do not cache the blocks that they read.
 		if m.Size >= (c.budget-minBytes)/2 {
 			c.budget *= 2
 		}

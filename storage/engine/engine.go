@@ -72,8 +72,8 @@ const (
 
 // runs returns how many memtable flushes trigger an LSM compaction. Each flush adds one sorted run.
 func (c *Config) runs() int {
-	// Compact after a fixed number of flushed bytes, whatever the memtable size. Otherwise small memtables would cause
-	// more compactions, and so more disk writes.
+	// Let more flushes pile up if memtables are small. Otherwise small memtables would cause more LSM compactions, and
+	// so more disk writes.
 	return int(min(max(unsortedBytes/max(c.MemTableBytes, 1), minRuns), maxRuns))
 }
 

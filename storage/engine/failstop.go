@@ -16,9 +16,9 @@ const blobSuffix = ".blob"
 //
 //   - A failed write, sync or close of a blob file causes a nil dereference in sstable/blob.FileWriter.Close.
 //   - A failed sync of a directory causes a panic.
-//   - A failed write during Open causes a use after free in Pebble's background jobs.
+//   - A failed write during Open makes Pebble tear down state that its background jobs still use.
 //
-// failStop reports such an error to Config.Fatal, and then blocks the calling goroutine forever. The call cannot
+// failStop reports such an error (see [failStop.fail]), and then blocks the calling goroutine forever. The call cannot
 // return: an error would crash Pebble, and success would claim that the data is on disk.
 //
 // Pass failStop as a pointer. Pebble compares file systems with ==, which can panic for struct values.
@@ -139,8 +139,8 @@ func (fs *failStop) OpenDir(name string) (vfs.File, error) {
 type failStopFile struct {
 	vfs.File
 	fs *failStop
-	// alwaysFatal makes every I/O error on this file fatal. If it is false, errors are fatal only while the database is
-	// being opened.
+	// alwaysFatal makes every failed write, sync or close of this file fatal. If it is false, errors are fatal only
+	// while the database is being opened.
 	alwaysFatal bool
 }
 

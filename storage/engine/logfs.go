@@ -37,8 +37,8 @@ type preallocFile struct{ vfs.File }
 
 // Preallocate implements File.
 func (f *preallocFile) Preallocate(offset, length int64) error {
-	// Grow the log file to its full length in advance. Syncs then take a third less time, because the file system has
-	// no new length to record. The added zeros are harmless: Pebble treats them as the end of the log.
+	// Grow the log file in advance. Syncs then take a third less time, because the file system has no new length to
+	// record. The added zeros are harmless: Pebble treats them as the end of the log.
 	if err := fallocate(f.Fd(), offset, length); err != nil {
 		return f.File.Preallocate(offset, length)
 	}

@@ -31,8 +31,8 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 	for i, r := range ranges {
 		keys[i] = pebble.KeyRange{Start: r.Lower, End: r.Upper}
 	}
-	// Hold the lock to keep [Replace] from running meanwhile. Pebble panics if a key range is replaced while the
-	// snapshot below depends on unflushed rows in that range.
+	// Hold the lock to keep [Replace] from running meanwhile. Pebble panics if a key range is replaced while the read
+	// view below depends on unflushed rows in that range.
 	db.replaceMu.RLock()
 	defer db.replaceMu.RUnlock()
 	view := db.pebble.NewEventuallyFileOnlySnapshot(keys)

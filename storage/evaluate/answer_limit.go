@@ -11,8 +11,8 @@ var ErrAnswerTooLong = errors.New("evaluate: the response exceeds the size limit
 type maxAnswerKey struct{}
 
 // WithMaxAnswer returns a context that limits the total bytes of keys and values in an answer. A request that exceeds
-// the limit fails with ErrAnswerTooLong, and the caller should then stream the read instead. The limit does not apply
-// to sorted or filtered reads, because they cannot be streamed.
+// the limit fails with ErrAnswerTooLong. If the request is a read, the caller should then stream it instead. The limit
+// does not apply to sorted or filtered reads, because they cannot be streamed.
 func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }

@@ -36,8 +36,8 @@ type keyCount struct {
 	attempts int
 }
 
-// recountLimit returns how many writes may happen before the keys of a bulk delete must be counted again. The limit
-// rises with repeated recounts, so that a busy range is not recounted forever.
+// recountLimit returns how many changes the whole group may apply before the keys of a bulk delete must be counted
+// again. The limit rises with repeated recounts, so that steady writes do not starve the delete.
 func (c *keyCount) recountLimit() int {
 	const freeAttempts, maxDoublings = 4, 5
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
@@ -113,8 +113,8 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted limits how stale a bulk delete's key count may be. After this many writes, the keys must be counted
-	// again. keyCount.recountLimit raises the limit for busy ranges.
+	// maxRecounted limits how stale a bulk delete's key count may be. After more than this many changes anywhere in the
+	// group, the keys must be counted again. keyCount.recountLimit raises the limit after repeated recounts.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
@@ -197,8 +197,8 @@ func (r *request) countFirst() error {
 	return nil
 }
 
-// areFew reports whether the spans hold few enough keys to delete one by one. It leaves room in the log entry for the
-// rest of the transaction.
+// areFew reports whether the spans hold few enough keys to delete one by one. The transaction's other ops count toward
+// Limits.Listed too.
 func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	left := r.s.limits.Listed - (len(r.ops) - len(spans))
 	for _, span := range spans {

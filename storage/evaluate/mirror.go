@@ -202,6 +202,6 @@ func (r *request) reserveMirroredRevisions() {
 		// Reserve the first revision. Watchers receive revisions in order, so this holds back all the later ones.
 		r.s.cfg.NextAt(r.changes[0].main)
 	}
-	// Advance the revision counter to the last revision of this request.
+	// Reserve the request's last revision too, so that new revisions continue from there.
 	r.s.cfg.NextAt(r.jumpTo)
 }

@@ -51,7 +51,7 @@ type request struct {
 	// migration uses them to grant leases before keys are attached.
 	beforeChanges []func(*mvcc.Effects)
 	// afterChanges holds functions that write effects to the log entry, after the request's puts and deletes.
-	// Compactions and lease revocations use them.
+	// Compactions, and changes of leases and records, use them.
 	afterChanges []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool

@@ -82,14 +82,15 @@ type stage struct {
 
 	overlay overlay
 	w       workingState
-	// newest is the revision of the last evaluated change. It is initialized to the store's current revision.
+	// newest is the revision of the last evaluated change. It starts at the applied revision. In a [MultiGroup], it
+	// starts at the highest revision that clients may see.
 	newest int64
 	// base is the highest revision that any group had applied when the current batch began. New revisions must be above
 	// it. Only a [MultiGroup] sets this field.
 	base int64
 	// lastCompaction is the revision of the last compaction that this stage evaluated, or 0.
 	lastCompaction int64
-	// lastEntry is the sequence number of the newest log entry. It comes from a local counter, and is not a raft index.
+	// lastEntry is the number of the newest log entry. It comes from a local counter, and is not a raft index.
 	lastEntry uint64
 	// entries holds the entries in flight, followed by the entry being built.
 	entries []entry

@@ -171,7 +171,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	var note appliedNote
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			// End the batch here, because a very large entry or a fence must start a new batch.
+			// A very large entry or a fence must start a new batch (see mvcc.Store.IsLong and Line.Applied).
 			break
 		}
 		if err := a.add(batch, entries[n], &note); err != nil {
@@ -203,7 +203,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Answer the requests only after their effects are readable, so that a client can always read its own writes.
+	// Answer the requests only after their effects are readable, so that a client can always read its own writes. Even
+	// a failed compare must wait: it may return a new value, which the client's next read must see too.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {

@@ -212,8 +212,8 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 // isLastVoter reports whether this replica has been removed from the group, and the given member is the only voter
 // left.
 //
-// For example, suppose that A is removed from the group {A, B}. Until B learns of the removal, B needs A's vote to
-// become the leader. So A must keep voting for B (testdata/last-voter.txt).
+// For example, suppose that A is removed from the group {A, B}. Until B learns that the removal is committed, B needs
+// A's vote to become the leader. So A must keep voting for B (testdata/last-voter.txt).
 func (g *Group) isLastVoter(id uint64) bool {
 	r := g.Replicas()
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {

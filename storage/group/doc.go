@@ -77,7 +77,7 @@
 //	Entries are logged and applied in order               TestAppendsAmongSnapshots, TestAppliedInOrder
 //	Entries given to raft are never modified              TestReturnedEntriesStay, TestMessagesStay
 //	The term of the last truncated entry is kept          TestLogTruncated
-//	An unreadable old entry is reported as compacted      TestUnreadableLog
+//	An unreadable old entry is reported as truncated      TestUnreadableLog
 //	A restart restores the applied index and the voters   TestLogStarts, TestRestartReplays
 //	A snapshot's metadata matches its data                TestSnapshotIsOfItsMessage
 //	Raft learns the outcome of each snapshot              TestSnapshotIsReported

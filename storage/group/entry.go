@@ -20,7 +20,7 @@ import (
 //	piece       epoch | number | count of earlier pieces | compressed chunk
 //	end         epoch | number | count of earlier pieces | last compressed chunk
 //
-// "number" is the entry's sequence number within its group and epoch. "payload" is this group's encoded mvcc.Effects.
+// "number" counts the group's entries within the epoch. "payload" is this group's encoded mvcc.Effects.
 //
 // A compressed entry is the byte compressedFormat, followed by the whole entry compressed with S2. Kubernetes objects
 // shrink to about half their size. A very large entry is instead split into chunks, which are compressed separately

@@ -72,7 +72,7 @@ type Observer interface {
 	// is called with term 0 when the replica stops leading.
 	LeadershipChanged(term uint64)
 	// Fenced is called on the group's loop after the fence of a new epoch is applied. lastCompleted identifies the last
-	// multi-group change that this group has applied.
+	// decision for which this group has applied a completion.
 	Fenced(epoch, lastCompleted uint64)
 	// Changed is called on the group's loop when the leader or the term in Status changes.
 	Changed()

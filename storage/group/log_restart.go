@@ -19,7 +19,8 @@ import (
 // Step 2 loses no committed data. Raft restores a snapshot only if the log ends before the snapshot or conflicts with
 // it. So each dropped entry is either part of the snapshot, or was never committed.
 //
-// After a crash between the steps, finishRestore carries out step 2.
+// After a crash between the steps, finishRestore carries out step 2. It recognizes such a crash because the state is
+// exactly at the snapshot. So entries must not be applied between the steps.
 
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
 // does nothing if the log is already bootstrapped.

@@ -68,7 +68,7 @@ func (p *Proposal) Context() context.Context { return p.ctx }
 // Size returns the approximate size of the request.
 func (p *Proposal) Size() int { return p.size }
 
-// Outcome returns the request's result and error.
+// Outcome returns the request's result and error. They have the same meaning as in [Group.Do].
 //
 // REQUIRES: p has been passed to Listener.Finished.
 func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }

@@ -132,8 +132,8 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex makes a majority of the voters write the current commit index to disk, so that the index survives a
-// crash. The group's loop then calls onApplied, unless the epoch has ended.
+// SpreadCommitIndex makes a majority of the voters write a commit index to disk. That index covers all entries that
+// this replica has applied. The group's loop then calls onApplied, unless the epoch has ended.
 //
 // SpreadCommitIndex does nothing if [Group.Begin] has not been called in this epoch.
 func (g *Group) SpreadCommitIndex(onApplied func()) {
@@ -266,8 +266,8 @@ func (g *Group) evaluate() {
 	if len(g.queue) > 0 && g.seq.epoch == 0 {
 		g.failQueue(ErrNotSequencer)
 	}
-	// On a leader, this loop usually runs once: the new entry starts a log write, and canEvaluate returns false until
-	// that write is done.
+	// On a leader with other voters, this loop usually runs once: the new entry starts a log write, and canEvaluate
+	// returns false until that write is done.
 	for g.seq.begun && (g.seq.hold == nil || g.seq.queueFirst) && !g.seq.drain && len(g.queue) > 0 && g.canEvaluate() {
 		if g.seq.hold != nil {
 			g.seq.queueFirst = false

@@ -129,8 +129,9 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// A lock has expired if it is older than lockLife and its owner has not just renewed it. The age can be
-		// negative if the bucket's clock was set back, so ignore the sign.
+		// A lock has expired if it is older than lockLife and is unchanged since firstListing. The age alone can
+		// mislead if this process was suspended. The age can be negative if the bucket's clock was set back, so ignore
+		// the sign.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
