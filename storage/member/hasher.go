@@ -62,7 +62,7 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 		last := hs.compactions.lastEffective()
 		if rev == last {
 			// The last compaction was at rev. In this case etcd's checksum includes the versions that the compaction
-			// freed. The scrubber hashes those versions as it deletes them, so wait for it to finish.
+			// freed. The scrubber hashes those versions before it deletes them, so wait for it to finish.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}

@@ -153,7 +153,8 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 			continue
 		}
 		// This group has no timestamp as old as t. Report the history as incomplete if timestamps may be missing. That
-		// is the case if h.From has no known time, or if m is old enough that earlier timestamps have expired.
+		// is the case if its first timestamp, m, directly follows h.From, and h.From has no known time. It is also the
+		// case if m is so old that earlier timestamps may have expired.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
@@ -296,9 +297,9 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	return err
 }
 
-// EachReplacedSize reports to fn how many bytes of keys and values were overwritten or deleted, by resource and
-// ten-minute period. fn should sum repeated calls for the same resource and period. ok is false if the member has no
-// usable history.
+// EachReplacedSize reports to fn how many bytes of keys and values the history holds, by resource and by the ten-minute
+// period in which they were replaced. fn should sum repeated calls for the same resource and period. ok is false if the
+// member has no usable history.
 func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.withDatabases(ctx, func(ctx context.Context) error {
 		a := m.history.usable()

@@ -77,8 +77,8 @@ var (
 )
 
 const (
-	// versionsBytes and fewBytes limit the memory for one call of [Member.Versions]. The smaller limit is for callers
-	// that need only a few results.
+	// versionsBytes and fewBytes roughly limit the memory for one call of [Member.Versions]. The smaller limit is for
+	// callers that need only a few results.
 	versionsBytes = 4 << 20
 	fewBytes      = 64 << 10
 )
@@ -308,8 +308,9 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// v was either overwritten or deleted, and the history has a gap after v. An overwrite leaves a later
-				// version with the same create revision. If there is none, the key was deleted.
+				// v was either overwritten or deleted, and the history has a gap after v. Look at the key's first
+				// version after From. If there is none, or it is a put with another create revision, the key was
+				// deleted in the gap.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},

@@ -134,8 +134,8 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// v is the key's value at the start of the requested range, so older versions must stay hidden. Move
-				// the whole key to the next page, so that this page cannot collect them.
+				// v or a newer version is current at head.From, so older versions must stay hidden. Move the whole key
+				// to the next page, so that this page cannot collect them.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

@@ -199,7 +199,7 @@ func countURLs(members []Info) int {
 	return n
 }
 
-// askFirst asks the peers at urls for their member lists, and returns the first list that includes selfURLs. If
+// askFirst asks the peers at urls for their member lists, and returns the first list that includes one of selfURLs. If
 // selfURLs is empty, any list matches. If no list matches, askFirst returns the last one received.
 func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))

@@ -13,7 +13,8 @@ const (
 )
 
 // loadMirroring reads from [MirrorTable] whether a migration is running, and caches the answer in m.mirroring. It must
-// run before the start of a migration is acknowledged, so that all later client writes are refused.
+// run before the start of a migration is acknowledged, so that all later client writes are refused. Writes that are
+// already in flight are safe, because [evaluate.Mirror] waits for them.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {

@@ -237,8 +237,8 @@ func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
 	return err
 }
 
-// isApplied reports whether core has already added or removed the member as requested. For other kinds of change, such
-// as new URLs, it always returns false. Those are safe to apply twice.
+// isApplied reports whether core has already added, promoted or removed the member as requested. For an update, such as
+// new URLs, it always returns false. An update is safe to apply twice.
 func (rc *reconfig) isApplied(change memberChange) bool {
 	r, id := rc.backend.core.Replicas(), change.Info.ID
 	switch change.Kind {

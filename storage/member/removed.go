@@ -76,8 +76,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// The voters may need the removed member until they have saved its removal. If we are not a voter, we
-			// cannot tell when that is, so we always count the member as needed.
+			// If we are not a voter, always count the member as needed. Even after our flush, all voters could forget
+			// the removal in a power loss.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}

@@ -15,8 +15,8 @@ type Status struct {
 	Term   uint64
 	// Index is core's last committed raft index. AppliedIndex is its last applied index.
 	Index, AppliedIndex uint64
-	// DBSize is the size to which the quota applies: the uncompressed size of all versions, plus a fixed overhead. It
-	// is not the size on disk. Clients see it as both dbSize and dbSizeInUse.
+	// DBSize is the size to which the quota applies: the uncompressed size of all uncompacted versions, plus a fixed
+	// overhead. It is not the size on disk. Clients see it as both dbSize and dbSizeInUse.
 	DBSize    int64
 	IsLearner bool
 }

@@ -27,8 +27,8 @@ func (rs *records) checkVersion(v TableVersion) error {
 	return err
 }
 
-// isCurrentInCache reports whether v is the latest version of its table. To avoid blocking, it looks only in the cache,
-// and returns false on a cache miss.
+// isCurrentInCache reports whether v is zero, or at least as new as this member's copy of its table. To avoid blocking,
+// it looks only in the cache, and returns false on a cache miss.
 func (rs *records) isCurrentInCache(v TableVersion) bool {
 	t := rs.all()[v.Table]
 	return v.Table == "" || t != nil && t.version <= v.Version

@@ -26,7 +26,7 @@ type Adoption struct {
 type Adopted struct {
 	// Dropped counts the versions that were discarded because they were written while the backup was being taken.
 	Dropped int64
-	// Revoked counts the leases that were revoked while the backup was being taken.
+	// Revoked counts the revoked leases that Adopt recreated because restored keys use them.
 	Revoked int64
 }
 

@@ -123,8 +123,8 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	return true
 }
 
-// newestVersion returns the metadata of key as of the given main revision. live reports whether the key exists at that
-// revision. seek points to a reusable buffer.
+// newestVersion returns the metadata of key as of the given main revision. live is false if it finds no version, or a
+// tombstone. It ignores pending bulk deletes. seek points to a reusable buffer.
 func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, main int64) (h Head, live bool, err error) {
 	*seek = s.group.dataSeek((*seek)[:0], key, main)
 	if !data.SeekPrefixGE(*seek) {

@@ -61,7 +61,7 @@ func (e *Effects) bytes(b []byte) {
 	e.buf = append(e.buf, b...)
 }
 
-// Revision sets the main revision for subsequent calls to Put and Delete.
+// Revision sets the main revision for subsequent calls to Put, Delete and Bulk.
 func (e *Effects) Revision(main int64) {
 	e.kind(effectRevision)
 	e.num(main)

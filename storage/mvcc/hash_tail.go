@@ -20,8 +20,8 @@ type HashTail struct {
 }
 
 // NewHashTail hashes the changes between the previous compaction and a new compaction at the given revision. Call it
-// before [Store.Scrub] deletes these changes. It returns nil if they are already deleted, or if the stores disagree on
-// the previous compaction.
+// before [Store.Scrub] deletes any of these changes. It returns nil if that scrub is done, or if the stores are
+// scrubbed up to different revisions.
 //
 // REQUIRES: all changes up to the given revision are applied, and Scrub is not running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {

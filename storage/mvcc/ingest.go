@@ -307,7 +307,9 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 		in.afterReplaceHook()
 	}
 	// Replace has erased the closed revision, so write it back. The old value is correct, because the snapshot contains
-	// all changes of the old state. No sync is needed, because these changes are already durable.
+	// all changes of the old state. No sync is needed, because the revision cannot reach the disk before its changes.
+	// This group's changes are already durable. Those of other groups were written earlier, and memtables are flushed
+	// in order.
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
 			return fmt.Errorf("mvcc: cannot save the closed revision after applying the snapshot: %w", err)
