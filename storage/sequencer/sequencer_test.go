@@ -420,6 +420,7 @@ func TestRoundIsBounded(t *testing.T) {
 	r.gate.closed.Store(true)
 	first := r.async(everywhere("x"))
 	r.await(r.inRound)
+	before := r.counts.rounds.Load()
 	var answers []*call
 	add := func(n, size int) {
 		for range n {
@@ -439,8 +440,9 @@ func TestRoundIsBounded(t *testing.T) {
 		require.NoError(t, c.err)
 		require.EqualValues(t, i+3, c.res.Revision)
 	}
-	// The first request got revision 2. Then came maxRound+1 small requests and 5 large requests.
-	require.EqualValues(t, maxRound+1+5+2, r.line.Present())
+	require.EqualValues(t, len(answers)+2, r.line.Present())
+	// The batches are: maxRound small requests; one small and two large; two large; one large.
+	require.EqualValues(t, 4, r.counts.rounds.Load()-before)
 }
 
 // TestEndInEachState ends the epoch at each step of a multi-group transaction. The caller is answered once, and in
