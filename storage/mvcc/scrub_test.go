@@ -29,12 +29,8 @@ func TestPartScrubKeepsTombstone(t *testing.T) {
 				revs = append(revs, e.Kv.ModRevision)
 				return nil
 			}))
-			// Every revision after the compacted revision must be delivered. So must the compacted revision itself, but
-			// the test does not check that for the puts at 2, 4 and 6.
 			for rev := max(2, store.Compacted()); rev <= 7; rev++ {
-				if rev != 2 && rev != 4 && rev != 6 || rev > store.Compacted() {
-					require.Contains(t, revs, rev, "compacted at %d", store.Compacted())
-				}
+				require.Contains(t, revs, rev, "compacted at %d", store.Compacted())
 			}
 		})
 	}
