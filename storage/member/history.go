@@ -152,9 +152,11 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
 			continue
 		}
-		// This group has no timestamp as old as t. Report the history as incomplete if timestamps may be missing. That
-		// is the case if its first timestamp, m, directly follows h.From, and h.From has no known time. It is also the
-		// case if m is so old that earlier timestamps may have expired.
+		// This group's oldest timestamp is later than t. If older timestamps are missing, t may have been translated
+		// into too high a revision (h.From), so report the history as incomplete.
+		//
+		// There are two signs of missing timestamps. Either the timestamps begin right after revision h.From, whose own
+		// time is unknown. Or the oldest timestamp is past its expiry, so older ones may have been deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}

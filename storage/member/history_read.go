@@ -100,9 +100,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// The begin callback tells the client how far back the history reaches. If some of the announced versions then
-	// expire before we read them, the request fails. To avoid this for a single key, call begin after reading the first
-	// page, which usually holds the whole answer.
+	// The begin callback tells the client how far back the history reaches. From then on, the request fails if
+	// requested versions expire before we read them. A single key usually fits in one page. So read that page before
+	// calling begin, which leaves no unread versions to expire.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -308,9 +308,9 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			g := kh.backend.space.Of(v.Key)
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
-				// v was either overwritten or deleted, and the history has a gap after v. Look at the key's first
-				// version after From. If there is none, or it is a put with another create revision, the key was
-				// deleted in the gap.
+				// The history has a gap between v and revision w.head.From, so the key may have been deleted in the
+				// gap. We know that something replaced v. If the key survived the gap, its first version after
+				// w.head.From is a tombstone, or a put with v's create revision. Drop v unless we find such a version.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},

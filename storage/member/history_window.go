@@ -92,8 +92,8 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	// The caller wants v only if its key has a newer version. v is last on this page, so check whether the next page
-	// starts with the same key.
+	// The request asks only for changed keys, so show v only if a newer version of its key follows. v is last on this
+	// page, so that version would begin the next page.
 	return w.hasHi && bytes.Equal(w.hi.key, v.Key)
 }
 
@@ -134,8 +134,9 @@ func (w *window) shrink() {
 		if len(kept) > 0 && w.bytes+v.size() > w.limit {
 			w.hi, w.hasHi = versionPosition{v.Key, v.Rev}, true
 			if v.Rev.Main <= w.head.From {
-				// v or a newer version is current at head.From, so older versions must stay hidden. Move the whole key
-				// to the next page, so that this page cannot collect them.
+				// Move all versions of this key to the next page. Versions arrive in any order, so a version older than
+				// v may be added later. On a page without v, that older version would wrongly appear to be the key's
+				// value at revision w.head.From.
 				w.hi.rev = mvcc.Revision{}
 			}
 			break

@@ -15,11 +15,12 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// This file sends "long messages": raft messages that exceed the transport's size limit. Large entries are normally
-// split into pieces, but a log from Pebbledash's first release may contain unsplit entries. Only later releases can
-// receive long messages.
+// This file sends "long messages": raft messages that exceed the transport's size limit. They are rare, because large
+// entries are split into pieces. But a log written by Pebbledash's first release may contain unsplit entries.
 //
 // Each long message gets its own connection, so that it does not delay other messages.
+//
+// NB: a member that runs the first release cannot receive long messages until it is upgraded.
 
 // maxLongMessage limits the size of a raft message. Protobuf supports nothing larger.
 const maxLongMessage = math.MaxInt32

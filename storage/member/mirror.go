@@ -12,9 +12,10 @@ const (
 	MirrorOn    = "on"
 )
 
-// loadMirroring reads from [MirrorTable] whether a migration is running, and caches the answer in m.mirroring. It must
-// run before the start of a migration is acknowledged, so that all later client writes are refused. Writes that are
-// already in flight are safe, because [evaluate.Mirror] waits for them.
+// loadMirroring checks [MirrorTable] for a running migration, and caches the answer in m.mirroring.
+//
+// When a request starts a migration, call loadMirroring before answering it, so that all later client writes are
+// refused. Writes that are already in flight are safe, because [evaluate.Mirror] waits for them.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {

@@ -105,8 +105,8 @@ func TestMountPoints(t *testing.T) {
 				}
 				names, err := disk.List("data/log")
 				names = slices.DeleteFunc(names, func(name string) bool { return name == "lost+found" })
-				// An upgrade moves the raft logs out of "log", and replaces the directory "raft" to do so. If "raft" is
-				// a mount point, it cannot be replaced, so the logs stay in "log".
+				// An upgrade moves the logs from data/log to data/raft. The move is skipped if data/raft is a mount
+				// point, because the upgrade has to replace that directory.
 				stay := older && dir == "raft"
 				require.Equal(t, stay, err == nil && len(names) > 0, "%v", names)
 			})

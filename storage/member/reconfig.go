@@ -279,8 +279,8 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas()); err != nil {
 		return err
 	}
-	// Remove the member from all other groups before core, because core stores the member's address (see section 8 of
-	// docs/protocol.md).
+	// Remove the member from core last, because that deletes its address. The other groups need the address for as long
+	// as the member belongs to them (see section 8 of docs/protocol.md).
 	if change.Kind == group.RemoveReplica {
 		if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas().Without(change.Info.ID)); err != nil {
 			return err

@@ -121,8 +121,8 @@ func (rs *records) read(name string) (version int64, rows map[string][]byte, err
 }
 
 func (rs *records) readLocked(name string) (version int64, rows map[string][]byte, err error) {
-	// A concurrent write may change the rows that we are about to cache. That is safe, because the writer invalidates
-	// the cache after we release rs.mu.
+	// A concurrent write cannot leave stale rows in the cache. Every write is followed by a call to rs.invalidate,
+	// which waits for us to release rs.mu and then drops the rows that we cached.
 	t := new(table)
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err
@@ -185,8 +185,8 @@ func (wp *writePath) writeRecords(
 	if _, err := wp.do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, TableVersion{}); err != nil {
 		return 0, err
 	}
-	// Wait until this member has applied the write. wp.do guarantees that only for writes that create a revision, which
-	// this write does not.
+	// Wait until this member has applied the write. wp.do may have returned earlier, because a write of records creates
+	// no revision for it to wait for.
 	return version + 1, wp.records.wait(ctx, name, version+1)
 }
 

@@ -121,9 +121,9 @@ func TestNeededMemberIsNotForgotten(t *testing.T) {
 	require.Positive(t, flushes.Load())
 }
 
-// TestRefusalReplacesAnother checks that a member's removal is flushed to disk before its connections are refused. In
-// this test a second member is readmitted at the same time, so the number of refused members does not reveal the
-// change.
+// TestRefusalReplacesAnother checks that a member's removal is flushed to disk before its connections are refused. The
+// test readmits a second member at the same time. This catches code that flushes only when the number of refused
+// members grows.
 func TestRefusalReplacesAnother(t *testing.T) {
 	r := newRemoval(t, func() {})
 	r.apply(1, []uint64{stays, leaves})

@@ -30,11 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	hasNewRefusal := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// A removed member shuts down once we refuse its connections. So flush the removal to disk first. Otherwise we
-	// could forget the removal in a crash, and wait forever for that member's vote.
+	// We are about to refuse a removed member's connections, which makes it shut down. Flush the removal to disk first.
+	// Otherwise we could forget the removal in a crash, and wait forever for that member's vote.
 	//
-	// NB: do not flush while a group still needs the member. The flush erases the member's address from disk, so we
-	// could not reach it after a restart.
+	// NB: do not flush any earlier. The groups apply a removal at different times, and may need the member's vote until
+	// they do. The flush erases the member's address from disk, so we could not reach it after a restart.
 	if hasNewRefusal {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -76,8 +76,9 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// If we are not a voter, always count the member as needed. Even after our flush, all voters could forget
-			// the removal in a power loss.
+			// A group may need the removed member's vote until some voter has the removal on disk, because a power loss
+			// could make all voters forget the removal. We can flush only our own disk. So if we are not a voter,
+			// assume that the vote is needed.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}

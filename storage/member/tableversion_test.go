@@ -51,8 +51,9 @@ func TestTableVersion(t *testing.T) {
 	}
 }
 
-// A linearizable read of any group must wait until core has applied the creation of a table of records. Otherwise a
-// lagging member could miss that authentication was enabled.
+// TestReadWaitsForFirstRecords creates a table of records while one member's replica of core is stalled. A linearizable
+// read of a pod on that member must wait until the table arrives. Authentication is stored in such a table, so a read
+// that did not wait could miss that it was enabled.
 func TestReadWaitsForFirstRecords(t *testing.T) {
 	var stalled atomic.Value // the name of the member whose replica of core stalls
 	release := make(chan struct{})

@@ -117,8 +117,9 @@ func bytesFor(log *group.Log, index uint64) int64 {
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }
 
-// updateLaggards releases the log entries that lagging replicas no longer need. It gives up on the slowest replicas
-// while a group holds more than Config.HeldLogBytes.
+// updateLaggards releases the log entries that lagging replicas no longer need. If a group's remaining entries exceed
+// Config.HeldLogBytes, it stops keeping entries for the slowest replicas until the rest fit. Those replicas will need
+// another snapshot.
 func (tr *truncator) updateLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {

@@ -34,7 +34,8 @@ func TestMessagesThatWait(t *testing.T) {
 	))
 	require.Equal(t, []bool{true, false}, member.CanWait(false,
 		message(raftpb.MsgHeartbeat, nil),
-		// Urgent: an empty append carries the commit index, and the receiver may be the sequencer.
+		// An empty append is urgent here, because it carries the commit index. The receiver may be the sequencer, which
+		// needs that index to answer writes.
 		message(raftpb.MsgApp, nil),
 	))
 }

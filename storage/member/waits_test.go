@@ -256,8 +256,9 @@ func TestStrangerIsLoggedOnce(t *testing.T) {
 	c, hosts := onHosts(t, steady)
 	leader := c.leader()
 	stranger := c.except(leader)[0]
-	// The test restarts one member as part of another cluster. Let it publish its client URLs first. Without them it
-	// would look like a newly added member with wrong flags, and would refuse to start.
+	// Wait until the members have published their client URLs, which marks them as having run. The stranger checks for
+	// this mark when it restarts with an empty directory. Without the mark, it would conclude that it was just added to
+	// the old cluster, and would refuse to start a different cluster.
 	for _, n := range c.nodes {
 		n.awaitPublished()
 	}

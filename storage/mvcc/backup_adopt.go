@@ -149,8 +149,8 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// The bulk delete is being undone, so subtract its tombstones from the store's byte count. The count includes
-		// the tombstones that are not on disk yet, and only these remain to be subtracted.
+		// Undo the bulk delete's share of the store's byte count. All its tombstones were counted in advance. The
+		// written tombstones were subtracted when we dropped them above, so subtract the unwritten ones now.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
 	}
@@ -167,8 +167,8 @@ func (ad *adopter) group(s *Store) error {
 	return ad.batch.Set(s.group.metaKey(metaApplied), applied.encode(), nil)
 }
 
-// detach cleans up the lease index after the unfinished revocation d. It leaves d.Lease with only the keys that were
-// attached to it at the backup's revision.
+// detach repairs the lease index when a restore undoes d, a partly finished revocation of a lease. It removes the
+// lease's index rows, except for the keys that had the lease at the backup's revision.
 func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {

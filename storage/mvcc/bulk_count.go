@@ -94,8 +94,9 @@ func (s *Store) head() int64 {
 // selectAttached counts a lease's keys. It always counts at the newest applied revision, because the lease index is not
 // versioned.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
-	// The result may claim to be valid at the compacted revision. So read that revision before opening the iterator,
-	// which then sees all changes up to it.
+	// The count is reported for the applied revision, or for the compacted revision if that is higher, as it can be in
+	// an idle group. Read the compacted revision before opening the iterator, so that the iterator sees all changes up
+	// to that revision.
 	compacted := s.Compacted()
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

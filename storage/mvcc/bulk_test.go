@@ -75,8 +75,8 @@ func (tw *twins) crash() {
 	tw.open()
 }
 
-// restore gives tw.bulk a snapshot from a replica that has written fewer tombstones. An earlier export of tw.bulk
-// serves as that snapshot. The check function runs during the ingest.
+// restore simulates a raft snapshot that sets back the writing of tombstones. It exports tw.bulk, writes some more
+// tombstones, and then ingests the export into tw.bulk. The check function runs during the ingest.
 func (tw *twins) restore(check func()) {
 	rows := chunks(tw.t, tw.bulk, 1000)
 	_, err := tw.bulk.WriteTombstones(tw.t.Context(), 1+tw.rng.IntN(20))
@@ -242,8 +242,8 @@ func TestBulkDeletes(t *testing.T) {
 	require.Greater(t, missing, 16*seeds)
 }
 
-// TestTombstonesAreWrittenInSteps checks that WriteTombstones visits a limited number of rows per call. The limit must
-// include stale rows that attach deleted keys to a lease.
+// TestTombstonesAreWrittenInSteps checks that WriteTombstones visits a limited number of rows per call. Stale rows of
+// the lease index need no tombstone, but must count toward the limit.
 func TestTombstonesAreWrittenInSteps(t *testing.T) {
 	const keys, step = 100, 10
 	tw := newTwins(t, 1)
@@ -466,7 +466,8 @@ func (c hookContext) Err() error {
 // second store, the first ingests a snapshot with an unfinished bulk delete. NewView must go back and finish that
 // delete.
 func TestViewAmidAnIngest(t *testing.T) {
-	const keys = 1100 // A scan of only a few keys would never call ctx.Err, which triggers the ingest below.
+	// The test runs the ingest from a hook in ctx.Err. Use many keys, because only a long scan calls ctx.Err.
+	const keys = 1100
 	tw := newTwins(t, 1)
 	second, err := mvcc.Open(tw.db, 2)
 	require.NoError(t, err)

@@ -190,8 +190,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: hold s.commitMu until the scan's position is saved in d.at. Batch.Commit relies on this scan to clean up
-		// the lease index beyond d.at. If Commit saw an outdated position, a key could stay in the index forever.
+		// NB: hold s.commitMu from this scan until its new position is saved in d.at. Batch.Commit does not delete the
+		// lease's index rows beyond d.at, because it expects a later scan to handle them. If Commit ran in between, it
+		// could skip a row that we have already passed, and nothing would ever delete that row.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -327,9 +328,10 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether a key that was deleted at revision minRev has been recreated with the given lease.
 // seekKey is the Pebble key at which to find the key's newest version.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
-	// Check every version from the newest back to the last fully applied one. Versions above the applied revision come
-	// from a partly written log entry. That entry may also revoke the lease, so the key must stay in the lease index
-	// for the revocation to find (see TestTombstonesAmidLongEntry).
+	// A false result makes the caller remove the key from the lease index. The newest version alone cannot justify
+	// that, because it may come from a partly written log entry. For example, the entry may revoke the lease and then
+	// put the key without a lease. The revocation needs the index to find the key. So look for the lease in every
+	// version back to the last fully applied one (see TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

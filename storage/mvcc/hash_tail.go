@@ -35,8 +35,8 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	}
 	var h hasher
 	first := t.From + 1
-	// etcd has a quirk: if no key exists, its hash covers the keys that existed at the previous compaction. The scrub
-	// is about to delete their versions, so compute the whole hash now.
+	// If the store is empty, etcd hashes the keys that existed at the previous compaction. The scrub is about to delete
+	// their versions. So in this case compute the complete hash now, instead of hashing only the recent changes.
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}

@@ -306,10 +306,11 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if in.afterReplaceHook != nil {
 		in.afterReplaceHook()
 	}
-	// Replace has erased the closed revision, so write it back. The old value is correct, because the snapshot contains
-	// all changes of the old state. No sync is needed, because the revision cannot reach the disk before its changes.
-	// This group's changes are already durable. Those of other groups were written earlier, and memtables are flushed
-	// in order.
+	// engine.Replace has erased the closed revision, so write it back. The old value is correct, because the snapshot
+	// contains all changes of the old state.
+	//
+	// The closed revision must not reach the disk before the changes that it covers. This holds without a sync, because
+	// the snapshot is already durable, and Pebble flushes all other writes in order.
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
 			return fmt.Errorf("mvcc: cannot save the closed revision after applying the snapshot: %w", err)

@@ -10,8 +10,9 @@ import "errors"
 //     the evaluation of writes do see them. That is correct for evaluation, which must see all earlier writes.
 //  2. A crash is harmless, because the entry is applied again and writes the same rows.
 //  3. A marker row, metaUnfinished, tells [Store.Verify] not to report the new rows as corruption.
-//  4. The entry may revoke a lease, and the revocation finds its keys through the lease index. So the cleanup of that
-//     index must keep a key that has lost its lease only in this entry (see attachedAgain).
+//  4. [Store.WriteTombstones] must not remove a key from the lease index just because the key's new version lacks the
+//     lease. The entry may have revoked the lease before writing that version, and the revocation needs the index to
+//     find the key (see attachedAgain).
 
 // defaultLongBytes is the default for SetLongBytes. If an entry's effects are larger, they are written in batches
 // of about this size.

@@ -109,8 +109,8 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 
 // scrubRound deletes the compacted versions in one range of revisions, in several steps.
 //
-// A step that ends at revision N must keep the tombstones at N. After a restart, a watch may start at N, and must see
-// these deletions (doc.go, invariant 4).
+// A step that ends at revision N must keep the tombstones at N. If the member restarts after that step, it treats N as
+// the compacted revision for a while. A watch can then start at N, and must see these deletions (doc.go, invariant 4).
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.

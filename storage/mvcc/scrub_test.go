@@ -121,8 +121,9 @@ func TestScrubOfManyKeys(t *testing.T) {
 					}
 					s.run(t, &datadriven.TestData{Cmd: "crash"})
 					s.store.SetKeeper(k)
-					// A restart lowers the compacted revision to the revision that the scrub had reached. Clients can
-					// then read at that revision, so the results must be correct.
+					// Open the store as a restarting member does. Until the member puts the compaction into effect
+					// again, clients can read at the revision where the scrub stopped. Check that such reads are
+					// correct.
 					store, err := mvcc.Open(s.db, mvcc.CoreGroup)
 					require.NoError(t, err)
 					store.DeferCompactions()

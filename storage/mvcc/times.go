@@ -11,8 +11,8 @@ import (
 )
 
 // This file stores the times at which revisions were created. Only some revisions have a timestamp, because the
-// sequencer normally adds at most one per second in each group. Every other revision was created within a second after
-// the timestamp that precedes it.
+// sequencer normally adds at most one per second in each group. A revision without a timestamp was created at most a
+// second after the preceding timestamp.
 //
 // All members store the same timestamps. The times can jump backwards when a new sequencer's clock takes over.
 

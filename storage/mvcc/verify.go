@@ -43,7 +43,8 @@ type verifier struct {
 	// isAheadOfCore is set if core's state on disk lags behind this group's: core lacks a multi-group change that this
 	// group has applied.
 	isAheadOfCore bool
-	// isUndecided is set if a key's versions look damaged, but core's state is too old to confirm the damage.
+	// isUndecided is set if a key lacks a version, and we cannot tell whether that is damage. Versions may be missing
+	// up to the compacted revision, but that revision is unknown if core's state lags behind.
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
@@ -225,8 +226,8 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// This might not be damage, because compacted revisions are allowed to have gaps. We read the compacted
-			// revision from core's state, which is out of date.
+			// Core's state is out of date, so it may lack a compaction that covers these versions. Compacted revisions
+			// are allowed to have gaps, so we cannot tell whether this is damage.
 			v.isUndecided = true
 			return
 		}

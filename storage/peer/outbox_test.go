@@ -71,8 +71,9 @@ func TestNoticesReplaceOlderOnes(t *testing.T) {
 	require.Empty(t, o.frames())
 }
 
-// TestNoticeIsNotPutOffForEver checks that notices (see Transport.Notify) do not starve in a busy queue. They are at
-// risk because a new notice can replace an unsent notice, and starts at the back of the queue.
+// TestNoticeIsNotPutOffForEver checks that a busy queue eventually sends a notice, the payload of Transport.Notify. A
+// new notice normally cancels the unsent one and joins the back of the queue. If that happened every time, no notice
+// would reach the front.
 func TestNoticeIsNotPutOffForEver(t *testing.T) {
 	o, _ := testOutbox()
 	half := strings.Repeat("x", maxFrameBytes/2-maxRecordHead)

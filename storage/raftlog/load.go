@@ -75,8 +75,8 @@ func (f *Files) openForAppend(start, end int64) error {
 	if f.w.file, err = f.cfg.FS.OpenReadWrite(f.path(s), diskWriteCategory); err != nil {
 		return err
 	}
-	// Make the last record durable by writing it again. A sync alone is not enough: after a failed sync, the kernel
-	// considers the pages clean.
+	// Write the last record again, because the previous process may have failed to sync it. After such a failure the
+	// kernel considers the pages clean, so another sync alone would not write them to disk.
 	buf := make([]byte, readBytes)
 	for f.w.offset = start; f.w.offset < end; {
 		part := buf[:min(end-f.w.offset, readBytes)]

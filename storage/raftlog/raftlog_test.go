@@ -113,7 +113,8 @@ func (l *modelLog) change(rng *rand.Rand, g mvcc.GroupID) Change {
 		l.entries, c.Entries = append(l.entries, e), append(c.Entries, e)
 	}
 	if len(c.Entries) == 0 {
-		// The model may have dropped its last entries. The real log needs a new entry to do the same.
+		// Write at least one entry. The model may have dropped its last entries above, and the real log drops them only
+		// when a new entry overwrites them.
 		e := entry(from, l.begins.Term, "one")
 		l.entries, c.Entries = append(l.entries, e), []*raftpb.Entry{e}
 	}
@@ -472,8 +473,9 @@ func TestFilesMissing(t *testing.T) {
 	}
 }
 
-// TestLastReplacementLost damages a segment's last record, which overwrites an earlier entry. This looks like a
-// harmless torn write. Open must detect the damage from the next segment, which states where the log ended.
+// TestLastReplacementLost overwrites a log entry, and then corrupts the record that holds the new entry. That record is
+// the last in its segment, so the corruption looks like a harmless torn write. Open must detect the loss, because the
+// next segment states where the log ended.
 func TestLastReplacementLost(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 1<<20)

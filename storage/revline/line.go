@@ -66,8 +66,9 @@ type Line struct {
 	lastRevision int64
 	// lastEpoch is the last epoch that this member has begun.
 	lastEpoch uint64
-	// ownRevision is set on a former sequencer, and is 0 otherwise. It is the highest applied revision from the
-	// member's own last epoch or an earlier one.
+	// ownRevision lets a former sequencer serve reads of its own writes (see [Line.HasAppliedOwnChanges]). It is the
+	// highest revision that this member has applied, not counting the writes of later sequencers. It is 0 unless this
+	// member is a former sequencer.
 	ownRevision int64
 	// seenRevision is the greatest revision that this member has heard of from others (see [Line.ObserveRevision]).
 	seenRevision int64
@@ -394,8 +395,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// The revision must come from a newer sequencer, but this member has not stepped down yet. Let endLocked adopt
-		// the revision when we step down. If we adopted it now, we would report it as closed before applying it.
+		// A newer sequencer has created this revision, but we have not stepped down yet. Do not raise our current
+		// revision now: a sequencer derives the closed revision from it, so we would close a revision that we have not
+		// applied. endLocked raises it when we step down.
 		return
 	}
 	l.raisePresent(revision)

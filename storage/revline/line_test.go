@@ -298,7 +298,8 @@ func TestAppliedBehindTheEpoch(t *testing.T) {
 	require.Equal(t, [2]int64{7, 1}, r.at())
 	require.True(t, r.HasAppliedOwnChanges(0b1110, 7))
 
-	// Applying the next sequencer's changes does not raise this member's current revision.
+	// This member is now a former sequencer. Applying its own write (8) raises its current revision. Applying its
+	// successor's writes (9, 20 and 21) does not.
 	require.EqualValues(t, 8, r.next(0))
 	require.EqualValues(t, 9, r.next(0))
 	r.apply(0, 8)
@@ -341,8 +342,9 @@ func TestNextBehindTheFence(t *testing.T) {
 	require.True(t, r.HasAppliedOwnChanges(0b110, 2))
 }
 
-// TestObserveRevisionDuringTheEpoch tells a sequencer about a revision that its successor has created. The old
-// sequencer has not applied this revision, so it must not report it until a fence ends its epoch.
+// TestObserveRevisionDuringTheEpoch tells an old sequencer that its successor has reached revision 9. The old sequencer
+// must step down before it raises its current revision to 9. A sequencer derives the closed revision from the current
+// revision, so it would otherwise close revision 9 without having applied it.
 func TestObserveRevisionDuringTheEpoch(t *testing.T) {
 	r := newRig(2, nil)
 	r.begin(t, 1)

@@ -24,8 +24,8 @@ type merge struct {
 	largest heldRevision
 	// bulk holds the bulk deletes in revision order. Their events are not in merge.queues.
 	bulk []mvcc.BulkDelete
-	// missingRev marks the end of a gap in the events, such as a raft snapshot leaves. The queues hold only events
-	// after this revision. It is 0 if there is no gap.
+	// missingRev is the last revision of a gap in the events, or 0 if there is no gap. For example, applying a raft
+	// snapshot causes a gap. The queues hold only events after this revision.
 	missingRev int64
 }
 

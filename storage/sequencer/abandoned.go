@@ -99,8 +99,8 @@ type survey struct {
 	decision map[mvcc.GroupID][]int64
 	// decidedBy maps a revision to the ID of the committed multi-group change that created it, where that is known.
 	decidedBy map[int64]uint64
-	// lastCompleted identifies the newest multi-group change that has reached the log or state of a group other than
-	// core. It is the index of that change's decision in core's log.
+	// lastCompleted is an index in core's log. It points to the newest decision for which another group has logged or
+	// applied a completion.
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
@@ -250,8 +250,9 @@ func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error
 			return true, nil
 		}
 	}
-	// The candidate is abandoned if its log skips a committed change. For example, core has committed revision 8, which
-	// affects this group, but the group's log jumps from revision 7 to the candidate at 9.
+	// The entry cand was never committed if it skips a committed change to its group. For example, core has committed a
+	// multi-group change at revision 8 that affects cand.group. But that group's log jumps from revision 7 to cand at
+	// revision 9.
 	if part := s.decision[cand.group]; cand.completed < s.decisionID && len(part) > 0 && part[0] <= highest {
 		return true, nil
 	}
@@ -279,8 +280,8 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 		// Only a newer sequencer's writes can conflict with the entry, and this store has applied none.
 		return false, nil
 	case isPart && applied.Completed >= w.index:
-		// The store may have applied its part of w, a multi-group change. Skip the checks below, because they would
-		// mistake that part for another write with the same revision.
+		// w is a multi-group change, and the store has completed either w or a later one. So the store's changes at w's
+		// revisions prove no conflict: they may come from w itself.
 		return false, nil
 	case len(part) > 0 && applied.Revision >= part[0]:
 		// w should have changed this store at revision part[0], but the store has reached that revision without

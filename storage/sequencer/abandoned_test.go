@@ -113,8 +113,9 @@ func TestFindAbandoned(t *testing.T) {
 		"a later epoch in the same log":     {core: logOf(write(2, 11), write(3, 12)), pods: logOf()},
 		"an abandoned decision":             {core: logOf(write(2, 10), decision(2, 11)), pods: stored{epoch: 3, revisions: []int64{11}}, want: [2]uint64{101, 0}},
 
-		// In these cases, core's log has a decision of epoch 2 that was never committed. The group pods has the
-		// completion of a different decision, which epoch 3 logged at the same or a lower index.
+		// In these cases, core's log has a decision of epoch 2 that was never committed. Epoch 3 committed a different
+		// decision at the same or a lower index. This member has only the completion of the new decision, in the "pods"
+		// group.
 		"replaced in a log":           {core: logOf(decision(2, 11)), pods: logOf(completion(3, 100, 11, 12)), missing: 100},
 		"replaced in a state":         {core: logOf(decision(2, 11)), pods: stored{epoch: 3, completed: 100, revisions: []int64{10}}, missing: 100},
 		"replaced in another group":   {core: logOf(decidedElsewhere), pods: logOf(completion(3, 100, 11)), missing: 100},

@@ -238,8 +238,8 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	defer s.mu.Unlock()
 	s.evaluating = false
 	if s.round != rd {
-		// The epoch ended during this evaluation, so discard the results. A new epoch cannot begin during an
-		// evaluation, so try to begin it now.
+		// The epoch ended during this evaluation, so discard the results. A new epoch may have been waiting for the
+		// evaluation to finish, so try to begin that epoch now.
 		if s.completionsProposed {
 			s.maybeBeginLocked()
 		}

@@ -247,8 +247,8 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// The revision was lost. A simulated crash does not stop the store at once, so a worker may have seen the revision
-	// after the crash. Such late answers need not be durable, so drop that worker's remaining calls.
+	// The revision was lost. Some calls may have returned it after the simulated crash, because the store keeps running
+	// for a moment. Their results need not be durable, so stop checking the workers that made these calls.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
