@@ -12,8 +12,8 @@ func (h *Hub) Sweep() {
 	defer rs.mu.Unlock()
 	all, kept := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
-		// The cache is full, so some resources may have changed without getting an event buffer. Make new buffers start
-		// at the current revision, because they will lack those changes.
+		// The cache is full, so it may have turned resources away and missed their events. If such a resource is cached
+		// later, its event buffer must start after the missed events. So advance the start revision of new buffers.
 		rs.origin = max(rs.origin, rs.published.Load())
 	}
 	for path, r := range all {

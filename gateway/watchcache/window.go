@@ -191,9 +191,10 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 // isFullLocked reports whether the window should drop its oldest segment, which ends at revision oldestEnd.
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
-	// w.limit() is a soft limit. It applies only once the oldest segment's events have been distributed to watchers.
+	// w.limit() is a soft limit. It applies only once the hub has distributed the oldest segment's events to watchers.
+	// w.fanned is the last distributed revision.
 	//
-	// NB: keep the segment if oldestEnd equals w.fanned, because Hub.pos may still point into it.
+	// NB: use <, not <=. The hub's read position can stay in a segment until the hub distributes a later revision.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 

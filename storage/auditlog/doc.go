@@ -1,6 +1,6 @@
-// Package auditlog stores the write requests that kube-apiserver reports through its audit webhook. They show which
-// user made a change: gateway/authors adds the requests to the log, and matches them with the versions of keys in the
-// history (storage/history).
+// Package auditlog stores the write requests that kube-apiserver reports through its audit webhook. Each request names
+// its user. gateway/authors adds the requests to the log. It later matches them with the versions of keys in the
+// history (storage/history), to show which user made a change.
 //
 // The log is a separate Pebble database in the history's directory, and is not part of raft's state. kube-apiserver
 // reports a request to only one member. That member stores the request, and also adds it to a table called the outbox.
@@ -13,7 +13,7 @@
 //
 //	table     key                                                    value
 //	cursors   'c' memberID                                           how far that member's outbox has been copied
-//	floor     'f' uint64(0)                                          a minute; older requests were deleted for space
+//	floor     'f' uint64(0)                                          the size limit's cutoff time, in Unix minutes
 //	outbox    'o' sequence                                           requests as JSON, one per line
 //	requests  'r' resource 0x00 minute name 0x00 class end checksum  one request as JSON
 //

@@ -164,8 +164,9 @@ func TestFrozenPrune(t *testing.T) {
 				if left--; left != -1 {
 					return
 				}
-				// Start one backup, and let a second backup overtake it. The first backup's files now look like the
-				// leftovers of an old failure.
+				// Upload the files of one backup, and leave it unfinished while a second backup completes. Prune could
+				// now mistake these files for garbage, because no manifest lists them and they predate the newest
+				// backup.
 				to = begin(t, cfg, all)
 				_, err := create(t.Context(), cfg, only("kept"), 6, epoch)
 				require.NoError(t, err)
@@ -272,8 +273,9 @@ func TestLateManifest(t *testing.T) {
 	}
 }
 
-// TestIDsOfTwoWriters checks that backup IDs get a random part when the clock is behind the newest backup. Otherwise
-// concurrent writers would choose the same ID.
+// TestIDsOfTwoWriters checks that concurrent writers choose different backup IDs when their clocks are behind. An ID is
+// normally the current time. A writer whose clock is behind adds an offset to the newest ID instead, and this offset
+// must be random.
 func TestIDsOfTwoWriters(t *testing.T) {
 	bucket := &memBucket{objects: map[string][]byte{}}
 	first, err := create(t.Context(), backup.Config{Store: bucket}, content{"x": "1"}, 5, epoch.Add(time.Hour))

@@ -172,8 +172,9 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Ignore the segments from the next backup onward. A restore applies them on top of that backup, so an earlier
-		// gap does not affect them. Prune may have left such a gap on purpose.
+		// Missing revisions count as a hole only if they make later segments unusable. The segments from the next
+		// backup onward can be restored from that backup, so ignore them. Prune may have removed the earlier segments
+		// on purpose.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

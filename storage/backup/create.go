@@ -88,10 +88,10 @@ func (c *Creation) Close() error { return c.lock.Close() }
 func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	ids, err := r.IDs(ctx)
 	for _, id := range slices.Backward(ids) {
-		// Fall back to an older backup if the manifest is damaged, or if it has vanished from a local directory.
+		// Skip a damaged manifest. In a local directory, also skip a manifest that has vanished since the listing.
 		//
-		// In an S3 bucket, a vanished manifest is an error. Prune can run concurrently there, and only the newest
-		// backup is safe from it. So our caller must not reuse an older backup's files.
+		// In a bucket, a vanished manifest is an error, because falling back is unsafe. The next backup reuses the
+		// files of the backup that we return, and a concurrent Prune may be deleting the older backups.
 		if m, err := r.Manifest(ctx, id); !isDamage(err) && (!errors.Is(err, fs.ErrNotExist) || r.store.LocksExpire()) {
 			return m, err
 		}
@@ -255,8 +255,8 @@ func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	case err != nil:
 		return err
 	}
-	// Our backup shares files with c.Previous. A concurrent Prune is sure to spare these files only while c.Previous is
-	// the newest backup. So if another process has added a backup, report the lost lock as a failure.
+	// Our lock has expired, so a Prune may be running. The files of our backup m are safe as long as Prune sees m or
+	// c.Previous as the newest backup. So fail if another process has added a backup since c.Previous.
 	ids, err := c.IDs(ctx)
 	if slices.ContainsFunc(ids, func(id string) bool { return id != m.ID && (c.Previous == nil || id > c.Previous.ID) }) {
 		return c.lock.Err()

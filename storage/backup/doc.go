@@ -15,7 +15,8 @@
 //   - An object is any file in a repository.
 //   - A manifest is the file that describes one backup and lists its files.
 //   - Pruning ([Repository.Prune]) deletes old backups, and the files that no manifest lists.
-//   - A generation is a file name suffix that protects newly uploaded files from pruning ([File.Generation]).
+//   - A generation is a backup ID that is appended to a file's name. It tells which backup was the newest when the file
+//     was uploaded, so that pruning can spare recent uploads ([File.Generation]).
 //
 // A restore takes the newest backup before the moment, and applies the segments up to the moment.
 //
@@ -57,12 +58,11 @@
 //  2. A manifest exists only if all its files do. A backup writes its manifest last. Only Prune removes
 //     files, and it removes manifests first. A backup that has lost its lock removes its own manifest if
 //     files are missing.
-//  3. Prune never deletes the files of a backup in progress while that backup holds its lock. The lock keeps Prune
-//     from starting. In a bucket, a stalled Prune can lose its own lock, and a backup can then start. Prune spares
-//     that backup's files too (see [Repository.Prune]).
+//  3. Prune never deletes the files of a backup in progress while that backup holds its lock. [Repository.Prune]
+//     explains how this is ensured in a bucket, where locks can expire.
 //  4. Segments need no lock. If two processes store the same changes, a restore skips the duplicates.
-//  5. A backup's age is measured against the newest backup, not the clock. Each new backup adds only a limited
-//     amount to that age (nextSteadyTime). So a clock jump cannot expire all backups.
+//  5. A clock jump cannot expire all backups, because backups age only when a new backup is added. With hourly backups,
+//     for example, each new backup makes the others at most one hour older (nextSteadyTime).
 //  6. A repository cannot be created in a place that holds unrelated files, because they could be deleted as garbage.
 //
 // A [Repository] is safe for concurrent use. A backup in progress ([Creation]) or a [Restore] is not.

@@ -129,11 +129,11 @@ type File struct {
 	Name string `json:"name"`
 	Size int64  `json:"size"`
 	SHA  Sum    `json:"sha256"`
-	// Generation is a suffix of the file's name in an S3 bucket. It is empty in a directory.
+	// Generation is a suffix of the file's name in an S3 bucket. Repositories in a local directory do not use it.
 	//
-	// A bucket's locks can expire, so [Repository.Prune] might run during a backup. The suffix protects the files being
-	// uploaded: it is the ID of the backup that was newest when the file was written, or firstGeneration. Prune spares
-	// these files until a newer backup exists.
+	// The suffix protects the uploads of an unfinished backup from [Repository.Prune], which can run concurrently if a
+	// bucket's lock expires. Each upload takes the ID of the newest finished backup as its suffix, or firstGeneration
+	// if there is none. Prune spares all files that carry the newest backup's ID.
 	Generation string `json:"generation,omitempty"`
 }
 

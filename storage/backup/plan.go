@@ -97,8 +97,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd finds the most recently backed-up [Line], and returns its last revision. It skips a line that came from a
-// lagging member and has older data than an earlier line.
+// newestEnd returns the end of the [Line] that holds the cluster's latest data. This is normally the line that was
+// backed up last. But a backup of a lagging member holds stale data, so a line that looks stale is skipped.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -127,12 +127,13 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e appears to come from a lagging member, because it holds older data than an earlier backup.
+// isBehind reports whether e looks stale compared with the given line end. This happens if e was backed up from a
+// lagging member.
 //
-// REQUIRES: the argument was backed up before e.
+// REQUIRES: of the two lines, e's line was backed up last.
 func (e lineEnd) isBehind(other lineEnd) bool {
-	// A later backup can have a lower revision for two reasons: the member was lagging, or the cluster was restored.
-	// Assume lag only if the backup is flagged as possibly stale, or if the member reported an older time for the data.
+	// A lower revision alone does not prove lag, because restoring a cluster can also lower its revision. So require a
+	// second sign: e's backup is flagged as possibly stale, or e has the earlier timestamp.
 	mayLag := e.plan.Backup.Unconfirmed && len(e.plan.Segments) == 0
 	return e.plan.Backup.ClusterID == other.plan.Backup.ClusterID && e.Revision < other.Revision &&
 		(mayLag || e.Time.Before(other.Time))
@@ -264,8 +265,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Use a segment only if it follows p.Revision without a gap. Skipping the other segments is safe, because an
-		// overlapping segment holds the same changes.
+		// Skip a segment if there is a gap between p.Revision and the segment's start. A span has no gaps, so a longer
+		// segment further on in span.steps covers both the gap and the skipped changes.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}

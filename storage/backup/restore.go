@@ -167,8 +167,8 @@ func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments 
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		// Each incremental backup brings all keys and leases up to date, so the leases that were revoked before it are
-		// no longer needed.
+		// The fallback map keeps revoked leases, in case a restored key is attached to one. This increment brings all
+		// keys up to date, so no key will need the leases that were revoked earlier.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {

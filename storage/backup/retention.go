@@ -74,8 +74,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// This line may have segments inside the retention period. A restore can apply them only on top of an earlier
-		// backup of the same line. So keep the line's last backup from before that period.
+		// If l has segments inside the retention period, keep l's last backup from before that period. A restore needs
+		// that backup as the base for those segments.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

@@ -216,7 +216,8 @@ func TestFailedValues(t *testing.T) {
 		return count.Load(), flushed, fatal
 	}
 	ops, _, _ := flush(0)
-	require.GreaterOrEqual(t, ops, int64(2)) // Skip the last operation, because it only closes a read-only file.
+	require.GreaterOrEqual(t, ops, int64(2))
+	// Fail each operation in turn. Skip the last one, because it only closes a read-only file.
 	for at := int64(1); at < ops; at++ {
 		_, flushed, fatal := flush(at)
 		require.ErrorIs(t, <-fatal, broken, "operation %d", at)

@@ -14,10 +14,11 @@ const tableSuffix = ".sst"
 // writeBufferBytes is the size of the write buffer for tables and blob files. A larger buffer gains nothing.
 const writeBufferBytes = 64 << 10
 
-// bufferedFS is a file system that buffers writes to tables and blob files. Without the buffer, Pebble makes
-// two write calls for each 8 KiB block, and uses four times as much kernel CPU.
+// bufferedFS is a file system that buffers writes to tables and blob files. Without the buffer, Pebble makes two write
+// calls for each 8 KiB block, and uses four times as much kernel CPU.
 //
-// bufferedFS is used as a pointer, because Pebble compares FS values with ==.
+// Pass bufferedFS as a pointer. Pebble compares file systems with ==, which panics on a struct that holds an
+// uncomparable value.
 type bufferedFS struct{ vfs.FS }
 
 // Create implements FS.

@@ -36,8 +36,11 @@ type keyCount struct {
 	attempts int
 }
 
-// recountLimit returns how many changes the whole group may apply before the keys of a bulk delete must be counted
-// again. The limit rises with repeated recounts, so that steady writes do not starve the delete.
+// recountLimit returns how far the count c may be out of date, measured in changes to the whole group.
+//
+// A bulk delete counts its keys in advance, and evaluation corrects the count for later changes. If the changes exceed
+// this limit, the keys are counted again. The limit rises with repeated attempts, so that steady writes do not starve
+// the delete.
 func (c *keyCount) recountLimit() int {
 	const freeAttempts, maxDoublings = 4, 5
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)

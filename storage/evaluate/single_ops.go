@@ -134,8 +134,8 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		// A delete of too many keys is rejected, and then retried with a count of its keys. On such a retry, skip the
-		// size check, because the result is known.
+		// Try to list the keys, and give up with errMany if there are too many. Skip this scan if the context carries
+		// key counts, because that means an earlier attempt of this request already found too many keys.
 		kvs, err := []*mvccpb.KeyValue(nil), errMany
 		if countsOf(r.ctx) == nil {
 			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)

@@ -265,7 +265,7 @@ func TestHoldOfAnIdleGroup(t *testing.T) {
 }
 
 // TestDecisionsAndCompletions checks that a decision's ID is the index of its log entry. It also checks that a repeated
-// completion only advances the epoch's count of entries.
+// completion changes no keys.
 func TestDecisionsAndCompletions(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
@@ -303,8 +303,9 @@ func TestDecisionsAndCompletions(t *testing.T) {
 	require.EqualValues(t, 8, a.store.Applied().Completed)
 }
 
-// TestEvaluatedOnTheNextEpoch lets a deposed sequencer apply its successor's entries in the background. Its loop is
-// unaware of the new epoch, and evaluates one more request. The resulting entry must be dropped.
+// TestEvaluatedOnTheNextEpoch checks that an entry evaluated by a deposed sequencer is dropped. The deposed member has
+// already applied entries of the new epoch in the background. But its raft loop has not noticed yet, and evaluates one
+// more request.
 func TestEvaluatedOnTheNextEpoch(t *testing.T) {
 	c, a, b := remote(t)
 	defer c.end()

@@ -33,7 +33,7 @@ type appliedNote struct {
 	// response is the message that tells raft that its committed entries have been applied. If the entries took several
 	// batches, it is set only for the last batch.
 	response *raftpb.Message
-	// epoch is the epoch in which this member proposed the entries that appliedNote.own counts.
+	// epoch is the epoch of this member's own entries in the batch, or 0 if there are none.
 	epoch uint64
 	// own counts how many of the applied entries were in flight on this member.
 	own int
@@ -45,7 +45,8 @@ type appliedNote struct {
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0.
 	fence uint64
-	// completed is the ID of the last decision that the group completed before the batch's last fence.
+	// completed tells a new sequencer how far this group has got with multi-group changes. It is the ID of the last
+	// such change that was applied before the fence.
 	completed uint64
 	// term is the raft term of the last entry in the applied batch.
 	term uint64

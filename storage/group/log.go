@@ -432,10 +432,12 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	return out, nil
 }
 
-// tailEntries passes the entries in [lo, hi) from the cache to the callback, until the callback returns true.
+// tailEntries reads the entries in [lo, hi) from the in-memory cache.
 //
-// It returns the first cached index in the range, or hi if there is none. If that index is above lo, the callback is
-// not called. The caller must then read the uncached entries from disk, and call again for the rest.
+// If entry lo is cached, it passes the entries to shouldStop until that returns true. The result is lo.
+//
+// Otherwise it reads nothing, and returns the first cached index in the range, or hi if there is none. The caller must
+// read the entries below that index from disk, and call again for the rest.
 func (l *Log) tailEntries(lo, hi uint64, shouldStop func(*raftpb.Entry) bool) (from uint64, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -9,9 +9,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestLentEntriesOfADeposedLeader deposes a leader right after it has proposed a long entry. To save a copy, a leader
-// gives raft only a short placeholder for such an entry. The deposed leader must send the real entry, because some
-// followers may still accept its messages.
+// TestLentEntriesOfADeposedLeader deposes a leader right after it has proposed a long entry. To avoid copying such an
+// entry, a leader gives raft a short placeholder, and substitutes the real data in outgoing messages. The substitution
+// must continue after the leader is deposed, because some followers may accept its last messages.
 func TestLentEntriesOfADeposedLeader(t *testing.T) {
 	c := newCluster(t, 1, 3, false)
 	defer c.end()

@@ -127,8 +127,9 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 		groups := s.places(args)
 		s.act(members, func(a action) bool { return a.kind == applies && slices.Contains(groups, a.i) })
 
-	// put MEMBER KEY... [bytes=N] [busy=MEMBER]: a client puts the keys in one request, with values of N bytes. With
-	// busy=m1, m1 receives its pending messages between evaluating and proposing the request.
+	// put MEMBER KEY... [bytes=N] [busy=MEMBER]: a client puts the keys in one request, with values of N bytes. The
+	// option "busy" names the sequencer. It makes the sequencer's pending messages arrive after the request is
+	// evaluated, but before it is proposed.
 	case "put":
 		s.put(d, members[0], args)
 

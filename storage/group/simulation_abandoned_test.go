@@ -12,8 +12,8 @@ type logPosition struct {
 	index, term uint64
 }
 
-// noteAbandoned records the first entry that --force-new-cluster would discard from each log right now. It also records
-// an entry of core that stands in the place of a missing decision. It checks every running member.
+// noteAbandoned records log entries that --force-new-cluster would regard as never committed, if it ran now on each
+// running member. judgeAbandoned later checks that these entries were indeed never committed.
 func (c *cluster) noteAbandoned() {
 	for _, m := range c.members {
 		replicas, ok := m.storedReplicas()

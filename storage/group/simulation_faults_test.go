@@ -286,8 +286,8 @@ func (c *cluster) depose() {
 		return
 	}
 	c.noMultiGroup = c.rng.IntN(2) == 0
-	// Usually let the sequencer finish its writes before deposing it. An unfinished write would never commit, and would
-	// block the answers to all later requests.
+	// In three of four cases, wait until the sequencer has finished its writes. This is the more revealing case,
+	// because the deposed sequencer's answers are then not stuck behind a write that can never commit.
 	if c.rng.IntN(4) > 0 {
 		c.trace("member %d is deposed when nothing is in flight", m.id)
 		c.deposing = m

@@ -196,8 +196,8 @@ func (m *member) readRevision(t *task, groups mvcc.GroupSet, serializable bool, 
 // shownRevision chooses the revision for a serializable read. It imitates serializableRevision in storage/member.
 func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, error)) {
 	closed := func() {
-		// If this member used to be the sequencer, it may have applied its own writes beyond the closed revision. It
-		// can then serve the read at that newer revision.
+		// A former sequencer may read above the closed revision. It knows which writes it evaluated during its epoch,
+		// so it can tell whether the groups have applied all writes up to rev.
 		if rev := m.line.Present(); rev > m.line.Closed() && rev >= m.space.Compacted() &&
 			m.line.HasAppliedOwnChanges(groups, rev) {
 			m.c.tally.ReadsOfOwn++

@@ -453,8 +453,8 @@ func (m *member) check() {
 	m.checkOwn()
 }
 
-// checkOwn covers a former sequencer that offers reads above its closed revision. It checks that the member has applied
-// every change that such a read must see.
+// checkOwn verifies HasAppliedOwnChanges, which lets a former sequencer read above its closed revision. Whenever such a
+// read is allowed, the member must have applied all of the group's changes up to the read's revision.
 func (m *member) checkOwn() {
 	rev := m.line.Present()
 	if rev <= m.line.Closed() {

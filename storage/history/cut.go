@@ -28,7 +28,8 @@ func cutTarget(maxBytes int64) int64 { return maxBytes - maxBytes/4 }
 // cut is a plan to free space by deleting the oldest versions from one ten-minute period of the history.
 type cut struct {
 	slot slot
-	// class restricts the cut to the keys of one [class], given as an index into classes.all. It is -1 for all keys.
+	// class restricts the cut to one [class], a set of keys that share age and size limits. It is the index of that
+	// class, or -1 for all keys.
 	class int
 	// keep is the target size: the cut shrinks the selected data to roughly this many bytes on disk.
 	keep int64
@@ -106,9 +107,11 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	return true, nil
 }
 
-// noteCut records that the history is incomplete before revTime. Call it before carrying out the deletion plan c.
+// noteCut records that the history is incomplete before revTime. Call it before c deletes any versions.
 //
-// REQUIRES: the plan deletes only versions that were replaced at or before rev. revTime is at or after the time of rev.
+// REQUIRES: c deletes only versions that had been replaced by the time of revision rev.
+//
+// REQUIRES: that revision already existed at revTime.
 func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
 		st.writeMu.Lock()
@@ -270,8 +273,9 @@ func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 			// A key's versions are sorted newest first, so the previous row replaced this one.
 			row.replacedBy = prev.rev.Main
 		default:
-			// Look for the key's next version in the member's state. If that version has been compacted, we may find a
-			// later one, which only delays the row's deletion.
+			// Ask the member's state which revision replaced this row. If the key's next version has been compacted,
+			// the answer may be too high. That is safe: rows are deleted in the order in which they were replaced, so
+			// this row is merely kept longer.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
 		prev, before = row, key

@@ -1,5 +1,5 @@
 // Package history keeps old versions of keys after they are compacted, up to an age and a size that the operator sets.
-// These versions can thus be shown and restored after etcd clients can no longer read them.
+// etcd clients cannot read compacted versions, but the history lets operators view and restore them.
 //
 // The history is a separate Pebble database beside the member's state. etcd clients do not depend on it: if it fails,
 // or its disk is full, the member continues without it.
@@ -56,8 +56,8 @@
 //     was current at that time or later is in the history or in the state.
 //  3. If scrubs pass the same version to the history twice, it may be stored in two slots. A read may thus return
 //     it twice.
-//  4. Writing or trimming the history can delay a scrub, and so a physical Compact request, which waits for the scrub.
-//     Reads and writes of etcd clients do not wait for the history.
+//  4. Writing or trimming the history can delay a scrub. This also delays a physical Compact request, which waits for
+//     the scrub. Reads and writes of etcd clients do not wait for the history.
 //
 // A Store may be used concurrently. Each group has its own [mvcc.Keeper], which only that group's scrubs may use.
 package history

@@ -115,8 +115,9 @@ func (st *Store) Trim(ctx context.Context) error {
 
 // trim enforces the age and size limits by deleting the oldest versions, one ten-minute period at a time.
 //
-// A very large period is deleted only in part, which is called a cut. In that case trim stops, and returns the cut for
-// the caller to carry out. If the cut fails, the caller retries with skipCut set, which deletes the whole period.
+// If trim reaches a very large period, it may stop and return a [cut]: a plan to delete only part of that period. The
+// caller must carry out the plan. If that fails, the caller retries with skipCut set, and trim deletes the whole
+// period.
 func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	slots, err := st.slots()
 	if err != nil || len(slots) == 0 {
@@ -219,8 +220,8 @@ func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// forget deletes old versions from the given time slots. Resources can have different retention limits, so firstKept
-// holds the oldest slot to keep for each set of limits.
+// forget deletes old versions from the given slots (ten-minute periods). Each [class] of keys has its own cutoff: the
+// versions of class i are deleted from the slots before firstKept[i].
 func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
@@ -267,8 +268,10 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	return err
 }
 
-// noteMissing prepares for deleting the versions in time slot s up to revision rev. It drops their size statistics, and
-// records that the history is incomplete before the given time. The callback selects the affected resources.
+// noteMissing does the bookkeeping before versions are deleted from the ten-minute period s. It records that the
+// history is incomplete before the time "until". It also drops the period's size statistics up to revision rev.
+//
+// Both steps affect a [class] of keys only if match(class) is true.
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -333,8 +336,9 @@ func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) 
 	return errors.Join(err, it.Error(), it.Close())
 }
 
-// trimAll deletes the oldest versions until the history fits its total size limit and the disk has enough free space.
-// If only a part of a time slot should be deleted, it returns that task to the caller, as [Store.trim] does.
+// trimAll deletes the oldest ten-minute periods until the history fits its total size limit and the disk has enough
+// free space. At a very large period, it may stop and return a [cut]: a plan for the caller to delete part of that
+// period.
 func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := st.MaxBytes()
 	for _, s := range slots {
@@ -355,7 +359,7 @@ func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut b
 				return &cut{s, -1, keep}, nil
 			}
 		}
-		// Delete the whole time slot s. Allow partial deletion again for the following slots.
+		// Delete the whole period s. Reset skipCut, because it applies only to the first period.
 		skipCut = false
 		for i := range firstKept {
 			firstKept[i] = max(firstKept[i], s+1)

@@ -224,8 +224,8 @@ func runModel(t *testing.T, seed uint64) bool {
 			m.now += d
 
 		case op < 30:
-			// NB: Do not reuse an ID while its checkpoint is pending, or the new lease would inherit the checkpoint.
-			// Real callers keep this window short by proposing checkpoints without delay.
+			// Grant a lease, unless a checkpoint for the same ID is pending, because the new lease would inherit that
+			// checkpoint. In production this race is unlikely, since checkpoints are proposed without delay.
 			if l == nil && !slices.ContainsFunc(batch, func(r Remaining) bool { return r.ID == id }) {
 				ttl := 1 + rng.Int64N(60)
 				le.Granted(id, ttl)

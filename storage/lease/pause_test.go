@@ -85,8 +85,9 @@ func TestResumeDuringRevocation(t *testing.T) {
 	require.Equal(t, []int64{1}, le.Expired(2))
 }
 
-// TestResumeDuringCheckpoint pauses and resumes lease expiry while a checkpoint is in flight. The checkpoint may yet
-// commit, so the next renewal must reset the remaining time that the checkpoint saves.
+// TestResumeDuringCheckpoint checks that pausing and resuming expiry does not make the lessor forget a checkpoint in
+// flight. Such a checkpoint could commit later and shorten a renewed lease. So a renewal must wait for the checkpoint,
+// and then ask for it to be cleared.
 func TestResumeDuringCheckpoint(t *testing.T) {
 	clk := clock.NewManual(time.Unix(0, 0))
 	le := New(Config{Clock: clk})

@@ -8,11 +8,13 @@ import (
 // Remaining is the checkpoint of one lease: its ID, and the number of seconds that it has left.
 type Remaining struct{ ID, Seconds int64 }
 
-// Renew gives a lease its full TTL again, and returns that TTL. The renewal happens only in memory. A new leader
-// restarts each lease from its checkpoint, or else from its full TTL. So the caller must do one of two things before
-// answering the client:
+// Renew gives a lease its full TTL again, and returns that TTL. The result "reset" reports whether the lease may have a
+// stored checkpoint, which is now outdated.
 //
-//   - If reset is true, clear the lease's outdated checkpoint, by applying one with Seconds set to 0.
+// The renewal happens only in memory. A new leader restarts each lease from its checkpoint, or else from its full TTL.
+// To make the renewal survive a leader change, the caller must do one of two things before answering the client:
+//
+//   - If reset is true, clear the checkpoint by applying Remaining{ID: id, Seconds: 0}.
 //   - Otherwise, have a quorum confirm that this member still leads core, because another leader would not know of the
 //     renewal. Start that check after Renew has returned.
 //

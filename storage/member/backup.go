@@ -126,8 +126,9 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 	}
 }
 
-// maxBulkTries limits the attempts to take a checkpoint while no bulk delete is in progress. The last attempt accepts
-// an unfinished bulk delete. Older releases may delete too many keys when they restore such a checkpoint.
+// maxBulkTries limits the attempts to take a checkpoint that holds no unfinished bulk delete. We prefer such a
+// checkpoint because older releases may delete too many keys when they restore an unfinished bulk delete. Once the
+// limit is reached, the checkpoint is used anyway.
 const maxBulkTries = 5
 
 // revision chooses the revision of a backup, and waits until this member has applied it.

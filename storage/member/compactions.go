@@ -54,8 +54,10 @@ func (c *compactions) advance() {
 	rev := c.pending.Take(published)
 	c.next.Store(c.pending.First())
 	if rev > 0 {
-		// Compact the stores even if a raft snapshot has already made the key space refuse reads below rev. Do so under
-		// c.mu, so that lastEffective never sees only some stores compacted.
+		// Compact the store of every group. Hold c.mu throughout, so that lastEffective sees all stores change at once.
+		//
+		// NB: do not skip this call when space.Compacted() has already reached rev. A raft snapshot can raise that
+		// value without compacting the stores.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
 		c.effective.notify()

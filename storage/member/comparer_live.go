@@ -52,7 +52,7 @@ func (cp *comparer) compareLive(
 		return c, nil
 	}
 	agreeing := c.Compared
-	// In a tie, no checksum had a majority. Start over with all members, including those that c skipped.
+	// If no checksum had a majority in the first comparison, compare all members, not just those in ids.
 	if c.IsTie() {
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })

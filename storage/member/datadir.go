@@ -27,7 +27,7 @@ import (
 //	<dir>/LOCK.pid      the process that has the lock, for error messages
 //	<dir>/PEERS         the peer URLs of the cluster that this member has joined (peersfile.go)
 //	<dir>/ORIGIN        identifies the data that the cluster started from (origin.go)
-//	<dir>/STARTED       empty; if it exists, an empty log and state mean data loss (started.go)
+//	<dir>/STARTED       marks that the member has stored data, to detect data loss (started.go)
 //	<dir>/raft/         the raft logs (storage/raftlog); named raft.tmp/ during conversion from log/
 //	<dir>/log/          the raft logs in their old format, a Pebble database
 //	<dir>/state/        the state, in Pebble
@@ -37,7 +37,8 @@ import (
 //	<dir>/member/snap   an empty file that keeps etcd from starting here (see blockEtcd)
 //
 // Initialization ends by writing VERSION, and a member stores data only after that. So an interrupted initialization
-// can safely be repeated. A restore writes state/ before VERSION. A directory with data but no VERSION is refused.
+// can safely be repeated. A restore is the exception: it writes state/ first, so an interrupted restore leaves data
+// without VERSION. A member refuses to start in such a directory.
 //
 // The names are part of the file format, and should not be changed.
 const (
@@ -215,8 +216,9 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		want.Voters = nil // Normalize an empty list to nil, so that the identity is the same after a restart.
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
-	// A member of a new cluster starts at the format level LogFileFormats. A joining member starts at the lowest level,
-	// and bindDir raises it to the cluster's level. So it can be downgraded to the release that its peers run.
+	// A member of a new cluster starts at the format level LogFileFormats. A joining member must not exceed its
+	// cluster's level, so that the member can be downgraded to the release that its peers run. It therefore starts at
+	// the lowest level, and adopts the cluster's level later.
 	if d.newest >= group.LogFileFormats && !want.Joined {
 		v.format = group.LogFileFormats
 	}
@@ -336,8 +338,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Older formats keep the raft logs in log/. If log/ is empty although state/ has data, the logs are elsewhere
-		// or lost.
+		// Older formats keep the raft logs in a Pebble database in log/. An empty log/ counts as such a database only
+		// if state/ is empty as well, as it is for a new member.
 		hasPebbleLog := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {

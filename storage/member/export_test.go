@@ -123,8 +123,8 @@ func (m *Member) ReadyRevision() int64 { return m.readiness.firstPromise.Load() 
 // IsBehind reports whether the member knows that it lags too far behind to become the sequencer.
 func (m *Member) IsBehind() bool { return m.promises.isBehind() }
 
-// AbortAfterOpen runs the cleanup of a cancelled Open whose startup has meanwhile succeeded. It returns the error that
-// Open would return.
+// AbortAfterOpen simulates a race: Open is cancelled just as the member finishes starting. It runs Open's cleanup, and
+// returns the error that Open would return.
 func AbortAfterOpen(ctx context.Context, cfg Config) error {
 	opened := startTask(func() error { return nil })
 	<-opened.done

@@ -72,7 +72,8 @@ func TestRestoredTwice(t *testing.T) {
 	cancel()
 	cfg := late.config()
 	cfg.PeerListeners = nil
-	// Freeze the clock, so that the cancelled Open has unlimited time to clean up and unlock the data directory.
+	// A cancelled Open waits only a few seconds for its cleanup to unlock the data directory. Freeze the clock, so that
+	// this wait cannot time out on a slow machine.
 	cfg.Clock = clock.NewManual(clock.Real{}.Now())
 	_, err := member.Open(cancelled, cfg)
 	require.ErrorIs(t, err, context.Canceled)

@@ -87,8 +87,8 @@ func (m *Member) mightBeInOldCluster(id uint64) bool {
 		// Suspect every peer for now, because the removal of the old members might not be applied yet.
 		return true
 	}
-	// Suspect any unknown peer, because it may have joined the old cluster while we were down. Allow ID 0, which marks
-	// an anonymous call, such as a request to join.
+	// A peer that we have never heard of may have joined our previous cluster while we were down, so return true for
+	// it. ID 0 is exempt, because it marks an anonymous call, such as a request to join.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }

@@ -24,8 +24,9 @@ import (
 // podsIndex is the position of the group "pods" in Member.Groups.
 const podsIndex = 3
 
-// --force-new-cluster is refused if some groups have applied a snapshot but core has not. Core would otherwise reuse
-// the IDs of multi-group changes that those groups have already seen, because the IDs are indexes in core's log.
+// --force-new-cluster is refused if some groups have applied a snapshot but core has not. The ID of a multi-group
+// change is an index in core's log. That log is behind here, so new changes would get IDs that the other groups have
+// already seen.
 func TestForceNewClusterAmidRestore(t *testing.T) {
 	txn := func(c *cluster) {
 		c.nodes[0].do(&evaluate.Txn{Success: []evaluate.Op{
@@ -84,8 +85,9 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 	for name, miss := range map[string]func(*cluster){
 		"a revocation": func(c *cluster) {
 			c.nodes[0].do(&evaluate.LeaseRevoke{ID: 7})
-			// A member can recover the latest multi-group change from core. To make the revocation unrecoverable,
-			// follow it with another such change: the first use of a lease.
+			// Make the revocation unrecoverable. A member can recover only the latest multi-group change from core, so
+			// make another one. This put causes such a change, because core must record that the group "pods" now uses
+			// lease 8.
 			put(c, "/registry/pods/other", 8)
 		},
 		"a compacted revision": func(c *cluster) {
@@ -132,11 +134,12 @@ func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
 					abandonWrites(cl, held, 1, put, put)
 					txn := &evaluate.Txn{Success: []evaluate.Op{&evaluate.Put{Key: []byte("/registry/pods/later"), Value: []byte("v")}}}
 					if held == "pods" {
-						// Add a key in core, so that the lagging group "pods" can recover the transaction from core's
-						// decision.
+						// Add a key in core to make this a multi-group transaction. Core then stores all of its
+						// effects, so the lagging group "pods" can recover its part from core.
 						txn.Success = append(txn.Success, &evaluate.Put{Key: []byte("later"), Value: []byte("v")})
 					}
-					// The revisions are equal unless the transaction had to be retried.
+					// The transaction normally reuses the revision of the first abandoned write. If it is retried, it
+					// can get a higher revision.
 					require.GreaterOrEqual(t, cl.nodes[0].do(txn).Revision, reused)
 				},
 			})
@@ -152,12 +155,12 @@ func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
 }
 
 // A sequencer logs the multi-group transaction A in core, but fails to commit it. Its successor commits transaction B
-// at the same index. The old sequencer ends up with A in core and B in the group "pods". With --force-new-cluster, it
-// must refuse to start or log a warning.
+// at the same index. The old sequencer then receives a snapshot of only the group "pods", so it has B in "pods" but A
+// in core. With --force-new-cluster, it must either log a warning or refuse to start.
 func TestForceNewClusterWithReplacedDecision(t *testing.T) {
 	t.Parallel()
-	// Split the first transaction into many log entries. This leaves the next sequencer room to begin its epoch before
-	// it reaches the transaction's last index.
+	// Transactions A and B must end at the same log index. But the new sequencer uses up a few indexes to begin its
+	// epoch, before it can log B. So make A span many entries.
 	const pieces = 12
 	txn := func(inCore []byte, inPods string) evaluate.Op {
 		return &evaluate.Txn{Success: []evaluate.Op{

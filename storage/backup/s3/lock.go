@@ -129,9 +129,11 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// A lock has expired if it is older than lockLife and is unchanged since firstListing. The age alone can
-		// mislead if this process was suspended. The age can be negative if the bucket's clock was set back, so ignore
-		// the sign.
+		// A lock has expired if it is older than lockLife. Ignore the sign of the age, because the bucket's clock may
+		// have been set back.
+		//
+		// A lock that changed between our two listings is in use, whatever its age. The age is relative to when we
+		// wrote our own lock, and this process may have been suspended since then.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
