@@ -19,7 +19,8 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes ends such a message early, once this many bytes have been read to compute its checksums.
+	// maxAnnouncedBytes limits how much file data the server checksums for one message. At this limit, the server sends
+	// the checksums that it has so far.
 	maxAnnouncedBytes = 64 << 20
 )
 

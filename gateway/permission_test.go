@@ -45,7 +45,8 @@ func TestBasicLoginHasTheClientsAddress(t *testing.T) {
 	for remote, want := range map[string]string{
 		"192.0.2.1:1000":     "192.0.2.1",
 		"[2001:db8::1]:1000": "2001:db8::1",
-		// A Unix socket client has no IP address, so the login keeps the address of the in-process connection.
+		// A Unix socket client has no IP address. The server logs in for the client over an in-process connection, so
+		// the store sees that connection's address.
 		"@": "bufconn",
 	} {
 		r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil)

@@ -39,9 +39,9 @@ type Server struct {
 	mux *connmux.Mux
 	// grpc serves clients.
 	grpc grpcServer
-	// inner serves the calls that the server makes to itself, and gRPC calls that arrive through net/http. It allows
-	// any number of concurrent streams, because calls that wait for a lock could otherwise use them all up. This is
-	// safe, because each call stems from a client's request, and those requests are limited.
+	// inner serves the calls that the server makes to itself, and gRPC calls that arrive through net/http. It has no
+	// limit on concurrent streams, so that calls waiting in etcd's Lock API cannot block other calls. This is safe,
+	// because each call stems from a client's request, and those requests are limited.
 	inner    *grpc.Server
 	loopback *loopback.Loopback
 	health   *health.Server

@@ -155,8 +155,8 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	}
 	switch {
 	case len(d.Events) > 0 && s.previousBytes.TryAcquire(int64(size)):
-		// Build this response in memory, because sending in parts needs a fixed size. The response holds previous
-		// values (PrevKv), which a compaction could remove at any time.
+		// Build this response in memory, because its size can change: a compaction may remove its previous values
+		// (PrevKv) at any time. Sending in parts would then fail, because the size is sent first.
 		defer s.previousBytes.Release(int64(size))
 	case transport.CanSendLong(ctx):
 		return ws.sendInParts(ctx, w, d, head, size)

@@ -137,7 +137,7 @@ func (w *watchRig) compactAtPrevious(i int) {
 // TestPreviousValuesInPartsAreCompacted.
 func TestWatchLargePreviousValuesAreCompacted(t *testing.T) {
 	for _, mode := range []string{"fragments", "assembled", "measured"} {
-		// Compact either early, just after the values have exceeded MaxRevisionBytes, or at the last key.
+		// Try an early and a late compaction. At key 3, the values read so far have just exceeded MaxRevisionBytes.
 		for _, at := range []int{3, largePreviousKeys - 1} {
 			t.Run(fmt.Sprintf("%s at key %d", mode, at), func(t *testing.T) {
 				w := largePrevious(t, Config{Transport: TransportPebbledash, Clock: clock.NewManual(time.Unix(1, 0))})

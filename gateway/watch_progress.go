@@ -132,7 +132,8 @@ func (ws *watchStream) pushProgress(idle bool) error {
 	// NB: clear the flag first, so that a request that arrives during the loop is not lost.
 	ws.progressWanted.Store(false)
 	for w := range ws.progressWatches {
-		// Run twice: first to answer a pending earlier request for progress, then to answer the newest request.
+		// Each call waits for only one requested revision. The first call may finish an older request, so call again to
+		// handle the newest request.
 		for range 2 {
 			if err := ws.pushProgressOf(w); err != nil {
 				return err

@@ -81,7 +81,8 @@ func TestReadPushesProgress(t *testing.T) {
 	w.store.write("/r/leases/a=3")
 	w.expect("#0@6")
 
-	// The notification for the read at revision 7 does not wait for the later read at revision 8.
+	// Two reads, at revisions 7 and 8, each trigger a progress notification. The first notification is sent as soon as
+	// revision 7 is published.
 	readAt(7, root)
 	expectNothing("6")
 	readAt(8, root)

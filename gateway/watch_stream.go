@@ -225,8 +225,9 @@ func (ws *watchStream) handlePending(ctx context.Context) error {
 			return err
 		}
 		if r.GetProgressRequest() != nil {
-			// Progress requests are answered after this loop, so leave it now. Otherwise the next request might cancel
-			// the last watch, and a stream without watches reports no progress. ws.wake resumes the loop later.
+			// Exit the loop, so that the progress request is answered before the next request is handled. The next
+			// request might cancel the stream's last watch, and the progress request would then be dropped. ws.wake
+			// makes sure that the remaining requests are handled later.
 			ws.wake()
 			break
 		}

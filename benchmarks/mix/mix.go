@@ -435,8 +435,8 @@ func (r *run) compact(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}
-		// Several addresses may lead to the same server. The transaction succeeds only once per server, so each server
-		// is compacted once.
+		// Compact each server only once, although several addresses may lead to it. The transaction above creates a
+		// key, and fails if the key exists. So a failure means that this server was already compacted.
 		if !t.Succeeded {
 			continue
 		}

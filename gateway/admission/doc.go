@@ -40,7 +40,7 @@
 // Each class has its own seats and queues. Classes do not lend seats to each other, because a lent seat might not be
 // available when its owner needs it.
 //
-//	exempt     health checks, status, members, lease revokes  no limit
+//	exempt     see the list below                             no limit
 //	leases     Kubernetes Lease objects, masterleases/        1/4 of Config.MaxMutatingInflight
 //	mutating   all other requests that may change keys        3/4 of Config.MaxMutatingInflight
 //	lists      ranges of more than one key                    1/2 of Config.MaxInflight
@@ -50,8 +50,8 @@
 // Leases have their own class because Kubernetes considers a node lost if its lease is renewed late. Lists are separate
 // because one list takes as long as thousands of single reads.
 //
-// These requests are exempt:
-//   - health checks, and requests that an operator needs in an emergency
+// The exempt class consists of:
+//   - health checks, and requests that an operator needs in an emergency, such as status, membership and lease revokes
 //   - requests that free space, once the storage quota is reached (but not transactions that also list keys)
 //   - watches, lease keep-alives and snapshots, which are long-lived and are limited by their own handlers
 //
@@ -69,8 +69,8 @@
 // more than one seat may use only half of the GOMAXPROCS threads ([Visit.AcquireProcessor]). They also yield
 // periodically.
 //
-// On a small machine, cmd/pebbledash/app doubles GOMAXPROCS, so that lists can use every processor. The remaining
-// threads stay free for other requests.
+// On a small machine, cmd/pebbledash/app doubles GOMAXPROCS. For example, 4 CPUs get 8 threads. Lists can then run on
+// 4 threads and use every CPU, while other requests find a free thread among the other 4.
 //
 // # Invariants
 //

@@ -16,8 +16,8 @@ func (h *Handoff) add(w *waiter) {
 	h.last = w
 }
 
-// Notify resumes the requests in h. A request that needs seats at another gate may have to queue again. Once a request
-// is admitted or refused, it is passed to the callback given to [Ticket.Enqueue].
+// Notify resumes the requests in h, which have just received seats. A request may have to queue again if a second limit
+// applies to it. Once a request is admitted or refused, it is passed to the callback given to [Ticket.Enqueue].
 func (h *Handoff) Notify() {
 	for h.first != nil {
 		w := h.first

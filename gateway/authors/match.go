@@ -184,8 +184,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// managedFields credits the change to a different field manager, which normally rules out r. But if the change
-		// only removed fields, the client could have forged managedFields. So r then remains a possible match.
+		// managedFields credits the change to a different field manager, which normally rules out r. The exception is a
+		// change that only removes fields. kube-apiserver records no manager for such a change, so r's client could
+		// have put a false name into managedFields.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
@@ -284,9 +285,8 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// The match is certain if the revisions agree. It is also certain if the request was not a dry run and named
-		// the right UID. Earlier code has checked both, provided that it had the event's bodies and the previous
-		// object.
+		// Equal revisions prove the match. Otherwise we rely on two earlier checks. The check for dry runs needs the
+		// request body from the audit event (r.HadBodies). The check of the UID needs the deleted object (c.prev).
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

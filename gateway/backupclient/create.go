@@ -126,7 +126,8 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 // isFatal reports whether to give up after an error from the Changes RPC, instead of falling back to a full backup.
 func (c *creator) isFatal(err error) bool {
 	// "backup create" (onBegin == nil) always falls back to a full backup. "backup follow" falls back only if the
-	// cluster was restored or replaced. Any other error might only mean a lost quorum, which must not start a new line.
+	// cluster was restored or replaced. Other errors may be temporary, such as a lost quorum. A full backup at such a
+	// time could needlessly start a new line of backups.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 

@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing is the minimum time from the start of a successful backup to an unscheduled backup, in units of
-	// FollowConfig.Interval. An unscheduled backup is needed when a compaction discards changes that were not copied
-	// yet.
+	// minSpacing limits how often extra backups are taken. An extra backup is needed when a compaction discards changes
+	// that were not copied yet. It starts at least minSpacing*FollowConfig.Interval after the last successful backup
+	// started.
 	minSpacing = 5
 )
 
@@ -197,8 +197,8 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup once per FullEvery. The clock may jump, so estimate the current time as the time stored in
-		// p plus one interval. Add another half interval to allow for jitter.
+		// Take a full backup if the last full backup is about FullEvery old. The clock may jump, so do not read it.
+		// Instead, assume that to.Interval has passed since the previous backup p, and add 50% for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)

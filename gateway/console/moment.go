@@ -46,7 +46,8 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 
 // momentOf parses a time or a revision. It returns the zero Moment for "now".
 //
-// NB: use parseStart for the start of a period. There, the zero Moment means the beginning of the history.
+// NB: to parse the start of a period, use parseStart instead. A period that starts at the zero Moment reaches back to
+// the beginning of the history.
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil

@@ -113,8 +113,8 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 
 // replan checks which keys remain to be deleted at the destination. It schedules their deletion for the given revision.
 //
-// Deletions that we have already sent may be lost. A delayed batch or a concurrent migration may have used the same
-// revisions for other changes, and the destination skips revisions that it already has.
+// The check is needed because the destination may have ignored some of our deletions. It ignores revisions that it
+// already has, and an earlier or concurrent migration attempt may have written those revisions first.
 func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {

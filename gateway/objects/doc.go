@@ -18,7 +18,6 @@
 //	lastmanager.go    fast lookup of an object's newest field manager
 //	manifest.go       manifests for kubectl apply, and their order
 //
-// This package only makes diffs and manifests. The choice of fields to restore is in cmd/pebbledash/app/undo.
-// The file names.go only resolves kubectl's names to resources. The mapping from resources to their keys is in
-// storage/route.
+// Two related tasks are done elsewhere: cmd/pebbledash/app/undo chooses the fields to restore, and storage/route maps
+// resources to their keys.
 package objects

@@ -351,9 +351,9 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// First finish the key at which the previous page stopped.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// h.Since will tell the client how far back the whole list reaches, but here it describes a single key. If
-			// the history is off for this key (h.Partly), the value would be misleading for a list of all resources. So
-			// clear it.
+			// This header describes a single key, but p.begin applies it to the whole list. h.Partly means that this
+			// key's old versions are not kept. Its h.Since would then understate how far back a list of all resources
+			// reaches, so clear the field.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

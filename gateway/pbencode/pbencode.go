@@ -60,8 +60,8 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the value size from which the function [Event] stops preallocating room for the value. Preallocated
-// memory must be zeroed first, so it is faster to let append allocate it.
+// largeValue is the size from which a value counts as large. [Event] preallocates no room for a large value, and lets
+// append() grow the buffer. This is faster, because make() zeroes the memory first and append() does not.
 const largeValue = 16 << 10
 
 // Event encodes the fields of ev, except PrevKv. It also returns a copy of ev.Kv that shares no memory with ev.

@@ -39,8 +39,10 @@ const (
 	maxUnreadBytes = 64 << 20
 	// maxCharge caps how much one answer counts toward maxUnreadBytes, so that one large list cannot delay other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit of one [budget]. Answers to writes are queued even beyond maxUnreadBytes, because
-	// a write must not run twice. Beyond maxOverdrawn, the client gets an error instead of a large answer.
+	// maxOverdrawn is the hard limit of one [budget]. Beyond it, the client gets an error instead of a large answer.
+	//
+	// Writes can push a budget past maxUnreadBytes. The server can drop the answer to a read and repeat the read later,
+	// but a write must not run twice, so its answer is kept.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue is the number of queued bytes at which a stream's handler blocks.
 	streamQueue = 16 << 10

@@ -62,10 +62,10 @@
 //  1. A header block: 64 KiB, both encoded and decoded. A larger block ends the connection or the call.
 //  2. Concurrent calls: Config.MaxStreams. Further calls are refused. While 1,000 canceled calls are still
 //     running, the server stops reading from the connection.
-//  3. Incomplete messages: 128 MiB, plus 8 MiB for messages that fit into one frame. A call that would exceed
-//     this limit is reset. Messages that exceed a stream's flow-control window take turns: at most 64 are
-//     received at a time, with at most 96 MiB in total. A message above 96 MiB is received alone.
-//  4. Answers that the client has not read: 64 MiB for each kind of answer. See the next section.
+//  3. Partly received messages: 128 MiB. A call that would exceed this limit is reset. Small messages (up to 16 KiB)
+//     may use a reserve of another 8 MiB. Messages that exceed a stream's flow-control window take turns: at most 64
+//     are received at a time, with at most 96 MiB in total. A message above 96 MiB is received alone.
+//  4. Answers that the client has not read: three budgets of 64 MiB. See the next section.
 //  5. Unwritten output: 1 MiB. Above this limit, the server stops reading from the connection. If the client
 //     reads nothing for Config.WriteTimeout, the connection is closed. A client that reads slowly stays
 //     connected, because the server sees the client's progress in the socket's send queue (keepalive.go).
@@ -133,15 +133,15 @@
 //     handlerReturnedLocked wakes the reader. TestReaderWaitsForOrphans.
 //  12. The reader waits for the socket. If the client never sends, Config.HandshakeTimeout or an
 //     unanswered ping closes the connection. TestSilentClient.
-//  13. The ack of a ping waits to share a write with other output, or until a timer fires. TestLonePingIsAnswered.
-//     grpc-go also sends pings to measure bandwidth. Their acks wait for 32 KiB of output, or for a tick.
-//     TestWindowProbe.
+//  13. The ack of a ping waits for other output, to save a write. A timer ends the wait. TestLonePingIsAnswered.
+//     grpc-go also sends pings to measure bandwidth, and pings again right after each ack. To slow these pings down,
+//     their acks wait for 32 KiB of output, or for a tick. TestWindowProbe.
 //  14. A draining connection waits for the answer to its ping, for its calls, and for the client to close.
 //     The waits for the ping and for the close time out after some ticks. TestClientStays,
 //     TestLastAnswerNotTaken.
 //  15. GracefulStop waits for connections and handlers. Stop ends them. TestStopEndsGracefulStop.
-//  16. A message waits to share a write with other streams that are about to send (see [Corker]). The last Uncork or a
-//     timer writes it. TestCorksEnd.
+//  16. A message waits to share a write with other streams that are about to send (see [Corker]). The write happens
+//     when all these streams have called Uncork, or when a timer fires. TestCorksEnd.
 //
 // # Concurrency
 //

@@ -68,8 +68,9 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 // right after each ack, which wastes CPU. So the server delays these acks, by up to a second.
 const (
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
-	// probeBytes is the amount of output after which a delayed ack is sent. grpc-go enlarges its flow-control windows
-	// when an ack follows 42 KiB of data. Keep probeBytes below that, so that the delay does not slow their growth.
+	// probeBytes is the amount of output after which a delayed ack is sent. A grpc-go client needs both the ack and at
+	// least 42 KiB of data to enlarge its flow-control windows. probeBytes must be below 42 KiB, so that a client with
+	// enough data never has to wait for the ack.
 	probeBytes = 32 << 10
 )
 

@@ -52,8 +52,10 @@ type output struct {
 
 func (o *output) len() int { return len(o.b) + o.referenced }
 
-// add appends p.data to the output, and takes ownership of p.buffer. If p.data is empty, p.buffer is kept until the
-// output has been written to the socket.
+// add appends p.data to the output, and takes ownership of p.buffer.
+//
+// Pass a piece without data to free a buffer that earlier output points into. The buffer is then freed after the output
+// has been written to the socket.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)

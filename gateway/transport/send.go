@@ -297,7 +297,8 @@ func (c *conn) dropOutLocked() {
 // write without blocking.
 func (c *conn) writeOut(out *output, wait bool) (left [][]byte, err error) {
 	if c.in.socket == nil {
-		_, err := c.nc.Write(out.b) // On this kind of connection, out.b holds the entire output.
+		// Without direct access to the socket, as with TLS, all output has been copied into out.b.
+		_, err := c.nc.Write(out.b)
 		return nil, err
 	}
 	c.parts = out.parts(c.parts[:0])

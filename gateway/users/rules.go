@@ -202,8 +202,9 @@ func (c Caller) CheckLeaseKeys(keys [][]byte) error {
 // CheckStream identifies the caller of a streamed range, and checks that the caller may read the range.
 func (a *Authority) CheckStream(ctx context.Context, r *pb.RangeRequest) (Caller, error) {
 	by, err := a.Identify(ctx)
-	// Check against the cluster's latest users and roles, because this member's copy may be stale and a stream cannot
-	// be retried. Version 0 means that this member has never seen any users or roles. RecheckStream handles that case.
+	// Fetch the cluster's latest users and roles now, because this member's copy may be stale and streamed data cannot
+	// be taken back. Skip the fetch if this member has never seen any users or roles (version 0). RecheckStream covers
+	// that case.
 	if err == nil && by.State.Version() > 0 && !r.Serializable {
 		by, err = a.IdentifyLatest(ctx)
 	}

@@ -14,11 +14,11 @@
 //	                         v
 //	                       stream ── Next ──> gateway
 //	                         ^
-//	                         │ a lagging watcher gets its events from
+//	                         │ events for lagging watchers
 //	                       the window, a buffer or the store, tried in this order
 //
-// A span is a watched key or range. Events are not copied per watcher: a watcher is a cursor into the log of its span,
-// and all watchers share each [Event]. So a slow client pins no memory except the last result of Next.
+// A span is a watched key or range. A watcher that is up to date joins its span: it becomes a cursor into the span's
+// log. All watchers share each [Event], so a slow client pins no memory except the last result of Next.
 //
 // A watcher is in one of three states:
 //
@@ -53,13 +53,13 @@
 //
 //	window.published  its events are in the window
 //	Hub.appended      its events are in the spans' logs
-//	Hub.fanned        its watchers are queued, so streams may report it as progress
+//	Hub.fanned        its watchers have been notified
 //
 // The following always holds:
 //
 //  1. The window holds every event with a revision above window.start, up to window.published.
-//     Batches hold whole revisions. For a bulk delete, the window may hold the ranges of the deleted
-//     keys instead of the events (bulk.go).
+//     It stores the events in batches, and never splits a revision between batches. For a bulk delete, the window
+//     may hold the ranges of the deleted keys instead of the events (bulk.go).
 //  2. A span's log has no gaps: after its oldest event, it holds every event of the span
 //     up to revision Hub.appended. It grows by whole revisions.
 //  3. A watcher joins a span only after catching up to revision Hub.appended, so it misses no event. It joins under

@@ -474,7 +474,8 @@ func (h *Hub) wakeStreams() {
 	// Watchers have been notified of all their events up to revision h.appended, so streams may now report that
 	// revision as progress.
 	//
-	// NB: other goroutines can advance h.appended concurrently, but only past events that have no watchers.
+	// NB: another goroutine may have advanced h.appended meanwhile. That is safe, because it happens only when there
+	// are no watchers to notify.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()
@@ -512,8 +513,8 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// Deliver the events collected so far before handling this bulk delete, because a bulk delete
-				// interrupts live delivery to its watchers.
+				// Deliver the events collected so far before handling this bulk delete. The call below detaches the
+				// watchers of the deleted keys, so the hub could not deliver to them afterwards.
 				break
 			}
 			h.detachWatchersLocked(at.seg.bulk)

@@ -43,7 +43,8 @@ func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 // If a compaction has removed the events, ReadLarge removes the watcher and returns the compacted revision.
 func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	return s.PeekLarge(ctx, d, func(events []*Event) error {
-		if len(d.Events) == 0 { // The next call of Stream.Next counts the events in d.Events.
+		if len(d.Events) == 0 {
+			// Avoid counting twice: if d.Events holds the events, Stream.Next adds them to this metric.
 			s.hub.sent.Add(int64(len(events)))
 		}
 		return fn(events)

@@ -263,8 +263,8 @@ func (c *client) run(ctx context.Context) error {
 			return nil
 		}
 		if status == Idle && (final || c.rnd.IntN(2) == 0) {
-			// In the final phase, a pending progress request is sure to wake the stream. Earlier there is no such
-			// guarantee, so wait on the store instead.
+			// Block on the stream only in the final phase, when a pending progress request is sure to wake it. Before
+			// that phase the stream might never wake, so wait at most for the store's next revision.
 			if final {
 				<-c.stream.Wake()
 			} else {

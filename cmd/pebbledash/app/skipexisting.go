@@ -38,8 +38,8 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
-			// The restore requires --wal-dir to be inside --data-dir, and otherwise ignores the flag. That check has
-			// just passed, but would fail after we change --data-dir below. So clear --wal-dir.
+			// Clear --wal-dir, because we are about to point --data-dir at a staging directory. The restore would then
+			// reject --wal-dir for being outside --data-dir. The flag has no other effect.
 			_ = flags.Set("wal-dir", "")
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.

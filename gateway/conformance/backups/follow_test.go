@@ -311,8 +311,8 @@ func TestFullDisk(t *testing.T) {
 		return nil
 	})
 	full.Store(false)
-	// The restorable revisions may have a gap for a short time, because "backup follow" may store a full backup before
-	// the missed changes.
+	// Now that the disk has room, "backup follow" catches up. It may store a new backup first, and the changes that it
+	// missed afterwards. So the restorable revisions may briefly have a gap.
 	Eventually(t, "the coverage has no gap", func(context.Context) error {
 		if spans := r.WaitFor(t, during); len(spans) != 1 {
 			return fmt.Errorf("the coverage is %v", spans)

@@ -22,7 +22,7 @@ const (
 	// A cluster grows and shrinks between these sizes.
 	initialMembers, maxMembers = 3, 5
 
-	// killsPerOutage scales down TestKillCluster, which runs one cluster outage for this many requested kills.
+	// TestKillCluster divides $PEBBLEDASH_KILLS by killsPerOutage to get its number of cluster outages.
 	killsPerOutage = 3
 
 	// minorityDuration is how long a minority runs alone after an outage. It is long enough for an election.

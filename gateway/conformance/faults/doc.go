@@ -45,7 +45,7 @@
 //
 //  1. each revision results from applying one whole request to the previous revision, and the
 //     request's response agrees with that result;
-//  2. each acknowledged change is alone at its revision, and an unacknowledged change occurs at most once;
+//  2. each acknowledged change has a revision of its own, and an unacknowledged change occurs at most once;
 //  3. each read is correct at the revision in its header, or at the revision that it asked for;
 //  4. the order of revisions agrees with real time across all members, groups and watchers: if any client
 //     has seen a revision, a request that is sent later sees that revision or a newer one.
@@ -63,15 +63,16 @@
 //
 // Some faults start a rare operation and then interrupt it: a restore, start, stop, membership change, compaction,
 // snapshot or backup. An interruption may come too late, after the operation has finished. A session passes only if
-// each of its operations was interrupted in time at least once. The last table of the report counts these hits.
+// each of its operations was interrupted at least once while it was running. The last table of the report counts these
+// interruptions.
 //
-// Three faults test that members remember the cluster's membership after a crash. They change the membership, kill all
-// members, and restart them in the order in which they were killed. Until a majority is up, only serializable reads may
-// be answered. Soon after a majority is up, writes must succeed.
+// There are three outage faults, which check that members remember the cluster's membership after a crash. These faults
+// change the membership, kill all members, and restart them in the order in which they were killed. Until a majority is
+// up, only serializable reads may be answered. Soon after a majority is up, writes must succeed.
 //
 // The risky case is a member that is killed when the membership change is in its raft log, but not yet in its database.
-// After the restart, this member relies on its saved commit index to apply the change again. A session fails if it
-// never produces this case, except on etcd or with -short-logs.
+// After the restart, this member relies on its saved commit index to apply the change again. A session with an outage
+// fault must produce this case at least once, except on etcd or with -short-logs.
 //
 // The load is paused during most membership changes. This tests that a member saves its commit index even when no
 // client writes afterwards.

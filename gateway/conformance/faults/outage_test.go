@@ -88,8 +88,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err != nil {
 			return err
 		}
-		// Destroy the leader last, so that no other original member becomes the leader. The test needs those members to
-		// restart from an outdated state, and a leader flushes its state whenever it sends a snapshot.
+		// Destroy the leader last, so that no other member in old becomes the leader. A leader sends snapshots, which
+		// brings its state on disk up to date. The test needs the survivors to restart from an outdated state.
 		if i := slices.IndexFunc(old, func(o *member) bool { return o != m }); left > 1 || !slices.Contains(old, m) {
 			m = old[i]
 		}
@@ -97,8 +97,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err := errors.Join(s.destroy(m), s.writeSlowly(ctx)); err != nil {
 			return err
 		}
-		// Make the newest member the leader, so that it sends the next snapshot. Sending a snapshot flushes the
-		// sender's state, and the test needs the original members to restart from an outdated state.
+		// Make the newest member the leader, so that none of the older members sends the next snapshot. They must keep
+		// an outdated state on disk for this test, and sending a snapshot would bring it up to date.
 		if left == 1 {
 			if err := s.giveLead(ctx, s.voters[len(s.voters)-1]); err != nil {
 				return err
@@ -152,8 +152,8 @@ func killAfterChange(ctx context.Context, s *session, n int) error {
 	if err := s.perform(ctx, acts[last:last+1]); err != nil {
 		return err
 	}
-	// After a removal, kill all members at once. This tests that they remember that the removal is committed. A member
-	// that kept running would soon learn of the commit, and so could hide a bug.
+	// After a removal, kill all members at once, to test that they have saved the removal's commit index in time. A
+	// member that ran longer would get more chances to save that index, which could hide a bug.
 	if err := s.outage(ctx, leader, change == memberRemoved || s.rounds%2 == 0); err != nil {
 		return fmt.Errorf("after the %s: %w", change, err)
 	}
@@ -290,8 +290,8 @@ func (s *session) killMembers(ctx context.Context, leader *member, killAtOnce bo
 		}
 	}
 	for _, m := range s.voters {
-		// Keep the leader running. The other members might be using the previous set of voters, and lack a quorum in
-		// that set to elect a new leader.
+		// Keep the leader running, because an election might fail. The membership has just changed, and members that
+		// have not applied the change need a quorum of the old voters.
 		left := without(rest, m)
 		if !killAtOnce && m != leader && len(left) < len(rest) &&
 			(s.elects(left) || slices.Contains(left, leader) && isMajority(left, s.voters)) {
@@ -334,8 +334,8 @@ func (s *session) restartAsync(ctx context.Context, members ...*member) <-chan e
 	return done
 }
 
-// beginChanges pauses the clients in two out of three rounds. This tests that a member saves its commit index when it
-// is idle.
+// beginChanges prepares for a series of membership changes. Two times out of three it pauses the clients, to test that
+// members save their commit index without the help of later writes.
 func (s *session) beginChanges() {
 	if s.rounds%3 != 0 {
 		s.recorder.pauseWorkers()

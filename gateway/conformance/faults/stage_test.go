@@ -36,8 +36,8 @@ type stage struct {
 type spot struct{ stage, interruption string }
 
 const (
-	// The test interrupts an operation after a random delay. Whenever the maximum of this delay is raised, the new
-	// maximum is clamped to [firstSpan, longestSpan].
+	// The test interrupts an operation after a random delay. After each successful interruption, it doubles the maximum
+	// delay, to reach the operation's later steps. firstSpan and longestSpan bound the doubled value.
 	firstSpan   = time.Millisecond
 	longestSpan = time.Second
 )

@@ -125,8 +125,9 @@ func (w *witness) panicked() string {
 	return w.broken
 }
 
-// pending returns the snapshot index of each group that is being restored, according to the member's output. An
-// obsolete snapshot stays in the result, because the member prints no completion message for it.
+// pending returns the raft index of each snapshot that the member is restoring, by group. It relies on the member's log
+// messages. The result may include a snapshot that the member turned out not to need, because no completion is logged
+// in that case.
 func (w *witness) pending() map[string]uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -78,8 +78,9 @@ func (c *cluster) begin(args ...string) *member {
 	dir := t.TempDir()
 	maxBack := int64(math.MaxInt64)
 	if c.program.Target == server.Pebbledash {
-		// The proxy in front of each member throttles only incoming data. Cap the outgoing data, so that a lagging peer
-		// cannot catch up through that unthrottled direction.
+		// The test makes a member lag by throttling the connections that it accepts. But the member could also catch up
+		// over connections that it opens itself. To prevent this, the proxies close a connection after maxBack bytes of
+		// replies.
 		maxBack = 2 * chunkBytes
 	}
 	m := &member{probeURL: urls[0], ownLog: filepath.Join(dir, "log"), link: newLink(t, c.peers[i], urls[1], maxBack)}

@@ -29,8 +29,9 @@ func TestLostWatches(t *testing.T) {
 	ask := func(op evaluate.Op) step { return step{req: request(op), op: op} }
 	put := func(key string) step { return ask(&evaluate.Put{Key: []byte(key), Value: []byte("v")}) }
 
-	// Suppress progress notifications on the stream, by opening a watch at a future revision. The loop below needs etcd
-	// to cancel a watch that has received neither events nor progress notifications.
+	// The loop below repeats until a compaction makes etcd cancel a watch. That watch must not have received events or
+	// progress notifications. So first open a watch at a future revision: etcd reports no progress on a stream that has
+	// such a watch.
 	run(put("quiet"), watch(0, 1_000_000))
 	number := 0
 	for ; r.tally.lost == 0; number++ {

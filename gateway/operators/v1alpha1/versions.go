@@ -119,7 +119,8 @@ type HistoryRange struct {
 	// +optional
 	SinceTime *metav1.MicroTime `json:"sinceTime,omitempty"`
 	// NotKept lists the resources for which the history is turned off, so their old versions may be missing. The entry
-	// "*" stands for all resources that have no history setting of their own. Events and leases are never listed.
+	// "*" means that the history is off by default. The list omits events and leases, whether or not their history is
+	// kept, because they are short-lived.
 	// +optional
 	// +listType=set
 	NotKept []string `json:"notKept,omitempty"`

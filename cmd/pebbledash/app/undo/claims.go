@@ -77,9 +77,11 @@ func (u claimUsers) makers(claim *Step) []*Step {
 	return makers
 }
 
-// resolveClaims finds the volume for each PersistentVolumeClaim that the plan wants to recreate. A claim whose volume
-// is unavailable is refused, because it could bind to a volume with someone else's data. If the disk is gone or
-// unknown, the user can accept that risk by naming the claim.
+// resolveClaims finds the old volume of each PersistentVolumeClaim that the plan wants to recreate. If that volume is
+// unavailable, the claim is refused, because it could bind to a volume with someone else's data.
+//
+// The user can override the refusal by naming the claim on the command line, but only if the old volume no longer
+// exists.
 func (p *Plan) resolveClaims(ctx context.Context) error {
 	past, users := sync.OnceValues(p.readVolumes), p.claimUsers()
 	for _, s := range slices.Clone(p.Steps) {
@@ -223,8 +225,8 @@ func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
 	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
-	// Restore the old size request only if it exceeds the volume's capacity. Kubernetes refuses to lower a request any
-	// further.
+	// Restoring the old size may lower the claim's storage request. Kubernetes allows that only if the request stays
+	// above the volume's capacity. Otherwise keep the current request.
 	if wanted.Cmp(capacity) > 0 {
 		return false, nil
 	}

@@ -133,11 +133,11 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(all, owner.hasToolAnnotation) || !all.onlyControllers() && !content.onlyControllers()
 }
 
-// transferFields reassigns the fields that the undo owns to other field managers. It returns the updated managedFields
-// entries.
+// transferFields removes the undo's own entry from a managedFields list, and gives that entry's fields to other field
+// managers. It returns the updated list.
 //
-// Each field goes to the first preferred manager that lists it, or else to all fallback managers that list it.
-// The undo gives up its remaining fields too.
+// Each field goes to the first preferred manager that lists it, or else to all fallback managers that list it. The
+// remaining fields get no new owner.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

@@ -100,9 +100,9 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 	if obj := cmp.Or(s.old, s.newest); obj != nil {
 		s.Resource.Group = obj.GroupVersionKind().Group
 	}
-	// This deleted object may have owned a PersistentVolumeClaim. Remember the object's own owners, so that the plan
-	// can follow the claim's chain of owners. Skip pods and one-off objects such as Jobs, because their claims hold
-	// only scratch data.
+	// Record the owners of this deleted object. The plan uses them to trace a PersistentVolumeClaim back to the
+	// workload that would recreate it. Skip pods and one-off objects such as Jobs, because their claims hold only
+	// scratch data.
 	if s.Action == Follow && c.Deleted && kindOf(s.old) != kindPod && hazardOf(s.old, nil) != &runsOnce {
 		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
@@ -157,9 +157,9 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 		s.skip(Refuse, unreadable.Error())
 		return
 	}
-	// Check whether the old and the newest version can be compared. A comparison is unreliable if their apiVersions
-	// differ, or if decoding dropped different fields from each. In that case, treat the object as changed, and use the
-	// old version as a stand-in for the newest.
+	// Check whether the old and the newest version can be compared. They must have the same apiVersion, and decoding
+	// must have dropped the same fields from both. Otherwise assume that the object has changed, and plan the restore
+	// from the old version alone.
 	is, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Was)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))

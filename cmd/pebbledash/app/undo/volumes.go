@@ -72,11 +72,11 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if err != nil {
 		return fmt.Errorf("cannot check the claim's volume: %w", err)
 	}
-	// Give up if another client has recreated the claim meanwhile. The volume may be bound to that new claim, and our
-	// update of the volume would break the binding.
+	// Give up if another client has already recreated the claim. We are about to plan an update of the volume's
+	// claimRef, which could take the volume away from that new claim.
 	//
-	// NB: read the volume first and the claim second. If the claim appears after this check, binding it changes the
-	// volume. Our update then notices that the volume differs from the copy read above, and fails safely.
+	// NB: the volume must be read before this check. The planned update fails if the volume has changed since that
+	// read, which protects a claim that is created and bound after the check.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
 		return fmt.Errorf("cannot check whether another client has restored the PersistentVolumeClaim: %w", err)
