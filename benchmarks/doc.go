@@ -4,22 +4,22 @@
 // same generator against each server in turn, on one machine. run.sh builds the binaries and runs this
 // command. README.md explains the columns of the results.
 //
-//	main.go        the order of steps
+//	main.go        the order of steps, and the saving of results
 //	plan.go        modes and flags
-//	turn.go        one run of a benchmark against one server
+//	turn.go        one run of a benchmark against one server; measures CPU and memory, and waits until it is idle
 //	book.go        tables: medians, spreads, ratios
-//	machine.go     the description of the machine
+//	machine.go     the description of the machine, and a probe of the disk's latency
 //	profile.go     optional CPU profiles
 //	report.go      checks saved results against the goals, and plots them
 //
 //	apiserver.go   a real kube-apiserver that uses the store
-//	loads.go       puts, transactions and gets
+//	loads.go       puts, transactions and gets; cell, which measures one load on one server
 //	compare.go     puts, transactions and gets, on all servers at once
 //	overload.go    more requests than the store can serve
 //	fanout.go      one event to many watchers
 //	proxies.go     puts through proxies, while other calls leave their responses unread
-//	console.go     the pages of the console on a large cluster
-//	store.go       fills a store for the snapshot and backup benchmarks
+//	console.go     the pages of the console on a large cluster, and the pods and nodes that fill it
+//	store.go       fills a store for the snapshot and backup benchmarks; the cost of one operation on an idle server
 //	snapshot.go    a snapshot of the filled store
 //	backup.go      snapshots, backups and restores of the filled store, and "backup follow"
 //	lists.go       unpaged, paged and streamed lists
