@@ -9,22 +9,27 @@
 //
 // # Files
 //
-//	main.go                      flags, the network namespace, and the order of turns
-//	turn.go                      one run of the load on one store
-//	cluster.go, node_cleanup.go  the control plane, hollow nodes, and their cleanup
-//	store.go                     the store's members and their resource usage
-//	child.go                     child processes and their logs
+//	main.go          flags, the network namespace, the order of turns, and the saving of reports
+//	turn.go          one run of the load on one store: its phases, its readings of counters, and its result
+//	cluster.go       start and stop of the control plane and the hollow nodes
+//	node_cleanup.go  removal of the files that hollow nodes leave in /tmp
+//	store.go         the store's members and their resource usage
+//	child.go         child processes and their logs
 //
-//	load.go, pace.go             the clients' requests and their rates
-//	client.go, call_stats.go     the kube-apiserver client, and its latencies and failures
-//	operation.go                 maintenance under load: restart, replacement, growth, restore
-//	membership.go                commands for membership changes and snapshots
-//	watchers.go                  measurement of pod startup time and watch lag
-//	series.go                    measurements for each second of a run
+//	load.go          the clients' requests and their rates
+//	pace.go          repeats a call at an interval, and bounds the calls in flight
+//	client.go        the kube-apiserver client, which also reads its metrics
+//	call_stats.go    the ledger of the calls' latencies and failures
+//	operation.go     maintenance under load: restart, replacement, growth, restore; waits for kube-apiserver and nodes
+//	membership.go    commands for membership changes and snapshots
+//	watchers.go      measurement of pod startup time and watch lag
+//	series.go        measurements for each second of a run
 //
-//	slo.go                       Kubernetes' SLOs and their verdicts
-//	report.go, figures.go        the text report and its summary table
-//	page.go, chart.go            the HTML page and its SVG charts
-//	machine.go                   the description of machine, programs and command
-//	progress.go                  the status line and progress bar
+//	slo.go           Kubernetes' SLOs, the kinds of request that they cover, and their verdicts
+//	report.go        the text report: tables and sparklines
+//	figures.go       the rows of its summary table
+//	page.go          the HTML page, and the data of its plots
+//	chart.go         draws lines and dots as SVG
+//	machine.go       the description of machine, programs and command
+//	progress.go      the status line and progress bar
 package main
