@@ -2,4 +2,9 @@
 
 // Package process runs Pebbledash or etcd as a child process, and measures the resources that the child uses. It needs
 // Linux's /proc.
+//
+//	process.go  one Server: flags, start, stop and kill; Launch and Dial
+//	cluster.go  several servers that form one store, their leader, and their total usage
+//	usage.go    one server's CPU time, memory and disk usage, and the machine's idle time
+//	attach.go   a Server for a process that was started elsewhere
 package process
