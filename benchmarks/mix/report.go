@@ -1,0 +1,47 @@
+package mix
+
+import (
+	"slices"
+	"time"
+)
+
+// Report holds the results of a run. Its latencies exclude the warmup.
+type Report struct {
+	Kinds []KindReport
+	// Refused counts the requests that failed with "too many requests", and the lists whose revision was compacted.
+	Refused int
+	// Unanswered counts the requests that timed out.
+	Unanswered int
+	// Missing counts the watch events that did not arrive.
+	Missing   int
+	Conflicts int
+}
+
+// KindReport holds the results of one kind of request.
+type KindReport struct {
+	Kind Kind
+	// Latencies are sorted, and measured from the time at which each request was due.
+	Latencies []time.Duration
+}
+
+// Singles returns the sorted latencies of all requests except lists.
+func (r *Report) Singles() []time.Duration {
+	var all []time.Duration
+	for _, k := range r.Kinds {
+		if k.Kind != List && k.Kind != Watched {
+			all = append(all, k.Latencies...)
+		}
+	}
+	slices.Sort(all)
+	return all
+}
+
+// Of returns the latencies of one kind of request.
+func (r *Report) Of(k Kind) []time.Duration {
+	for _, one := range r.Kinds {
+		if one.Kind == k {
+			return one.Latencies
+		}
+	}
+	return nil
+}
