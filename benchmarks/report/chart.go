@@ -173,3 +173,12 @@ func (c *chart) nameNumbers(unit string) {
 		}
 	}
 }
+
+func (c *chart) add(row string, p point) {
+	i := slices.IndexFunc(c.lines, func(l line) bool { return l.name == row })
+	if i < 0 {
+		i = len(c.lines)
+		c.lines = append(c.lines, line{name: row})
+	}
+	c.lines[i].points = append(c.lines[i].points, p)
+}

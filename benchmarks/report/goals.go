@@ -1,10 +1,7 @@
 package report
 
 import (
-	"fmt"
-	"io"
 	"math"
-	"text/tabwriter"
 
 	"github.com/pebbledash/pebbledash/benchmarks/record"
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
@@ -97,67 +94,6 @@ var Goals = []Goal{
 	{"memory for them, MiB", []string{"console"}, "console", "what changed at all", ours, "above idle MiB", 50, false, true, ""},
 }
 
-// Verdict is the result for a goal.
-type Verdict struct {
-	Goal
-	// Measured summarizes the values or ratios to compare with Bound. Its median is NaN if there are none.
-	Measured stats.Summary
-	// File names the result file from which Measured was computed.
-	File string
-}
-
-// Met reports whether the goal was measured and met.
-func (v Verdict) Met() bool {
-	if v.AtLeast {
-		return v.Measured.Median >= v.Bound
-	}
-	return v.Measured.Median <= v.Bound
-}
-
-// Unknown reports whether the goal was not measured.
-func (v Verdict) Unknown() bool { return math.IsNaN(v.Measured.Median) }
-
-// Word returns the verdict as a short text, such as "not measured".
-func (v Verdict) Word() string {
-	switch {
-	case v.Unknown():
-		return "not measured"
-	case v.Met():
-		return "met"
-	}
-	return "NOT MET"
-}
-
-// Wanted returns the bound as text, with its comparison sign.
-func (v Verdict) Wanted() string {
-	sign := "≤"
-	if v.AtLeast {
-		sign = "≥"
-	}
-	text := fmt.Sprintf("%s %v", sign, v.Bound)
-	if v.Against != "" {
-		text += " × that of " + v.Against
-	} else if !v.Absolute {
-		text += " × etcd's"
-	}
-	return text
-}
-
-// Judge judges each goal by the latest result that measures it.
-func Judge(goals []Goal, files []*record.File) []Verdict {
-	verdicts := make([]Verdict, len(goals))
-	for i, g := range goals {
-		verdicts[i] = Verdict{Goal: g, Measured: stats.Summarize(nil)}
-		for _, f := range files { // files is sorted oldest first, so the latest result wins.
-			measured := g.measure(f)
-			if len(measured) > 0 {
-				verdicts[i].Measured, verdicts[i].File = stats.Summarize(measured), f.Name
-			}
-		}
-	}
-	return verdicts
-}
-
 // measure returns the goal's values in f, one per repetition. It returns nil if f does not measure the goal.
 func (g Goal) measure(f *record.File) []float64 {
 	if !g.hasMode(f.Mode) {
@@ -196,22 +132,4 @@ func finite(xs []float64) []float64 {
 		}
 	}
 	return kept
-}
-
-// WriteGoals prints a table of the verdicts, followed by the number of goals that are met.
-func WriteGoals(w io.Writer, verdicts []Verdict) error {
-	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "figure to reach\twanted\tmeasured\t\tfrom")
-	met, known := 0, 0
-	for _, v := range verdicts {
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", v.What, v.Wanted(), v.Measured, v.Word(), v.File)
-		if !v.Unknown() {
-			known++
-			if v.Met() {
-				met++
-			}
-		}
-	}
-	fmt.Fprintf(table, "%d of %d met, %d not measured\n", met, len(verdicts), len(verdicts)-known)
-	return table.Flush()
 }

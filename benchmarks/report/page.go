@@ -189,15 +189,6 @@ func (s section) charts(files []*record.File) (charts []*chart, axisTitle string
 	return charts, axisTitle, slices.Compact(fileNames)
 }
 
-func (c *chart) add(row string, p point) {
-	i := slices.IndexFunc(c.lines, func(l line) bool { return l.name == row })
-	if i < 0 {
-		i = len(c.lines)
-		c.lines = append(c.lines, line{name: row})
-	}
-	c.lines[i].points = append(c.lines[i].points, p)
-}
-
 func writeSection(out *strings.Builder, s section, files []*record.File) {
 	charts, below, from := s.charts(files)
 	if len(charts) == 0 {
