@@ -2,9 +2,11 @@
 // one request at a time. The package calls gRPC directly to keep its CPU cost low, because it runs on the same machine
 // as the server.
 //
-//	load.go     the kinds of load
-//	client.go   one client of each kind
-//	run.go      runs the clients: prepare, warm up, measure
+//	load.go        the kinds of load, and their selection by name
+//	population.go  a set of keys of any size, and the loads on it
+//	shape.go       the numbers of connections and clients
+//	client.go      one client of each kind
+//	run.go         runs the clients: prepare, warm up, measure
 //
 // Loads may run on the same store in any order.
 package workload

@@ -81,43 +81,6 @@ var Huge = []Load{
 // All returns every benchmark load, including those that do not run by default.
 func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 
-// Population describes a set of keys that are spread over a number of resources.
-type Population struct {
-	Keys, ValueBytes int
-	// Resources is the number of resources. If it is 0, all keys share the default resource.
-	Resources int
-}
-
-// Resource returns the name of resource number i.
-func Resource(i int) string { return fmt.Sprintf("resource%02d", i) }
-
-// populated names the folder that holds the keys of a [Population], as in /registry/benchmark/population/00000042.
-const populated = "population"
-
-// Key returns key i.
-func (p Population) Key(i int) []byte {
-	folders := Load{resources: p.resources()}.folders()
-	return fmt.Appendf(nil, "%s%s/%0*d", folders[i%len(folders)], populated, keyDigits, i)
-}
-
-func (p Population) resources() []string {
-	var names []string
-	for i := range p.Resources {
-		names = append(names, Resource(i))
-	}
-	return names
-}
-
-// Loads returns a put load and a get load on random keys of the population.
-// Before running them, create the keys with fill.Run and p.Key.
-func (p Population) Loads() (putLoad, getLoad Load) {
-	l := Load{valueBytes: p.ValueBytes, keys: p.Keys, folder: populated, resources: p.resources()}
-	putLoad, getLoad = l, l
-	putLoad.Name, putLoad.Writes, putLoad.kind = "put", true, put
-	getLoad.Name, getLoad.kind = "get", get
-	return putLoad, getLoad
-}
-
 // Reads returns true if there is a read workload in the list. In that case, the caller must first create the keys with
 // [Prepare].
 func Reads(loads []Load) bool {
@@ -166,40 +129,4 @@ func NamesOf[T any](all []T, nameOf func(T) string) string {
 		names[i] = nameOf(one)
 	}
 	return strings.Join(names, ",")
-}
-
-// Shape is a number of clients, and the number of connections that they share.
-type Shape struct {
-	Conns, Clients int
-	// Leader is set if all connections go to the leader. Otherwise they are assigned round-robin, starting with the
-	// followers.
-	Leader bool
-}
-
-const toLeader = "@leader"
-
-func (s Shape) String() string {
-	text := fmt.Sprintf("%d/%d", s.Conns, s.Clients)
-	if s.Leader {
-		text += toLeader
-	}
-	return text
-}
-
-// ParseShapes parses a list such as "1/1,8/64@leader". Here "8/64" means 8 connections shared by 64 clients, and
-// "@leader" means that they connect only to the leader.
-func ParseShapes(text string) ([]Shape, error) {
-	var shapes []Shape
-	for one := range strings.SplitSeq(text, ",") {
-		var s Shape
-		counts, leader := strings.CutSuffix(one, toLeader)
-		s.Leader = leader
-		if n, err := fmt.Sscanf(counts, "%d/%d", &s.Conns, &s.Clients); n != 2 || err != nil || s.String() != one ||
-			s.Conns < 1 || s.Clients < s.Conns {
-			return nil, fmt.Errorf("invalid counts %q: want conns/clients, with at least one connection and at least as "+
-				"many clients as connections", one)
-		}
-		shapes = append(shapes, s)
-	}
-	return shapes, nil
 }
