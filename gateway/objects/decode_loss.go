@@ -5,9 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"reflect"
-	"strconv"
 	"strings"
-	"sync"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -95,24 +93,4 @@ func (l *losses) value(path string, typ reflect.Type, content []byte) {
 		}
 	default:
 	}
-}
-
-// fieldsByType caches the results of protobufFields.
-var fieldsByType sync.Map
-
-// protobufFields returns the fields of a struct, indexed by protobuf field number.
-func protobufFields(typ reflect.Type) map[protowire.Number]reflect.StructField {
-	if cached, ok := fieldsByType.Load(typ); ok {
-		return cached.(map[protowire.Number]reflect.StructField)
-	}
-	fields := map[protowire.Number]reflect.StructField{}
-	for field := range typ.Fields() {
-		_, tag, _ := strings.Cut(field.Tag.Get("protobuf"), ",")
-		tag, _, _ = strings.Cut(tag, ",")
-		if number, err := strconv.Atoi(tag); err == nil {
-			fields[protowire.Number(number)] = field
-		}
-	}
-	fieldsByType.Store(typ, fields)
-	return fields
 }

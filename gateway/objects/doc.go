@@ -5,18 +5,20 @@
 //
 // # Files
 //
-//	decode.go         decompression and decoding of stored values
+//	decode.go         decoding of stored values: protobuf, CBOR and JSON
+//	decompress.go     removal of kube-apiserver's compression
 //	decode_limits.go  limits on the time and memory of decoding
 //	decode_loss.go    detection of fields that decoding drops
+//	protobuf.go       field numbers, and lookup of fields in encoded messages and in Go types
 //	metadata.go       fast decoding of metadata alone
 //	names.go          kubectl's names and the scopes of built-in resources
 //	crd.go            names of custom resources, and conversion of v1beta1 definitions
 //	changes.go        the changed fields between two versions
 //	diff.go           unified diffs of two versions, as YAML
 //	secret.go         redaction of the data in Secrets
-//	fieldmanager.go   the field managers that made a change
+//	fieldmanager.go   the field managers that made a change, and whether it marks an object for deletion
 //	lastmanager.go    fast lookup of an object's newest field manager
-//	manifest.go       manifests for kubectl apply, and their order
+//	manifest.go       manifests for kubectl apply, their order, and the objects that need none
 //
 // Two related tasks are done elsewhere: cmd/pebbledash/app/undo chooses the fields to restore, and storage/route maps
 // resources to their keys.

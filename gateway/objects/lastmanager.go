@@ -5,18 +5,7 @@ import (
 	"encoding/json"
 	"strings"
 
-	"google.golang.org/protobuf/encoding/protowire"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-)
-
-// Field numbers in Kubernetes' protobuf messages.
-const (
-	unknownRaw       = 2  // runtime.Unknown.Raw, which holds the object
-	objectMetadata   = 1  // the metadata field, which has this number in every kind
-	metaFields       = 17 // ObjectMeta.ManagedFields
-	entryManager     = 1  // ManagedFieldsEntry.Manager
-	entryTime        = 4
-	timestampSeconds = 1
 )
 
 // LastManager returns an object's most recent field manager, or "". It decodes as little as possible, because it is
@@ -77,48 +66,4 @@ func managerOfProtobuf(unknown []byte) string {
 		}
 	}
 	return name
-}
-
-// find looks for the first length-delimited field with the given number. It returns the bytes after the field, and the
-// field's content. Both are nil if the field is absent or the message is damaged.
-func find(message []byte, field protowire.Number) (rest, content []byte) {
-	for len(message) > 0 {
-		num, kind, n := protowire.ConsumeTag(message)
-		if n < 0 {
-			return nil, nil
-		}
-		message = message[n:]
-		if num == field && kind == protowire.BytesType {
-			b, n := protowire.ConsumeBytes(message)
-			if n < 0 {
-				return nil, nil
-			}
-			return message[n:], b[:len(b):len(b)]
-		}
-		if n = protowire.ConsumeFieldValue(num, kind, message); n < 0 {
-			return nil, nil
-		}
-		message = message[n:]
-	}
-	return nil, nil
-}
-
-// number returns the value of a varint field, or 0 if the field is absent.
-func number(message []byte, field protowire.Number) int64 {
-	for len(message) > 0 {
-		num, kind, n := protowire.ConsumeTag(message)
-		if n < 0 {
-			return 0
-		}
-		message = message[n:]
-		if num == field && kind == protowire.VarintType {
-			v, _ := protowire.ConsumeVarint(message)
-			return int64(v)
-		}
-		if n = protowire.ConsumeFieldValue(num, kind, message); n < 0 {
-			return 0
-		}
-		message = message[n:]
-	}
-	return 0
 }

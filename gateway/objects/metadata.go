@@ -8,25 +8,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// Field numbers in Kubernetes' protobuf messages.
-const (
-	unknownType = 1  // runtime.Unknown.TypeMeta
-	typeKind    = 2  // TypeMeta.Kind
-	metaCreated = 8  // ObjectMeta.CreationTimestamp
-	metaLabels  = 11 // ObjectMeta.Labels
-	mapKey      = 1
-	mapValue    = 2
-)
-
-// Decompress returns a value without kube-apiserver's compression. It fails if the value is encrypted or
-// damaged.
-func Decompress(value []byte) ([]byte, error) {
-	if rest, ok := bytes.CutPrefix(value, encrypted); ok {
-		return nil, &EncryptedError{By: providerOf(rest)}
-	}
-	return unframe(value)
-}
-
 // Metadata holds the fields of an object that are needed to list it and to match selectors.
 type Metadata struct {
 	Kind   string
