@@ -2,9 +2,7 @@ package operators
 
 import (
 	"bytes"
-	"cmp"
 	"context"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -192,26 +190,4 @@ func (c *counter) groupOf(key []byte) string {
 		}
 	}
 	return route.CoreName
-}
-
-// share returns shares[name], creating it if needed. It returns nil if name is empty.
-func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
-	if name == "" {
-		return nil
-	}
-	s := shares[name]
-	if s == nil {
-		s = &v1alpha1.Share{Name: name}
-		shares[name] = s
-	}
-	return s
-}
-
-// largest returns the entries with the highest metric, in descending order. It returns at most maxShares entries.
-func largest(shares map[string]*v1alpha1.Share, metric func(*v1alpha1.Share) int64) []v1alpha1.Share {
-	all := flatten(shares)
-	slices.SortFunc(all, func(a, b v1alpha1.Share) int {
-		return cmp.Or(cmp.Compare(metric(&b), metric(&a)), strings.Compare(a.Name, b.Name))
-	})
-	return all[:min(len(all), maxShares)]
 }

@@ -7,12 +7,17 @@
 //	server.go             the server, its configuration, start and stop
 //	access.go             authentication and authorization of direct callers
 //	delegation.go         authentication and authorization through kube-apiserver
-//	recheck.go            repeated access checks during a watch
-//	kinds.go              the kinds for members, raft groups and stored resources
-//	storage.go            get, list and watch for these kinds
+//	recheck.go            the gate, which repeats the access checks during a watch
+//	kinds.go              each kind's names and table columns; loading of members and raft groups
+//	storage.go            get and list for members, raft groups and stored resources
+//	watcher.go            watch for these three kinds
 //	collection.go         one kind's objects in memory, with their resource versions
-//	count.go, shares.go   usage counts by resource, namespace and field manager
-//	versions.go           versions of objects: queries and pagination
+//	count.go              the scan that counts keys, bytes and writes by resource
+//	shares.go             sums and rankings of these counts by namespace and field manager
+//	versions.go           get and list for versions of objects, and their errors
+//	query.go              the versions that a request selects: field selectors and continue token
+//	page.go               reading of one page of versions from the history
+//	objectref.go          conversion between a key and an object's resource, namespace and name
 //	versionauthorizer.go  permission checks for versions of objects
 //	search.go             searches for current objects
 //

@@ -3,14 +3,75 @@ package operators
 import (
 	"context"
 	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize"
+	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/util/duration"
 
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
+
+// kind describes one kind of object: its names, and the columns that kubectl shows for it.
+type kind struct {
+	singular, plural string
+	shortNames       []string
+	newObject        func() runtime.Object
+	newList          func() runtime.Object
+	columns          []metav1.TableColumnDefinition
+	// cells returns an object's value for each column.
+	cells func(object) []any
+}
+
+// New implements rest.Storage.
+func (k *kind) New() runtime.Object { return k.newObject() }
+
+// Destroy implements rest.Storage.
+func (*kind) Destroy() {}
+
+// NewList implements rest.Lister.
+func (k *kind) NewList() runtime.Object { return k.newList() }
+
+// GetSingularName implements rest.SingularNameProvider.
+func (k *kind) GetSingularName() string { return k.singular }
+
+// ShortNames implements rest.ShortNamesProvider.
+func (k *kind) ShortNames() []string { return k.shortNames }
+
+// ConvertToTable implements rest.TableConvertor.
+func (k *kind) ConvertToTable(_ context.Context, in runtime.Object, options runtime.Object) (*metav1.Table, error) {
+	table := &metav1.Table{}
+	if o, ok := options.(*metav1.TableOptions); !ok || !o.NoHeaders {
+		table.ColumnDefinitions = k.columns
+	}
+	row := func(o runtime.Object) error {
+		if one, ok := o.(object); ok {
+			cells := k.cells(one)
+			for i, cell := range cells {
+				if text, ok := cell.(string); ok {
+					cells[i] = terminal.EscapeLine(text) // kubectl escapes only some control characters.
+				}
+			}
+			table.Rows = append(table.Rows, metav1.TableRow{Cells: cells, Object: runtime.RawExtension{Object: o}})
+		}
+		return nil
+	}
+	if !meta.IsListType(in) {
+		if o, err := meta.Accessor(in); err == nil {
+			table.ResourceVersion = o.GetResourceVersion()
+		}
+		return table, row(in)
+	}
+	if m, err := meta.ListAccessor(in); err == nil {
+		table.ResourceVersion, table.Continue = m.GetResourceVersion(), m.GetContinue()
+	}
+	return table, meta.EachListItem(in, row)
+}
 
 func column(name, kind, description string) metav1.TableColumnDefinition {
 	return metav1.TableColumnDefinition{Name: name, Type: kind, Description: description}
@@ -164,4 +225,29 @@ func firstOf(shares []v1alpha1.Share) string {
 		return ""
 	}
 	return shares[0].Name
+}
+
+func objectVersions(now func() time.Time) kind {
+	return kind{
+		singular: "objectversion", plural: "objectversions", shortNames: []string{"ov"},
+		newObject: func() runtime.Object { return &v1alpha1.ObjectVersion{} },
+		newList:   func() runtime.Object { return &v1alpha1.ObjectVersionList{} },
+		columns: []metav1.TableColumnDefinition{
+			nameColumn("The resource, the object's name and the revision."),
+			column("Age", "string", "How long ago the version was made."),
+			column("By", "string", "The user who wrote this version, the user's groups and address, and the field manager."),
+			column("Change", "string", "The difference from the previous version."),
+			wide("Agent", "string", "The user agent of the request."),
+			wide("Audit ID", "string", "The ID of the request in kube-apiserver's audit log."),
+		},
+		cells: func(o object) []any {
+			v, _ := o.(*v1alpha1.ObjectVersion)
+			age := "<unknown>"
+			if v.Time != nil {
+				age = duration.HumanDuration(now().Sub(v.Time.Time))
+			}
+			authors := v1alpha1.ToProto(v.Authors)
+			return []any{v.Name, age, historyclient.Byline(authors, v.By), v.Change, historyclient.UserAgents(authors), historyclient.AuditIDs(authors)}
+		},
+	}
 }

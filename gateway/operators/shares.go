@@ -1,6 +1,12 @@
 package operators
 
-import "github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+)
 
 // shares breaks down a resource's keys, bytes and writes by namespace and by field manager.
 type shares struct{ namespaces, managers []v1alpha1.Share }
@@ -40,4 +46,26 @@ func (c *counter) sum(resources []string) (namespaces, managers []v1alpha1.Share
 		add(byManager, (*counted)[name].managers)
 	}
 	return largest(byNamespace, func(s *v1alpha1.Share) int64 { return s.Bytes }), largest(byManager, func(s *v1alpha1.Share) int64 { return s.Writes })
+}
+
+// share returns shares[name], creating it if needed. It returns nil if name is empty.
+func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
+	if name == "" {
+		return nil
+	}
+	s := shares[name]
+	if s == nil {
+		s = &v1alpha1.Share{Name: name}
+		shares[name] = s
+	}
+	return s
+}
+
+// largest returns the entries with the highest metric, in descending order. It returns at most maxShares entries.
+func largest(shares map[string]*v1alpha1.Share, metric func(*v1alpha1.Share) int64) []v1alpha1.Share {
+	all := flatten(shares)
+	slices.SortFunc(all, func(a, b v1alpha1.Share) int {
+		return cmp.Or(cmp.Compare(metric(&b), metric(&a)), strings.Compare(a.Name, b.Name))
+	})
+	return all[:min(len(all), maxShares)]
 }

@@ -1,0 +1,40 @@
+package operators
+
+import (
+	"strings"
+
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// objectRef is the parsed key of a Kubernetes object.
+type objectRef struct {
+	path            string // the resource's path below the prefix
+	namespace, name string
+}
+
+// objectRefOf parses a key. It returns nil if the key does not belong to an object.
+func objectRefOf(prefix route.Prefix, key []byte) *objectRef {
+	path, isObject := prefix.ResourceOf(key)
+	if !isObject {
+		return nil
+	}
+	r := &objectRef{path: string(path), name: string(key[len(prefix.ResourcePath(key)):])}
+	if namespace, name, ok := strings.Cut(r.name, "/"); ok {
+		r.namespace, r.name = namespace, name
+	}
+	return r
+}
+
+// keys returns the key range that r selects, in the form of an etcd Range request.
+func (r objectRef) keys(prefix route.Prefix) (key, end []byte) {
+	folder := strings.TrimSuffix(string(prefix), "/")
+	for _, part := range []string{r.path, r.namespace} {
+		if part != "" {
+			folder += "/" + part
+		}
+	}
+	if r.name != "" {
+		return []byte(folder + "/" + r.name), nil
+	}
+	return []byte(folder + "/"), append([]byte(folder), '/'+1)
+}

@@ -1,0 +1,205 @@
+package operators
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/runtime"
+
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+const (
+	// pageVersions is the maximum number of versions in one page of a list.
+	pageVersions = 500
+	// pageBytes limits the size of the values in one page. A page that reaches the limit ends early.
+	pageBytes = 8 << 20
+	// scanBytes limits the bytes read for one page, including objects that the label selector rejects.
+	scanBytes = 64 << 20
+	// fewVersions is the largest page size for which the history is read in small batches (see
+	// member.VersionsRequest.Few).
+	fewVersions = 20
+)
+
+// errFull stops the read once a page is full.
+var errFull = errors.New("stopped reading early: the list response has reached its page limit")
+
+// page is one page of a list response while it is being built.
+type page struct {
+	*versions
+	*query
+	may     func(key []byte) (bool, error)
+	list    v1alpha1.ObjectVersionList
+	past    historyclient.Describer
+	bytes   int
+	scanned int
+	marked  continueToken
+}
+
+// read returns one page of the versions that q selects.
+func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionList, error) {
+	may, err := s.rights.check(ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	done, err := s.acquireSlot(ctx)
+	if errors.Is(err, rpctypes.ErrGRPCCorrupt) {
+		return nil, asStatus(err)
+	}
+	if err != nil {
+		return nil, apierrors.NewTooManyRequests("too many concurrent reads of the history", 1)
+	}
+	defer done()
+	p := &page{versions: s, query: q, may: may, past: historyclient.Describer{Authors: s.authors, Plain: func(_, value []byte) string {
+		return fmt.Sprintf("%d bytes (not a Kubernetes object)", len(value))
+	}}}
+	p.list.Items = []v1alpha1.ObjectVersion{}
+	r := p.span()
+	if q.after != nil {
+		// First finish the key at which the previous page stopped.
+		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
+		begin := func(h *member.VersionsHead) error {
+			// This header describes a single key, but p.begin applies it to the whole list. h.Partly means that this
+			// key's old versions are not kept. Its h.Since would then understate how far back a list of all resources
+			// reaches, so clear the field.
+			if h.Partly && q.path == "" {
+				h.Since, h.SinceTime = 0, time.Time{}
+			}
+			return p.begin(h)
+		}
+		err = s.source.Versions(ctx, &rest, begin, func(v *member.PastVersion) error {
+			return p.add(v, v.Rev.Main <= q.after.Revision)
+		})
+		r.Start = append(q.after.Key, 0)
+	}
+	if err == nil {
+		err = s.source.Versions(ctx, &r, p.begin, func(v *member.PastVersion) error { return p.add(v, false) })
+	}
+	switch {
+	case errors.Is(err, errFull):
+		p.marked.From, p.marked.To = p.list.History.From, p.list.History.To
+		token, err := json.Marshal(&p.marked)
+		if err != nil {
+			return nil, err
+		}
+		p.list.Continue = base64.RawURLEncoding.EncodeToString(token)
+	case err != nil:
+		return nil, err
+	}
+	return &p.list, nil
+}
+
+// span builds the VersionsRequest for the query's key range.
+func (p *page) span() member.VersionsRequest {
+	r := member.VersionsRequest{From: p.from, To: p.to, Changed: p.changed, Few: p.limit <= fewVersions, Visible: p.visible}
+	at := objectRef{path: p.path, namespace: p.namespace, name: p.name}
+	switch {
+	case p.path == "":
+		r.Namespace, at = p.namespace, objectRef{}
+	case p.namespace == "" && objects.ScopeOf(p.path) != objects.ClusterWide:
+		// The query gives no namespace, and any namespace may have an object with the requested name. Scan the whole
+		// resource.
+		at.name = ""
+	}
+	r.Key, r.End = at.keys(p.prefix)
+	return r
+}
+
+// visible reports whether key matches the query and the user may read it. The scan skips all other keys, so they cannot
+// leak through the page's continue token.
+func (p *page) visible(key []byte) (bool, error) {
+	if at := objectRefOf(p.prefix, key); at == nil || !p.wants(at) {
+		return false, nil
+	}
+	return p.may(key)
+}
+
+func (p *page) begin(h *member.VersionsHead) error {
+	p.list.ResourceVersion = strconv.FormatInt(h.Revision, 10)
+	p.list.History = v1alpha1.HistoryRange{From: h.From, To: h.To, Since: h.Since, SinceTime: microTime(h.SinceTime), NotKept: h.NotKept}
+	if p.after != nil {
+		p.list.History.From = p.after.From
+	}
+	return nil
+}
+
+func microTime(t time.Time) *metav1.MicroTime {
+	if t.IsZero() {
+		return nil
+	}
+	return &metav1.MicroTime{Time: t}
+}
+
+// add appends v to the page, unless alreadyListed is set or the label selector excludes v. Either way, it remembers v
+// in order to describe what the key's next version changed.
+func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
+	p.scanned += len(v.Key) + len(v.Value)
+	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.prefix, v.Key))
+	if err != nil {
+		return err
+	}
+	if !alreadyListed && matchesLabels {
+		p.list.Items = append(p.list.Items, *item)
+		p.bytes += len(v.Value)
+	}
+	p.marked.Key, p.marked.Revision = v.Key, v.Rev.Main
+	if len(p.list.Items) >= p.limit || p.bytes >= pageBytes || p.scanned >= scanBytes {
+		return errFull
+	}
+	return nil
+}
+
+// toObjectVersion converts v to the API's type. matchesLabels is true if v or the previous version matches the label
+// selector.
+func (p *page) toObjectVersion(v *member.PastVersion, at *objectRef) (item *v1alpha1.ObjectVersion, matchesLabels bool, err error) {
+	version := &historypb.Version{
+		Key: v.Key, Value: v.Value, Revision: v.Rev.Main, Version: v.Head.Version, CreateRevision: v.Head.Create, Deleted: v.Tombstone,
+	}
+	if !v.Time.IsZero() {
+		version.Time = v.Time.UnixMilli()
+	}
+	told := p.past.Describe(version)
+	resource := p.rights.resource(at.path).String()
+	if resource == allResources.String() {
+		resource = strings.ReplaceAll(at.path, "/", ".")
+	}
+	item = &v1alpha1.ObjectVersion{
+		Resource: resource, ObjectName: at.name, Revision: v.Rev.Main, Time: microTime(v.Time),
+		CreateRevision: v.Head.Create, Version: v.Head.Version, Change: told.Summary(),
+	}
+	item.Namespace, item.Name = at.namespace, fmt.Sprintf("%s:%s:%d", resource, at.name, v.Rev.Main)
+	item.By, item.Authors = told.Managers(), v1alpha1.FromProto(told.Authors)
+	matchesLabels = p.selector == nil || p.selector.Empty()
+	for _, obj := range []*unstructured.Unstructured{p.past.Before, p.past.Object} {
+		matchesLabels = matchesLabels || obj != nil && p.selector.Matches(labels.Set(obj.GetLabels()))
+	}
+	if v.Tombstone {
+		return item, matchesLabels, nil
+	}
+	obj, err := objects.Decode(v.Value)
+	if err != nil {
+		item.Raw = v.Value
+		return item, matchesLabels, nil
+	}
+	if len(objects.Losses(v.Value)) > 0 {
+		item.Raw = v.Value
+	}
+	text, err := obj.MarshalJSON()
+	item.Object = &runtime.RawExtension{Raw: text}
+	return item, matchesLabels, err
+}

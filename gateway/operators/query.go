@@ -1,0 +1,139 @@
+package operators
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"k8s.io/apimachinery/pkg/apis/meta/internalversion"
+	"k8s.io/apimachinery/pkg/fields"
+	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/selection"
+
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// query selects the versions that a list request returns.
+type query struct {
+	// path is the resource's key path below --etcd-prefix, such as "pods". It is "" for all resources.
+	path string
+	// namespace and name restrict the query. An empty string matches all.
+	namespace, name string
+	from, to        member.Moment
+	changed         bool
+	limit           int
+	selector        labels.Selector
+	after           *continueToken
+}
+
+// continueToken marks where the next page of a list starts. It comes from the client, so it is not trusted.
+type continueToken struct {
+	From int64  `json:"from"`
+	To   int64  `json:"to"`
+	Key  []byte `json:"key"`
+	// Revision is the revision of the last version that the previous page read. Key is that version's key.
+	Revision int64 `json:"revision"`
+}
+
+// setResource restricts the query to the resource with the given kubectl name.
+func (q *query) setResource(resource string) (err error) {
+	q.path, err = route.PathOf(objects.Resource(resource))
+	return err
+}
+
+func (q *query) parse(options *internalversion.ListOptions, now time.Time) error {
+	if options.Limit > 0 {
+		q.limit = int(min(options.Limit, pageVersions))
+	}
+	q.selector = options.LabelSelector
+	if options.FieldSelector != nil {
+		if err := q.fields(options.FieldSelector.Requirements(), now); err != nil {
+			return err
+		}
+	}
+	if strings.Contains(q.name, "/") || q.name != "" && q.path == "" {
+		return errors.New(`the field selector "objectName" requires the field selector "resource", ` +
+			"and must not contain a slash")
+	}
+	if q.namespace != "" && objects.ScopeOf(q.path) == objects.ClusterWide {
+		return errors.New("cannot list a cluster-scoped resource in a namespace; use --all-namespaces")
+	}
+	if options.Continue == "" {
+		return nil
+	}
+	text, err := base64.RawURLEncoding.DecodeString(options.Continue)
+	if err == nil {
+		err = json.Unmarshal(text, &q.after)
+	}
+	if err != nil || q.after == nil || len(q.after.Key) == 0 || min(q.after.From, q.after.To, q.after.Revision) < 0 {
+		return errors.New("the continue token is invalid")
+	}
+	q.from, q.to = member.Moment{Revision: q.after.From}, member.Moment{Revision: q.after.To}
+	return nil
+}
+
+func (q *query) fields(all fields.Requirements, now time.Time) error {
+	seen := map[string]string{}
+	for _, r := range all {
+		if r.Operator != selection.Equals && r.Operator != selection.DoubleEquals {
+			return fmt.Errorf("field selector %s supports only the = operator", r.Field)
+		}
+		if before, ok := seen[r.Field]; ok && before != r.Value {
+			return fmt.Errorf("field selector has conflicting values for %s", r.Field)
+		}
+		seen[r.Field] = r.Value
+		var err error
+		switch r.Field {
+		case v1alpha1.FieldResource:
+			err = q.setResource(r.Value)
+		case v1alpha1.FieldObjectName:
+			q.name = r.Value
+		case v1alpha1.FieldFrom:
+			q.from, err = moment(r.Value, now)
+		case v1alpha1.FieldTo:
+			q.to, err = moment(r.Value, now)
+		case v1alpha1.FieldChanged:
+			q.changed, err = strconv.ParseBool(r.Value)
+		case "metadata.namespace":
+			if r.Value != q.namespace {
+				err = errors.New("the field selector and the request path must name the same namespace")
+			}
+		default:
+			err = errors.New("this field is not supported in a field selector")
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", r.Field, err)
+		}
+	}
+	return nil
+}
+
+func moment(text string, now time.Time) (m member.Moment, err error) {
+	// Accept an RFC 3339 time even if it lies in the future, because a client's clock may be ahead.
+	if m.Time, err = time.Parse(time.RFC3339, text); err == nil {
+		return m, nil
+	}
+	return historyclient.MomentOf(text, now)
+}
+
+// wants reports whether an object matches the query. Every scanned object needs this check, because a client can forge
+// a continue token to make the scan start outside the query's key range.
+func (q *query) wants(at *objectRef) bool {
+	switch {
+	case q.path == "" && historyclient.IsHeartbeat("", at.path),
+		q.path != "" && q.path != at.path,
+		q.name != "" && q.name != at.name:
+		return false
+	case q.namespace == "" || q.namespace == at.namespace:
+		return true
+	}
+	return at.path == namespacesPath && at.name == q.namespace
+}
