@@ -1,11 +1,9 @@
 package member
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -36,38 +34,6 @@ type backend struct {
 	groups mvcc.GroupSet
 	space  *keyspace.Space
 	line   *revline.Line
-}
-
-// replica is this member's replica of one group, with its log and its state.
-type replica struct {
-	*group.Group
-	id    mvcc.GroupID
-	name  string
-	log   *group.Log
-	store *mvcc.Store
-	// laggards tracks the followers that are catching up from a snapshot, so that the leader keeps the log entries that
-	// they will need next.
-	laggards laggards
-	// receiving counts the snapshots being received.
-	receiving atomic.Int64
-	// acknowledged is the log index in this replica's last response to a raft append.
-	acknowledged atomic.Uint64
-	// completed is the ID of the last multi-group change that this group applied before the current epoch.
-	completed atomic.Uint64
-}
-
-// progress returns the replication progress of the other replicas. It is empty unless this replica is the leader.
-func (r *replica) progress(ctx context.Context) (map[uint64]group.Progress, error) {
-	got := make(chan map[uint64]group.Progress, 1)
-	if err := r.Progress(func(all map[uint64]group.Progress) { got <- all }); err != nil {
-		return nil, err
-	}
-	select {
-	case all := <-got:
-		return all, nil
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
 }
 
 func (be *backend) openDatabases() error {
@@ -148,9 +114,6 @@ func (be *backend) maxCompacted() int64 {
 func (be *backend) noBulkDeleteAfter(rev int64) bool {
 	return !slices.ContainsFunc(be.stores(), func(s *mvcc.Store) bool { return s.LastBulk() > rev })
 }
-
-// Bytes returns the uncompressed size of all versions that no compaction has freed.
-func (m *Member) Bytes() (n int64) { return m.backend.bytes() }
 
 func (be *backend) bytes() (n int64) {
 	for _, r := range be.replicas {

@@ -165,3 +165,30 @@ func errBootstrapped(m Info) error {
 		"with its old identity: remove the member (etcdctl member remove %s), and add it again",
 		FormatID(m.ID), FormatID(m.ID))
 }
+
+// checkRestored returns an error if this member was reset to a backup while the rest of its cluster kept running. For
+// example, an init container may repeat the restore at every start. Such a member must not start, because it has lost
+// its raft votes and the writes that it acknowledged.
+//
+// REQUIRES: loadOrigin has been called.
+func (be *backend) checkRestored(ctx context.Context, core *replica) error {
+	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() {
+		return nil
+	}
+	others := othersOf(InitialCluster{Members: be.id.Voters}, InitialMember{ID: be.id.MemberID})
+	asking, cancel := context.WithTimeout(ctx, checkNewTimeout)
+	defer cancel()
+	answer, err := askFirst(asking, be.cfg, others, knownMembers, nil)
+	if err != nil {
+		// No member has answered. Assume that the cluster is new and pass the check, unless ctx has ended.
+		return ctx.Err()
+	}
+	self, _ := find(answer.Members, be.id.MemberID)
+	if answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {
+		return nil
+	}
+	return fmt.Errorf("member %[1]s cannot rejoin the running cluster because a restore has reset its data: "+
+		"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again; "+
+		"to restore the whole cluster instead, stop all other members first",
+		FormatID(self.ID), be.cfg.Dir)
+}

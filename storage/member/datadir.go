@@ -8,12 +8,8 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"reflect"
 	"slices"
-	"strconv"
-	"strings"
 	"syscall"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -68,18 +64,8 @@ const (
 	FixturesName = "fixtures"
 )
 
-// maxForeignFiles is how many unrelated files a new data directory may contain. More files suggest that --data-dir is
-// wrong. A few are allowed because RKE2, OpenShift and Bitnami put their own files in the data directory.
-const maxForeignFiles = 10
-
-// dirMode is the mode that etcd uses. It keeps other users from reading keys and values.
-const dirMode = 0o700
-
 // diskWriteCategory is the category under which Pebble's file system counts the writes of DataDir.
 const diskWriteCategory = "pebbledash-datadir"
-
-// ErrLocked means that another process has the data directory open.
-var ErrLocked = errors.New("data directory is in use")
 
 // DataDirConfig specifies the data directory to open.
 type DataDirConfig struct {
@@ -104,17 +90,6 @@ type DataDir struct {
 	version *versionFile
 	// others lists any unrelated files that were in the directory before its initialization.
 	others []string
-}
-
-// HoldsMember reports whether dir is an initialized data directory. If it is not, HoldsMember checks that a new member
-// could use it, and returns any problem as an error. A missing directory is fine.
-func HoldsMember(dir string) (bool, error) {
-	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
-		return err == nil, err
-	}
-	d := &DataDir{fs: engine.OSFS(), dir: dir}
-	_, err := d.inspect()
-	return false, err
 }
 
 // OpenDataDir locks a data directory, creating it if necessary. It cleans up after an interrupted creation. A damaged
@@ -298,136 +273,6 @@ func (d *DataDir) Close() error {
 
 func (d *DataDir) path(name string) string { return d.fs.PathJoin(d.dir, name) }
 
-// check returns an error if the directory's identity differs from want. Unset fields of want are ignored.
-func (d *DataDir) check(want Identity) error {
-	have := d.version.identity
-	mismatch := func(what, have, want string) error {
-		return fmt.Errorf("data directory %s belongs to another member: its %s is %s, but the flags specify %s; "+
-			"correct the flags, or use a different data directory", d.dir, what, have, want)
-	}
-	switch {
-	case want.Name != "" && want.Name != have.Name:
-		return mismatch("name", strconv.Quote(have.Name), strconv.Quote(want.Name))
-	case want.ClusterID != 0 && want.ClusterID != have.ClusterID:
-		return mismatch("cluster ID", FormatID(have.ClusterID), FormatID(want.ClusterID))
-	case want.MemberID != 0 && want.MemberID != have.MemberID:
-		return mismatch("member ID", FormatID(have.MemberID), FormatID(want.MemberID))
-	case want.Routes != "" && want.Routes != have.Routes:
-		return fmt.Errorf("data directory %s was created with a different --resource-groups or --etcd-prefix (stored: "+
-			"%q; flags: %q): set the flags to the stored values; other values require a new cluster, "+
-			"which you can create with \"pebbledash snapshot restore\"",
-			d.dir, have.Routes, want.Routes)
-	}
-	return nil
-}
-
-// inspect returns the content of VERSION, or nil if the directory is new. It returns an error if the
-// directory must not be written to.
-func (d *DataDir) inspect() (*versionFile, error) {
-	names, err := d.list("")
-	if err != nil {
-		return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
-	}
-	if slices.Contains(names, versionName) {
-		v, err := d.readVersion()
-		if err != nil {
-			return nil, err
-		}
-		rows, err := d.listContents(logName)
-		state, serr := d.listContents(stateName)
-		if err := errors.Join(err, serr); err != nil {
-			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
-		}
-		// Older formats keep the raft logs in a Pebble database in log/. An empty log/ counts as such a database only
-		// if state/ is empty as well, as it is for a new member.
-		hasPebbleLog := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
-		lost := ""
-		switch {
-		case !slices.Contains(names, stateName):
-			lost = stateName
-		case v.format >= group.LogFileFormats && !slices.Contains(names, logFilesName) && !hasPebbleLog:
-			lost = logFilesName
-		case v.format < group.LogFileFormats && !slices.Contains(names, logName):
-			lost = logName
-		default:
-			return v, nil
-		}
-		return nil, fmt.Errorf("data directory %s is missing the subdirectory %s/: restore the whole data directory from a backup, or remove the member and add it again with an empty data directory", d.dir, lost)
-	}
-	return nil, d.inspectNew(names)
-}
-
-// checkLinks returns an error if state/ or raft/ is a broken symbolic link, so that an unmounted volume is not mistaken
-// for missing data.
-func (d *DataDir) checkLinks() error {
-	names, err := d.list("")
-	for _, name := range names {
-		if name == stateName || name == logFilesName && d.Formats() >= group.LogFileFormats {
-			if _, err := d.fs.Stat(d.path(name)); errors.Is(err, fs.ErrNotExist) {
-				return errBrokenLink(d.path(name))
-			}
-		}
-	}
-	return err
-}
-
-func errBrokenLink(path string) error {
-	return fmt.Errorf("%s is a broken symbolic link: check that all volumes are mounted", path)
-}
-
-// inspectNew checks that a directory without a VERSION file is fit for a new member.
-func (d *DataDir) inspectNew(names []string) error {
-	for _, sub := range []string{"snap", "wal"} {
-		if sub == "snap" && d.blocksEtcd() {
-			continue
-		}
-		data, err := d.list(d.fs.PathJoin(etcdName, sub))
-		if err != nil {
-			return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
-		}
-		for _, name := range data {
-			if name != lostAndFound && !strings.HasPrefix(name, ".") {
-				return fmt.Errorf("%s is the data directory of an etcd member (found member/%s/%s); "+
-					"Pebbledash cannot read etcd's format: set --data-dir to an empty directory, "+
-					"and restore the data from a snapshot of the etcd member "+
-					"(etcdctl snapshot save, pebbledash snapshot restore)", d.dir, sub, name)
-			}
-		}
-	}
-	d.others = nil
-	for _, name := range names {
-		switch name {
-		case tempName, lockName, holderName, peersName, originName, startedName, lostAndFound, FixturesName:
-		case logName, logFilesName, stateName, checkpointsName, historyName:
-			data, err := d.listContents(name)
-			if err != nil {
-				return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
-			}
-			if len(data) > 0 {
-				return fmt.Errorf("cannot open data directory %s: the %s file is missing, but %s/ contains data (%s); "+
-					"if you no longer need the data, empty the data directory", d.dir, versionName, name, summarizeNames(data))
-			}
-		default:
-			d.others = append(d.others, name)
-		}
-	}
-	if len(d.others) > maxForeignFiles {
-		return fmt.Errorf("%s contains many unrelated files (%s), so it is probably the wrong directory: use a "+
-			"dedicated data directory, such as %s",
-			d.dir, summarizeNames(d.others), d.path("pebbledash"))
-	}
-	return nil
-}
-
-func summarizeNames(names []string) string {
-	const most = 5
-	slices.Sort(names)
-	if more := len(names) - most; more > 0 {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), more)
-	}
-	return strings.Join(names, ", ")
-}
-
 // list returns the names in a subdirectory, or none if it does not exist.
 func (d *DataDir) list(sub string) ([]string, error) {
 	names, err := d.fs.List(d.path(sub))
@@ -459,13 +304,6 @@ func (d *DataDir) checkRemoved(sub string, err error) error {
 func (d *DataDir) exists(path string) bool {
 	_, err := d.fs.Stat(path)
 	return err == nil
-}
-
-func (d *DataDir) warnOfMode(logger *slog.Logger) {
-	if info, err := d.fs.Stat(d.dir); err == nil && info.Mode().Perm()&^dirMode != 0 {
-		logger.Warn("the data directory is accessible to other users; its mode should be 0700",
-			"dir", d.dir, "mode", fmt.Sprintf("%#o", info.Mode().Perm()))
-	}
 }
 
 // makeDir durably creates the directory and its parents.
@@ -585,66 +423,4 @@ func (d *DataDir) readFile(name string) ([]byte, error) {
 	}
 	content, err := io.ReadAll(io.LimitReader(f, maxVersionBytes+1))
 	return content, errors.Join(err, f.Close())
-}
-
-// takeLock locks the data directory.
-//
-// NB: no other code in this process may open the file LOCK. Closing any handle of that file releases the lock.
-func (d *DataDir) takeLock() error {
-	lock, err := d.fs.Lock(d.path(lockName))
-	if err == nil {
-		d.lock = lock
-		return nil
-	}
-	// The type of err shows why locking failed:
-	//   - a bare errno if another process holds the lock
-	//   - Pebble's own error if this process holds the lock
-	//   - a *PathError if LOCK cannot be created
-	var pathErr *fs.PathError
-	var errno syscall.Errno
-	held := !errors.As(err, &pathErr)
-	if held && errors.As(err, &errno) {
-		held = errno == syscall.EAGAIN || errno == syscall.EACCES
-	}
-	if !held {
-		return fmt.Errorf("cannot lock data directory %s: %w", d.dir, err)
-	}
-	return fmt.Errorf("%w: %s is locked by %s (%w)", ErrLocked, d.dir, d.holder(), err)
-}
-
-// writeHolder writes a file that names the process that has the lock. The file need not be durable.
-func (d *DataDir) writeHolder() error {
-	host, err := os.Hostname()
-	if err != nil {
-		host = "unknown"
-	}
-	return d.writeFile(holderName, fmt.Appendf(nil, "%d %s\n", os.Getpid(), host), false)
-}
-
-// holder describes the process that holds the lock. It names the host too, because a process ID alone is ambiguous.
-func (d *DataDir) holder() string {
-	content, err := d.readFile(holderName)
-	if err != nil {
-		return "another process"
-	}
-	pid, host, ok := strings.Cut(strings.TrimSpace(string(content)), " ")
-	if n, err := strconv.Atoi(pid); !ok || err != nil || n <= 0 {
-		return "another process"
-	}
-	return fmt.Sprintf("process %s on host %q", pid, host)
-}
-
-func (d *DataDir) readVersion() (*versionFile, error) {
-	content, err := d.readFile(versionName)
-	if err != nil {
-		return nil, fmt.Errorf("cannot read %s: %w", d.path(versionName), err)
-	}
-	v, err := decodeVersion(content, d.newest)
-	if errors.Is(err, errNewerFormat) {
-		return nil, fmt.Errorf("refusing to open data directory %s: %w; upgrade the binary", d.dir, err)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("%s is damaged, refusing to open the data directory: %w", d.path(versionName), err)
-	}
-	return v, nil
 }

@@ -9,64 +9,127 @@
 // The raft logs are synced with every write. The state is not synced. At startup, the member replays the
 // logs to bring the state up to date.
 //
-// # Parts
+// # Files
 //
-// A Member is built from the structs below, called parts. Each part has its own data and locks, and pointers
-// to the other parts that it needs. newMember wires them together. Most exported methods of Member are next
-// to the part that does the work. The rest are in status.go, scan.go, progress.go and report.go.
+// A Member is built from structs called parts. Each part has its own data and locks, and pointers to the other
+// parts that it needs. A line below that begins with a name and a colon shows where that part is declared. Most
+// exported methods of Member are next to the part that does the work.
 //
-//	part             task                                           files
-//	env              configuration, workers, failure                env.go, config.go
-//	backend          data directory, logs, state, replicas          backend*.go, datadir.go, logs.go
-//	network          which members are reachable                    network.go
-//	sequencerLink    calls to the sequencer, wherever it is         sequencerlink.go, protocol.go
+// The member as a whole:
 //
-//	writePath        runs writes, or forwards them                  writebatch.go, write.go, forward.go
-//	readPath         the revision of a read                         read*.go
-//	records          tables of cluster data                         records.go, tableversion.go
-//	leases           tracks granted and revoked leases              leases.go
-//	leaseKeeper      renewal and expiry                             leasekeeper.go
+//	member.go                Member, and newMember, which wires the parts together
+//	config.go                Config and its defaults
+//	env.go                   env: the workers, failure and timeouts that all parts share
+//	open.go                  Open, and the steps that start the groups and the workers
+//	closing.go               Close, and the cleanup after a failed Open
+//	observer.go              passes the events of the groups, the revision line and the sequencer to the parts
+//	status.go                getters for leader, term, revisions and sizes
+//	task.go                  a goroutine that protects its caller from a failed disk
+//	notifier.go              a broadcast to waiting goroutines
 //
-//	membership       the list of members                            membership.go, removed.go
-//	amnesiaGuard     stops a member that has lost its data          amnesia.go
-//	reconfig         adding, promoting and removing members         reconfig*.go
-//	formats          the formats that all members read              formats.go
-//	leaderPlacer     places each group's leadership                 leaderplacer.go
-//	handover         transfers leadership to a successor            handover*.go
-//	raftTransport    raft messages and snapshots                    raft*.go, laggards.go, longmessages.go
-//	promises         sends the closed revision to the others        promises.go
-//	clocks           the other members' times                       clocks.go
-//	tokenKeys        keys that sign users' tokens                   tokenkeys.go
+// How a member gets its identity and starts:
 //
-//	compactions      carries out committed compactions              compactions.go
-//	scrubber         deletes what compactions free                  scrubber.go
-//	tombstoneWriter  finishes bulk deletes                          tombstones.go
-//	truncator        truncates the logs                             truncator.go
-//	keyHistory       old versions of keys                           history*.go, audit.go
-//	backups          checkpoints, change sets, snapshot files       backup*.go, snapshot.go
+//	identity.go              Identity, and how the IDs of member and cluster are computed and printed
+//	initialcluster.go        parses and checks --initial-cluster
+//	urls.go                  parses, resolves and compares URLs
+//	bind.go                  finds the identity at startup; asks the peers whether a new or restored member may start
+//	join.go                  joining a running cluster, on both sides
+//	restore.go               creates a data directory from a backup or a snapshot file
+//	force.go                 --force-new-cluster
+//	amnesia.go               amnesiaGuard: keeps a member that has lost its data out of raft
+//	readiness.go             readiness: when a starting member can serve; publishes its name and client URLs
 //
-//	readiness        when a starting member can serve               readiness.go
-//	health, pauses   stalls of groups, disk and process             health.go, pauses.go
-//	hasher           checksums of this member                       hasher.go
-//	comparer         compares the members' checksums                comparer*.go
+// The data directory and its databases:
 //
-// Member itself opens and closes the parts (open.go, closing.go), and passes them the events of the groups
-// (observer.go) and the calls of other members (handler.go). A member gets its identity in bind.go, join.go
-// or restore.go.
+//	datadir.go               DataDir, its layout, creation, format level and file helpers
+//	datadir_checks.go        refuses a directory that is foreign, incomplete or another member's
+//	datadir_lock.go          the files LOCK and LOCK.pid
+//	versionfile.go           the file VERSION
+//	origin.go                the file ORIGIN, which identifies the data that the cluster began with
+//	peersfile.go             the file PEERS, with which a joining member finds its cluster again
+//	started.go               the file STARTED, and the check for an emptied directory
+//	permissions.go           file modes
+//	inspect.go               opens a stopped member's directory read-only
+//	backend.go               backend: opens and flushes the state; queries over all replicas
+//	backend_copy.go          hard-linked copies of the state, for long scans and checkpoints
+//	replica.go               one group's replica, with its log and its store
+//	logs.go                  opens the raft logs, and moves them from Pebble to files
+//	truncator.go             truncator: truncates the raft logs
+//	blockcache.go            adapts the size of Pebble's block cache
 //
-// # Files outside the parts
+// Requests:
 //
-//	member.go, metrics.go, db_metrics.go      the Member type and its metrics
-//	identity.go, origin.go                    the IDs of member and cluster, and the cluster's initial state
-//	initialcluster.go                         parsing and checks of --initial-cluster and peer URLs
-//	versionfile.go, started.go, peersfile.go  the small files of a data directory
-//	permissions.go, inspect.go                file modes of a data directory, and its read-only opening
-//	force.go                                  --force-new-cluster
-//	mirror.go                                 the state of a migration
-//	blockcache.go                             the size of Pebble's block cache
-//	progress_timeout.go                       timeouts for large deletes
-//	heldreader.go, task.go                    safe reads during shutdown; protection from a failed disk
-//	notifier.go                               a broadcast to waiting goroutines
+//	write.go                 writePath: Do, which runs one write and waits for it
+//	writebatch.go            WriteBatch, which submits writes without blocking
+//	forward.go               sends writes to the sequencer, and holds their answers until they are applied here
+//	forward_serve.go         the sequencer's side of forwarded writes
+//	progress_timeout.go      extends the timeout of a large delete while the sequencer works
+//	read.go                  readPath: Read, RangeStream, ReadIndex, and the revision of a linearizable read
+//	read_point.go            asks the sequencer what a linearizable read must wait for, on both sides
+//	read_serializable.go     the revision of a serializable read
+//	read_changes.go          past events and previous values, for watches
+//	scan.go                  long scans of keys or versions that spare the block cache
+//	heldreader.go            a reader that keeps the databases open during shutdown
+//	records.go               records: reads, caches and writes the tables of cluster data
+//	tableversion.go          TableVersion, and the check that it is current
+//	mirror.go                the state of a migration
+//	leases.go                leases: tracks granted and revoked leases, and their groups
+//	leasekeeper.go           leaseKeeper: renews, describes and expires leases; pauses expiry
+//
+// Traffic between members:
+//
+//	network.go               network: which members are reachable
+//	protocol.go              the numbers of methods and errors
+//	handler.go               passes the messages and calls of other members to the parts
+//	sequencerlink.go         sequencerLink: calls to the sequencer, wherever it is
+//	rafttransport.go         raftTransport: sends ordinary raft messages
+//	longmessages.go          sends and receives oversized raft messages
+//	raftsnapshots.go         sends and receives raft snapshots
+//	laggards.go              the followers for which the log is kept after a raft snapshot
+//	promises.go              promises: sends the closed revision to the others; how far this member lags
+//	progress.go              asks the other members to send progress notifications to their watches
+//	clocks.go                clocks: the other members' times
+//	tokenkeys.go             tokenKeys: the keys that sign users' tokens
+//
+// Members and leaders:
+//
+//	membership.go            membership: the list of members and its encodings
+//	removed.go               reloads that list, and decides when to refuse a removed member
+//	reconfig.go              reconfig: adds, updates, promotes and removes members, in all groups
+//	reconfig_checks.go       whether a membership change is valid and keeps a quorum
+//	reconfig_learners.go     whether a learner can be promoted
+//	formats.go               formats: raises the format level to what all members read
+//	leaderplacer.go          leaderPlacer: places each group's leadership; reacts to lost leaders and a stalled disk
+//	handover.go              handover: picks a successor and transfers leadership, at shutdown or on request
+//	handover_eligibility.go  whether a member has caught up enough to become the sequencer
+//
+// Old versions and backups:
+//
+//	compactions.go           compactions: puts committed compactions into effect
+//	scrubber.go              scrubber: deletes what compactions free
+//	tombstones.go            tombstoneWriter: finishes bulk deletes
+//	history.go               keyHistory: opens and removes the history, and reports its size
+//	history_read.go          Versions, which reads from both the state and the history
+//	history_window.go        one page of the result of Versions
+//	history_time.go          converts between times and revisions
+//	history_extent.go        how far back the history is complete
+//	audit.go                 opens the audit log, and shares it with the other members
+//	backup.go                backups: Checkpoint, the files of a full backup
+//	backup_changes.go        change sets, and the marks from which they continue
+//	backup_leases.go         the journal of lease changes for change sets
+//	snapshot.go              writes etcd's snapshot file
+//
+// Monitoring:
+//
+//	health.go                health: checks for stalled groups, a stalled closed revision and the disk
+//	pauses.go                pauses: detects that the process was suspended
+//	report.go                fetches another member's health report
+//	hasher.go                hasher: checksums of this member
+//	comparer.go              comparer: compares the members' checksums
+//	comparer_live.go         compares only live keys, for members that have compacted at different revisions
+//	metrics.go               the metrics of requests, raft and the store
+//	db_metrics.go            the metrics of the databases and their sizes, sampled at each scrape
+//	history_metrics.go       the metrics of the history
 //
 // # Invariants
 //

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -181,32 +180,6 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		}
 	}
 	return nil
-}
-
-// EachVersion calls fn for every version in the state, including those not yet scrubbed. A key's versions are passed
-// together, newest first. fn must not retain its argument.
-func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
-	return m.withDatabases(ctx, func(ctx context.Context) error {
-		upTo, rest := m.Closed(), m.backend.replicas
-		for {
-			if err := m.backend.finishDeletes(ctx, upTo); err != nil {
-				return err
-			}
-			err := m.backend.withCopy(func(db *engine.DB) error {
-				for ; len(rest) > 0; rest = rest[1:] {
-					if err := rest[0].store.VersionsIn(ctx, db, mvcc.SpanOf([]byte{0}, []byte{0}), upTo, fn); err != nil {
-						return err
-					}
-				}
-				return nil
-			})
-			// Retry if a bulk delete has unwritten tombstones. A raft snapshot may have added such a delete after the
-			// call to finishDeletes.
-			if !errors.Is(err, mvcc.ErrNoTombstones) {
-				return err
-			}
-		}
-	})
 }
 
 // namespace returns the key ranges of the named Kubernetes namespace and of all objects in it. allKeys must be the

@@ -101,3 +101,6 @@ func hashID(b []byte) uint64 {
 
 // FormatID formats an ID as etcd does.
 func FormatID(id uint64) string { return strconv.FormatUint(id, 16) }
+
+// parseID reverses [FormatID].
+func parseID(s string) (uint64, error) { return strconv.ParseUint(s, 16, 64) }

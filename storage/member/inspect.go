@@ -2,14 +2,12 @@ package member
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
-	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // OpenForInspection opens the data directory of a stopped member read-only, and locks it so that the member cannot
@@ -77,22 +75,4 @@ func (d *DataDir) CheckReadable() error {
 func (d *DataDir) HasHistory() bool {
 	names, err := d.listContents(historyName)
 	return err != nil || len(names) > 0
-}
-
-// StoredMembers returns the members in core's state, and the IDs of removed ones.
-func StoredMembers(core *mvcc.Store) (members []Info, removed []uint64, err error) {
-	var bad error
-	err = core.Members(func(id uint64, row []byte) {
-		if len(row) == 0 {
-			removed = append(removed, id)
-			return
-		}
-		var info Info
-		if err := json.Unmarshal(row, &info); err != nil || info.ID != id {
-			bad = fmt.Errorf("member: the stored record of member %s is invalid: %q", FormatID(id), row)
-			return
-		}
-		members = append(members, info)
-	})
-	return members, removed, errors.Join(err, bad)
 }

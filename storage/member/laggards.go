@@ -1,10 +1,8 @@
 package member
 
 import (
-	"errors"
 	"math"
 	"sync"
-	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -20,17 +18,6 @@ const (
 	// laggardSilenceTimeouts is how long the leader keeps log entries for an unresponsive follower, in election
 	// timeouts.
 	laggardSilenceTimeouts = 10
-	// minPause and maxPause bound the exponential backoff after a failed snapshot.
-	minPause = 500 * time.Millisecond
-	maxPause = 5 * time.Second
-	// After a failed snapshot, the leader pauses at least as long as the attempt took. maxCostlyPause caps this pause.
-	maxCostlyPause = time.Minute
-)
-
-var (
-	errTermEnded   = errors.New("member: the group's raft term ended while the snapshot was being sent")
-	errLogReleased = errors.New("member: the log entries after the snapshot are no longer retained")
-	errNoRoom      = errors.New("member: not enough disk space for the snapshot")
 )
 
 // laggards tracks the followers in one raft group that are catching up from a snapshot.

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // Info describes a member of the cluster. The core group stores it as JSON. This encoding is part of the file format,
@@ -120,4 +122,22 @@ func countStarted(members []Info) int {
 		}
 	}
 	return n
+}
+
+// StoredMembers returns the members in core's state, and the IDs of removed ones.
+func StoredMembers(core *mvcc.Store) (members []Info, removed []uint64, err error) {
+	var bad error
+	err = core.Members(func(id uint64, row []byte) {
+		if len(row) == 0 {
+			removed = append(removed, id)
+			return
+		}
+		var info Info
+		if err := json.Unmarshal(row, &info); err != nil || info.ID != id {
+			bad = fmt.Errorf("member: the stored record of member %s is invalid: %q", FormatID(id), row)
+			return
+		}
+		members = append(members, info)
+	})
+	return members, removed, errors.Join(err, bad)
 }

@@ -2,7 +2,9 @@ package member
 
 import (
 	"errors"
+	"fmt"
 
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -125,4 +127,24 @@ func (m *Member) onEpochEnd() {
 	m.seq.isLocal.Store(false)
 	m.leaseKeeper.demote()
 	m.seq.changed.notify()
+}
+
+// onAdvance is called when the closed revision has grown.
+func (m *Member) onAdvance() {
+	m.compactions.advance()
+	m.readiness.update()
+	m.writes.releaseAnswers()
+}
+
+// onEventsDropped is called when [revline.Line] has dropped buffered watch events.
+func (m *Member) onEventsDropped() {
+	if skipped, ok := m.dropWarnings.Allow(m.cfg.Clock.Now()); ok {
+		m.cfg.Logger.Warn("dropped buffered watch events because a raft group lags behind; watches will read them from the database",
+			"suppressed", skipped)
+	}
+}
+
+func (m *Member) panicked(op evaluate.Op, cause any, stack []byte) {
+	m.cfg.Logger.Error("evaluation of a request panicked; the request had no effect",
+		"request", fmt.Sprintf("%T", op), "cause", cause, "stack", string(stack))
 }

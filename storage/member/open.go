@@ -3,7 +3,6 @@ package member
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -247,27 +246,7 @@ func (m *Member) startWorkers() {
 	m.run(m.tokenKeys.loop)
 }
 
-// onAdvance is called when the closed revision has grown.
-func (m *Member) onAdvance() {
-	m.compactions.advance()
-	m.readiness.update()
-	m.writes.releaseAnswers()
-}
-
-// onEventsDropped is called when [revline.Line] has dropped buffered watch events.
-func (m *Member) onEventsDropped() {
-	if skipped, ok := m.dropWarnings.Allow(m.cfg.Clock.Now()); ok {
-		m.cfg.Logger.Warn("dropped buffered watch events because a raft group lags behind; watches will read them from the database",
-			"suppressed", skipped)
-	}
-}
-
 func (m *Member) minTTL() int64 { return lease.MinTTL(m.cfg.TickInterval, m.cfg.ElectionTicks) }
-
-func (m *Member) panicked(op evaluate.Op, cause any, stack []byte) {
-	m.cfg.Logger.Error("evaluation of a request panicked; the request had no effect",
-		"request", fmt.Sprintf("%T", op), "cause", cause, "stack", string(stack))
-}
 
 // openPeers creates the transport to the other members, unless the member has no peer listeners.
 func (m *Member) openPeers() error {

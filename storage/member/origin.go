@@ -1,7 +1,6 @@
 package member
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -99,31 +98,4 @@ func (be *backend) loadOrigin(core *replica) (err error) {
 	// is the first start after the restore, so the file can be derived from core's state.
 	be.origin = origin{Revision: max(core.store.Applied().Revision, mvcc.FirstRevision), Compacted: core.store.DecidedCompaction()}
 	return be.dir.writeOrigin(be.origin)
-}
-
-// checkRestored returns an error if this member was reset to a backup while the rest of its cluster kept running. For
-// example, an init container may repeat the restore at every start. Such a member must not start, because it has lost
-// its raft votes and the writes that it acknowledged.
-//
-// REQUIRES: loadOrigin has been called.
-func (be *backend) checkRestored(ctx context.Context, core *replica) error {
-	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() {
-		return nil
-	}
-	others := othersOf(InitialCluster{Members: be.id.Voters}, InitialMember{ID: be.id.MemberID})
-	asking, cancel := context.WithTimeout(ctx, checkNewTimeout)
-	defer cancel()
-	answer, err := askFirst(asking, be.cfg, others, knownMembers, nil)
-	if err != nil {
-		// No member has answered. Assume that the cluster is new and pass the check, unless ctx has ended.
-		return ctx.Err()
-	}
-	self, _ := find(answer.Members, be.id.MemberID)
-	if answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {
-		return nil
-	}
-	return fmt.Errorf("member %[1]s cannot rejoin the running cluster because a restore has reset its data: "+
-		"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again; "+
-		"to restore the whole cluster instead, stop all other members first",
-		FormatID(self.ID), be.cfg.Dir)
 }

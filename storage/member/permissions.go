@@ -3,7 +3,9 @@ package member
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 )
@@ -44,3 +46,13 @@ func MakePrivate(dir string) error {
 
 // OthersMode holds the Unix permission bits for "group" and "others". A member's files must not have these bits.
 const OthersMode = 0o077
+
+// dirMode is the mode that etcd uses. It keeps other users from reading keys and values.
+const dirMode = 0o700
+
+func (d *DataDir) warnOfMode(logger *slog.Logger) {
+	if info, err := d.fs.Stat(d.dir); err == nil && info.Mode().Perm()&^dirMode != 0 {
+		logger.Warn("the data directory is accessible to other users; its mode should be 0700",
+			"dir", d.dir, "mode", fmt.Sprintf("%#o", info.Mode().Perm()))
+	}
+}

@@ -21,6 +21,20 @@ import (
 // snapshotChunk is the approximate size of a snapshot's chunks.
 const snapshotChunk = 512 << 10
 
+const (
+	// minPause and maxPause bound the exponential backoff after a failed snapshot.
+	minPause = 500 * time.Millisecond
+	maxPause = 5 * time.Second
+	// After a failed snapshot, the leader pauses at least as long as the attempt took. maxCostlyPause caps this pause.
+	maxCostlyPause = time.Minute
+)
+
+var (
+	errTermEnded   = errors.New("member: the group's raft term ended while the snapshot was being sent")
+	errLogReleased = errors.New("member: the log entries after the snapshot are no longer retained")
+	errNoRoom      = errors.New("member: not enough disk space for the snapshot")
+)
+
 var errCorruptSource = errors.New("member: this member has a CORRUPT alarm, so it refuses to send snapshots; " +
 	"make a healthy member the leader (etcdctl move-leader); if no healthy member is up to date, restore a backup")
 

@@ -81,3 +81,15 @@ func (m *Member) Groups() []GroupStatus {
 	}
 	return all
 }
+
+// Revision returns the greatest revision that clients may see.
+func (m *Member) Revision() int64 { return m.backend.line.Present() }
+
+// Closed returns the greatest revision r such that this member has applied every change up to r.
+func (m *Member) Closed() int64 { return m.backend.line.Closed() }
+
+// Compacted returns the compacted revision, or 0 if there never was a compaction.
+func (m *Member) Compacted() int64 { return m.backend.space.Compacted() }
+
+// Bytes returns the uncompressed size of all versions that no compaction has freed.
+func (m *Member) Bytes() (n int64) { return m.backend.bytes() }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"strconv"
 
 	"github.com/pebbledash/pebbledash/storage/group"
 )
@@ -135,5 +134,17 @@ func (j versionJSON) identity() (Identity, error) {
 	return id, id.check()
 }
 
-// parseID reverses [FormatID].
-func parseID(s string) (uint64, error) { return strconv.ParseUint(s, 16, 64) }
+func (d *DataDir) readVersion() (*versionFile, error) {
+	content, err := d.readFile(versionName)
+	if err != nil {
+		return nil, fmt.Errorf("cannot read %s: %w", d.path(versionName), err)
+	}
+	v, err := decodeVersion(content, d.newest)
+	if errors.Is(err, errNewerFormat) {
+		return nil, fmt.Errorf("refusing to open data directory %s: %w; upgrade the binary", d.dir, err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s is damaged, refusing to open the data directory: %w", d.path(versionName), err)
+	}
+	return v, nil
+}

@@ -1,0 +1,160 @@
+package member
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/group"
+)
+
+// maxForeignFiles is how many unrelated files a new data directory may contain. More files suggest that --data-dir is
+// wrong. A few are allowed because RKE2, OpenShift and Bitnami put their own files in the data directory.
+const maxForeignFiles = 10
+
+// HoldsMember reports whether dir is an initialized data directory. If it is not, HoldsMember checks that a new member
+// could use it, and returns any problem as an error. A missing directory is fine.
+func HoldsMember(dir string) (bool, error) {
+	if _, err := os.Stat(filepath.Join(dir, versionName)); !errors.Is(err, fs.ErrNotExist) {
+		return err == nil, err
+	}
+	d := &DataDir{fs: engine.OSFS(), dir: dir}
+	_, err := d.inspect()
+	return false, err
+}
+
+// check returns an error if the directory's identity differs from want. Unset fields of want are ignored.
+func (d *DataDir) check(want Identity) error {
+	have := d.version.identity
+	mismatch := func(what, have, want string) error {
+		return fmt.Errorf("data directory %s belongs to another member: its %s is %s, but the flags specify %s; "+
+			"correct the flags, or use a different data directory", d.dir, what, have, want)
+	}
+	switch {
+	case want.Name != "" && want.Name != have.Name:
+		return mismatch("name", strconv.Quote(have.Name), strconv.Quote(want.Name))
+	case want.ClusterID != 0 && want.ClusterID != have.ClusterID:
+		return mismatch("cluster ID", FormatID(have.ClusterID), FormatID(want.ClusterID))
+	case want.MemberID != 0 && want.MemberID != have.MemberID:
+		return mismatch("member ID", FormatID(have.MemberID), FormatID(want.MemberID))
+	case want.Routes != "" && want.Routes != have.Routes:
+		return fmt.Errorf("data directory %s was created with a different --resource-groups or --etcd-prefix (stored: "+
+			"%q; flags: %q): set the flags to the stored values; other values require a new cluster, "+
+			"which you can create with \"pebbledash snapshot restore\"",
+			d.dir, have.Routes, want.Routes)
+	}
+	return nil
+}
+
+// inspect returns the content of VERSION, or nil if the directory is new. It returns an error if the
+// directory must not be written to.
+func (d *DataDir) inspect() (*versionFile, error) {
+	names, err := d.list("")
+	if err != nil {
+		return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
+	}
+	if slices.Contains(names, versionName) {
+		v, err := d.readVersion()
+		if err != nil {
+			return nil, err
+		}
+		rows, err := d.listContents(logName)
+		state, serr := d.listContents(stateName)
+		if err := errors.Join(err, serr); err != nil {
+			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
+		}
+		// Older formats keep the raft logs in a Pebble database in log/. An empty log/ counts as such a database only
+		// if state/ is empty as well, as it is for a new member.
+		hasPebbleLog := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
+		lost := ""
+		switch {
+		case !slices.Contains(names, stateName):
+			lost = stateName
+		case v.format >= group.LogFileFormats && !slices.Contains(names, logFilesName) && !hasPebbleLog:
+			lost = logFilesName
+		case v.format < group.LogFileFormats && !slices.Contains(names, logName):
+			lost = logName
+		default:
+			return v, nil
+		}
+		return nil, fmt.Errorf("data directory %s is missing the subdirectory %s/: restore the whole data directory from a backup, or remove the member and add it again with an empty data directory", d.dir, lost)
+	}
+	return nil, d.inspectNew(names)
+}
+
+// checkLinks returns an error if state/ or raft/ is a broken symbolic link, so that an unmounted volume is not mistaken
+// for missing data.
+func (d *DataDir) checkLinks() error {
+	names, err := d.list("")
+	for _, name := range names {
+		if name == stateName || name == logFilesName && d.Formats() >= group.LogFileFormats {
+			if _, err := d.fs.Stat(d.path(name)); errors.Is(err, fs.ErrNotExist) {
+				return errBrokenLink(d.path(name))
+			}
+		}
+	}
+	return err
+}
+
+func errBrokenLink(path string) error {
+	return fmt.Errorf("%s is a broken symbolic link: check that all volumes are mounted", path)
+}
+
+// inspectNew checks that a directory without a VERSION file is fit for a new member.
+func (d *DataDir) inspectNew(names []string) error {
+	for _, sub := range []string{"snap", "wal"} {
+		if sub == "snap" && d.blocksEtcd() {
+			continue
+		}
+		data, err := d.list(d.fs.PathJoin(etcdName, sub))
+		if err != nil {
+			return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
+		}
+		for _, name := range data {
+			if name != lostAndFound && !strings.HasPrefix(name, ".") {
+				return fmt.Errorf("%s is the data directory of an etcd member (found member/%s/%s); "+
+					"Pebbledash cannot read etcd's format: set --data-dir to an empty directory, "+
+					"and restore the data from a snapshot of the etcd member "+
+					"(etcdctl snapshot save, pebbledash snapshot restore)", d.dir, sub, name)
+			}
+		}
+	}
+	d.others = nil
+	for _, name := range names {
+		switch name {
+		case tempName, lockName, holderName, peersName, originName, startedName, lostAndFound, FixturesName:
+		case logName, logFilesName, stateName, checkpointsName, historyName:
+			data, err := d.listContents(name)
+			if err != nil {
+				return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
+			}
+			if len(data) > 0 {
+				return fmt.Errorf("cannot open data directory %s: the %s file is missing, but %s/ contains data (%s); "+
+					"if you no longer need the data, empty the data directory", d.dir, versionName, name, summarizeNames(data))
+			}
+		default:
+			d.others = append(d.others, name)
+		}
+	}
+	if len(d.others) > maxForeignFiles {
+		return fmt.Errorf("%s contains many unrelated files (%s), so it is probably the wrong directory: use a "+
+			"dedicated data directory, such as %s",
+			d.dir, summarizeNames(d.others), d.path("pebbledash"))
+	}
+	return nil
+}
+
+func summarizeNames(names []string) string {
+	const most = 5
+	slices.Sort(names)
+	if more := len(names) - most; more > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), more)
+	}
+	return strings.Join(names, ", ")
+}

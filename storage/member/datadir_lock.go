@@ -1,0 +1,61 @@
+package member
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// ErrLocked means that another process has the data directory open.
+var ErrLocked = errors.New("data directory is in use")
+
+// takeLock locks the data directory.
+//
+// NB: no other code in this process may open the file LOCK. Closing any handle of that file releases the lock.
+func (d *DataDir) takeLock() error {
+	lock, err := d.fs.Lock(d.path(lockName))
+	if err == nil {
+		d.lock = lock
+		return nil
+	}
+	// The type of err shows why locking failed:
+	//   - a bare errno if another process holds the lock
+	//   - Pebble's own error if this process holds the lock
+	//   - a *PathError if LOCK cannot be created
+	var pathErr *fs.PathError
+	var errno syscall.Errno
+	held := !errors.As(err, &pathErr)
+	if held && errors.As(err, &errno) {
+		held = errno == syscall.EAGAIN || errno == syscall.EACCES
+	}
+	if !held {
+		return fmt.Errorf("cannot lock data directory %s: %w", d.dir, err)
+	}
+	return fmt.Errorf("%w: %s is locked by %s (%w)", ErrLocked, d.dir, d.holder(), err)
+}
+
+// writeHolder writes a file that names the process that has the lock. The file need not be durable.
+func (d *DataDir) writeHolder() error {
+	host, err := os.Hostname()
+	if err != nil {
+		host = "unknown"
+	}
+	return d.writeFile(holderName, fmt.Appendf(nil, "%d %s\n", os.Getpid(), host), false)
+}
+
+// holder describes the process that holds the lock. It names the host too, because a process ID alone is ambiguous.
+func (d *DataDir) holder() string {
+	content, err := d.readFile(holderName)
+	if err != nil {
+		return "another process"
+	}
+	pid, host, ok := strings.Cut(strings.TrimSpace(string(content)), " ")
+	if n, err := strconv.Atoi(pid); !ok || err != nil || n <= 0 {
+		return "another process"
+	}
+	return fmt.Sprintf("process %s on host %q", pid, host)
+}

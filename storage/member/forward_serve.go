@@ -1,0 +1,98 @@
+package member
+
+import (
+	"context"
+	"errors"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/evaluate/codec"
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/peer"
+)
+
+// serveBatch serves calls that arrived together from another member. Small, simple writes are submitted as one batch.
+// Every other call gets its own goroutine.
+func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
+	b := wp.newBatch()
+	for _, c := range calls {
+		if !b.addIncoming(c) {
+			c.Serve()
+		}
+	}
+	b.Submit()
+}
+
+// addIncoming adds a forwarded call to the batch, and reports whether it did. It adds only small writes that touch a
+// single group and delete no range.
+func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
+	wp := b.writes
+	isWrite := c.Method() == methodDo || c.Method() == methodDoChecked
+	if !isWrite || !wp.seq.isLocal.Load() || len(c.Payload()) > maxInlineBytes {
+		return false
+	}
+	op, checked, err := decodeWrite(c.Method(), c.Payload())
+	if err != nil || !isShort(op) || !wp.records.isCurrentInCache(checked) {
+		return false
+	}
+	ctx := c.Context()
+	if _, ok := op.(*evaluate.Put); !ok { // A put needs no limit: its answer has at most one key and value.
+		ctx = evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes)
+	}
+	p := &group.Proposal{Caller: c}
+	p.Set(ctx, op, peerReplier{})
+	return b.addLocal(p)
+}
+
+// serveWrite is the blocking path for forwarded writes that serveBatch cannot complete.
+func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
+	op, checked, err := decodeWrite(method, payload)
+	if err != nil {
+		return nil, err
+	}
+	res, err := wp.doLocal(evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes), op, checked)
+	if err != nil {
+		return nil, err
+	}
+	return codec.AppendResult(nil, &res), nil
+}
+
+// peerReplier returns the outcomes of forwarded writes to the members that forwarded them.
+type peerReplier struct{}
+
+// Finished implements group.Listener.
+func (peerReplier) Finished(ps []*group.Proposal) {
+	var answers peer.Answers
+	var buf []byte
+	for _, p := range ps {
+		call := p.Caller.(*peer.Incoming)
+		res, err := p.Outcome()
+		if err != nil && needsGoroutine(err) {
+			call.Serve()
+			continue
+		}
+		if p.Context().Err() != nil {
+			p.GiveUp() // The caller has stopped waiting. Count that in the group's metrics.
+		}
+		switch {
+		case err != nil:
+			answers.Add(call, nil, toRemote(err))
+		case res.Bytes() > maxInlineBytes:
+			go func() {
+				var answers peer.Answers
+				answers.Add(call, codec.AppendResult(nil, res), nil)
+				answers.Send()
+			}()
+		default:
+			start := len(buf)
+			buf = codec.AppendResult(buf, res)
+			answers.Add(call, buf[start:len(buf):len(buf)], nil)
+		}
+	}
+	answers.Send()
+}
+
+// needsGoroutine reports whether a write that failed with err must be retried with doLocal, on its own goroutine.
+func needsGoroutine(err error) bool {
+	_, uncounted := errors.AsType[*evaluate.UncountedError](err)
+	return uncounted || errors.Is(err, evaluate.ErrMultiGroup)
+}

@@ -1,0 +1,105 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// timesHorizon returns the cutoff for the timestamps of revisions: older timestamps are deleted.
+func (kh *keyHistory) timesHorizon() time.Time {
+	longest := 24 * time.Hour
+	if c := kh.cfg.History; c != nil {
+		longest = max(longest, c.Retention)
+		for _, l := range c.Resources {
+			longest = max(longest, l.Retention)
+		}
+	}
+	return kh.cfg.Clock.Now().Add(-longest - 2*time.Hour)
+}
+
+// revisionAt converts a [Moment] to a revision. It returns fallback for the zero Moment. head is the current revision.
+func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error) {
+	switch {
+	case at.Revision > head:
+		return 0, mvcc.ErrFutureRevision
+	case at.Revision > 0:
+		return at.Revision, nil
+	case at.Time.IsZero():
+		return fallback, nil
+	}
+	rev, known := head, head <= 1 // A store without writes needs no timestamps: the answer is head.
+	for _, r := range kh.backend.replicas {
+		// Find this group's first write after at.Time. The revision that we want must be older than that write.
+		after, later, err := r.store.MomentAfter(at.Time)
+		if err != nil {
+			return 0, err
+		}
+		if later {
+			rev = min(rev, after.Revision-1)
+		}
+		if !known && !later {
+			_, known, err = r.store.MomentOf(head)
+		}
+		if err != nil {
+			return 0, err
+		}
+		known = known || later
+	}
+	if !known {
+		return 0, ErrNoTimestamps
+	}
+	return rev, nil
+}
+
+// noteUnknownTime handles a request for the history since time t, where t is too old to be translated into a revision.
+// The answer then begins at the oldest revision whose time is known. noteUnknownTime sets h.Since to that revision, to
+// tell the client that earlier versions may be missing.
+func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
+	if t.IsZero() || h.From <= mvcc.FirstRevision {
+		return nil
+	}
+	forgotten := kh.timesHorizon()
+	before, err := kh.timeOf(h.From)
+	for _, r := range kh.backend.replicas {
+		first, failed := r.store.Moments(0, 1)
+		if err = errors.Join(err, failed); len(first) == 0 || !first[0].Time.After(t) {
+			continue
+		}
+		// This group's oldest timestamp is later than t. If older timestamps are missing, t may have been translated
+		// into too high a revision (h.From), so report the history as incomplete.
+		//
+		// There are two signs of missing timestamps. Either the timestamps begin right after revision h.From, whose own
+		// time is unknown. Or the oldest timestamp is past its expiry, so older ones may have been deleted.
+		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
+			h.Since, h.SinceTime = m.Revision, m.Time
+		}
+	}
+	return err
+}
+
+// RevisionTime returns the approximate time of a revision, or the zero time if it is unknown.
+func (m *Member) RevisionTime(ctx context.Context, rev int64) (t time.Time, err error) {
+	err = m.withDatabases(ctx, func(context.Context) (err error) {
+		t, err = m.history.timeOf(rev)
+		return err
+	})
+	return t, err
+}
+
+// timeOf returns the approximate time of a revision, or the zero time if it is unknown.
+// REQUIRES: the caller keeps the databases open with [env.hold].
+func (kh *keyHistory) timeOf(rev int64) (t time.Time, err error) {
+	for _, r := range kh.backend.replicas {
+		at, ok, err := r.store.MomentOf(rev)
+		if err != nil {
+			return t, err
+		}
+		if ok && at.Time.After(t) {
+			t = at.Time
+		}
+	}
+	return t, nil
+}

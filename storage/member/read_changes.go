@@ -1,0 +1,54 @@
+package member
+
+import (
+	"context"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// Changes calls fn for every change in the main revisions [from, to], in order, until fn fails. key and end select the
+// keys, as in etcd. The events have no PrevKv. If from is below the compacted revision, Changes returns
+// mvcc.ErrCompacted without calling fn.
+//
+// REQUIRES: the revisions are closed.
+func (m *Member) Changes(
+	ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error,
+) error {
+	if !m.hold() {
+		return group.ErrStopped
+	}
+	defer m.release()
+	return m.backend.space.Changes(m.untilStop(ctx), mvcc.SpanOf(key, end), from, to, fn)
+}
+
+// ChangesAt gives access to the changes made at revision rev, or returns mvcc.ErrCompacted. It returns two functions.
+// forEach passes each change to a callback, in order, and may be called only once. The caller must call release when it
+// is done.
+//
+// REQUIRES: rev is at or below the closed revision.
+func (m *Member) ChangesAt(rev int64) (forEach func(context.Context, func(*mvccpb.Event) error) error, release func(), err error) {
+	if !m.hold() {
+		return nil, nil, group.ErrStopped
+	}
+	view, err := m.backend.space.OpenChanges(rev)
+	if err != nil {
+		m.release()
+		return nil, nil, err
+	}
+	forEach = func(ctx context.Context, fn func(*mvccpb.Event) error) error {
+		return view.Each(m.untilStop(ctx), mvcc.Span{}, fn)
+	}
+	return forEach, func() {
+		view.Close()
+		m.release()
+	}, nil
+}
+
+// Previous returns key as it was just before main revision rev, or nil if it did not exist. It may return
+// mvcc.ErrCompacted.
+func (m *Member) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
+	return heldReader{m.backend.space, m.env}.Get(key, rev-1)
+}
