@@ -133,31 +133,6 @@ func (a *admitter) serveLongList(
 	return l, nil
 }
 
-// cpuShare tracks whether a list request has permission to use a processor. See [admission.Visit.AcquireProcessor].
-type cpuShare struct {
-	visit       *admission.Visit
-	noProcessor bool
-}
-
-// release frees the list's CPU slot, if it holds one.
-func (s *cpuShare) release() {
-	if !s.noProcessor {
-		s.noProcessor = true
-		s.visit.ReleaseProcessor()
-	}
-}
-
-// acquire makes sure that a wide list holds a CPU slot, and waits for a free slot if necessary. Smaller lists need no
-// slot.
-func (s *cpuShare) acquire(ctx context.Context) error {
-	if !s.noProcessor || !s.visit.IsWideList() {
-		return nil
-	}
-	err := s.visit.AcquireProcessor(ctx)
-	s.noProcessor = err != nil
-	return err
-}
-
 // waitForProcessor blocks until a wide list has a CPU slot.
 func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
 	// A serializable list can take a slot at once. A linearizable list first checks with ReadIndex that the cluster has

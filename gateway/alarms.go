@@ -234,3 +234,10 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 	resp.Header = s.header(0)
 	return resp, nil
 }
+
+// QuotaReached reports whether a NOSPACE alarm is raised. During this alarm, admission control favours deletes and
+// compactions, because they free space.
+func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
+
+// IsCorrupt reports whether a CORRUPT alarm is raised, for any member.
+func (s *Server) IsCorrupt() bool { return s.alarms.isCorrupt() }

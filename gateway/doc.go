@@ -11,7 +11,7 @@
 //	 [6] storage/revline     called by [5]: assigns the next revision
 //	 [7] storage/mvcc        applies the effects to the state in Pebble (storage/engine)
 //	 [8] gateway/watchcache  keeps recent events and listed objects in memory, and serves watchers
-//	 [9] gateway             sends events to clients (watch_stream.go)
+//	 [9] gateway             sends events to clients (watch_stream.go, watch_send.go)
 //
 // Steps [4] to [7] run inside the process's *member.Member, which implements the Store.
 //
@@ -21,28 +21,71 @@
 //
 // # Files
 //
-//	server.go, config.go, store.go                   the server, its configuration, and the Store interface
-//	services.go, service_base.go                     construction of the services, and their shared dependencies
-//	http.go                                          HTTP on the client and metrics ports
-//	interceptor.go, unary_call.go, server_stream.go  gRPC interceptors for unary calls and streams
-//	async_call.go, call_batch.go, read_batch.go      batches of writes and of single-key reads
-//	admit.go, list_seats.go                          admission of calls, and release of their seats
-//	validate.go, txn_overlap.go, permission.go       checks of requests and permissions
-//	translate.go, answer.go, header.go, errors.go    translation of requests, responses and errors
-//	codec.go, decode_short.go, encode*.go            protobuf decoding and encoding
+//	server.go              the Server: construction, gRPC options, listeners and shutdown
+//	config.go, store.go    the configuration with its defaults, and the Store interface
+//	services.go            construction and registration of the services
+//	service_base.go        the dependencies and helpers that the services share
+//	records.go             refresh of the cached alarms and users
+//	http.go                HTTP on the client and metrics ports
+//	probe_target.go        the member's answers to health probes
 //
-//	kv.go, range.go, write.go, txn.go, compact.go    the KV service
-//	long_list.go, list_part.go                       long lists, sent in parts
-//	watch*.go                                        the Watch service: streams, events, progress notifications
-//	lease.go, lock*.go, election.go                  the Lease, Lock and Election services
-//	auth.go, cluster.go                              the Auth and Cluster services
-//	maintenance.go, snapshot.go                      the Maintenance service
-//	backup*.go, history.go, search.go, migration.go  the Backup, History, Search and Migration services
+//	interceptor.go         the check of a call's metadata, which every call passes first
+//	unary_call.go          the interceptor of unary calls; refusals by learners and during a CORRUPT alarm
+//	server_stream.go       the interceptor of streams
+//	leader_streams.go      cancellation of "require leader" streams when the leader is lost
+//	async_call.go          a write or a single-key read that has no goroutine of its own
+//	call_batch.go          batches of such calls: their start, and the answers to writes
+//	read_batch.go          the goroutines that answer the reads of a batch
+//	admit.go               admission of calls that have their own goroutine, including lists
+//	list_seats.go          the seats and the CPU slot that a list holds until it is sent
+//	permission.go          permission checks, and the login of HTTP clients
+//	validate.go            checks of a request's form and size
+//	txn_overlap.go         the check that a transaction does not change a key twice
 //
-//	alarms.go, quota.go, corruption_check.go         alarms, space quotas, and corruption checks
-//	records.go                                       refresh of cached cluster data
-//	stall_guard.go, copy_limit.go                    time limits for stalled clients, backups and snapshots
-//	metrics.go, tracing.go, *_log.go                 metrics, traces, and the logs of slow and refused calls
+//	translate.go           translation of requests into the store's operations
+//	answer.go              translation of the store's results into responses
+//	header.go              the response header and its encoding
+//	errors.go              translation of errors and panics into gRPC errors and codes
+//	codec.go               the gRPC codec, which also counts the bytes sent and received
+//	decode_short.go        decoding of the most common requests without a copy
+//	encode_short.go        encoding of short responses straight into the transport's buffer
+//	encode.go              encoding of a list that is complete in memory
+//
+//	kv.go                  the KV service: Put and DeleteRange
+//	range.go               Range and RangeStream
+//	txn.go, compact.go     Txn and Compact
+//	write.go               the steps that all writes share
+//	long_list.go           a long answer to Range, sent while it is being read
+//	list_part.go           encoding of one part of a long list or of a RangeStream
+//
+//	watch.go               the Watch service and its set of streams
+//	watch_stream.go        the loop of one stream: it receives requests, and creates and ends watches
+//	watch_send.go          grouping of events into responses, and their sending
+//	watch_large.go         sending of very large revisions with bounded memory
+//	watch_encode.go        encoding of events and watch responses, and fragments
+//	watch_progress.go      progress notifications: periodic ones, and those for kube-apiserver's reads
+//
+//	lease.go               the Lease service
+//	lock.go, election.go   the Lock and Election services
+//	lock_client.go         the etcd client through which Lock and Election call this server
+//	auth.go, cluster.go    the Auth and Cluster services
+//	maintenance.go         the Maintenance service, except for Snapshot and Alarm
+//	snapshot.go            Maintenance's Snapshot
+//	alarms.go              Maintenance's Alarm, and the cache of raised alarms
+//	backup.go              the Backup service: the files of a checkpoint
+//	backup_changes.go      the Backup service: the changes since an earlier backup
+//	history.go, search.go  the History and Search services, and their entry points for HTTP handlers
+//	migration.go           the Migration service
+//	migration_records.go   the stored state of migrations, and the errors for writes during one
+//
+//	quota.go               space quotas, which raise the NOSPACE alarm
+//	corruption_check.go    periodic comparison of the members, which raises the CORRUPT alarm
+//	stall_guard.go         the time limit for a client that has stopped reading or sending
+//	copy_limit.go          the time limit for a whole backup or snapshot
+//	metrics.go             metrics, and the classification of requests for their labels
+//	tracing.go             OpenTelemetry traces
+//	slow_log.go            the log of slow calls
+//	refusal_log.go         the log of calls that were refused because of a limit
 //
 // This package encodes messages with the help of gateway/pbencode; gateway/transport frames and sends them.
 // In a migration from another cluster, gateway/migrate sends the data, and migration.go receives it.

@@ -41,17 +41,6 @@ func (c *codec) appendShort(b []byte, m any) ([]byte, bool) {
 	return to, true
 }
 
-func appendAnswerHeader(b []byte, h *pb.ResponseHeader) []byte {
-	if h == nil {
-		return b
-	}
-	b = pbencode.AppendHead(b, respHeader, sizeHeader(h))
-	b = pbencode.AppendNum(b, headCluster, h.ClusterId)
-	b = pbencode.AppendNum(b, headMember, h.MemberId)
-	b = pbencode.AppendNum(b, headRevision, uint64(h.Revision))
-	return pbencode.AppendNum(b, headTerm, h.RaftTerm)
-}
-
 // appendKVs appends kvs as fields with the given tag. It returns false if their total size exceeds
 // transport.MaxShort.
 func appendKVs(b []byte, tag byte, kvs ...*mvccpb.KeyValue) ([]byte, bool) {

@@ -3,6 +3,8 @@ package gateway
 import (
 	"context"
 	"errors"
+	"log/slog"
+	"runtime/debug"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
@@ -123,3 +125,30 @@ func toGRPC(err error) error {
 func unimplemented(text string) error {
 	return status.Error(codes.Unimplemented, "pebbledash: "+text)
 }
+
+// panicError logs a handler's panic, and returns the error for the client. The request is not logged, because it may
+// contain Secrets.
+func (s *serviceBase) panicError(method string, p any) error {
+	s.log.Error("a request caused a panic; only this request failed",
+		slog.String("method", method), slog.Any("panic", p), slog.String("stack", string(debug.Stack())))
+	return errInternal
+}
+
+// codeOf returns the code that gRPC sends for err.
+func codeOf(err error) codes.Code {
+	switch {
+	case err == nil:
+		return codes.OK
+	case errors.Is(err, context.Canceled):
+		return codes.Canceled
+	case errors.Is(err, context.DeadlineExceeded):
+		return codes.DeadlineExceeded
+	default:
+		return status.Code(err)
+	}
+}
+
+// streamError wraps an error from sending to the client, to distinguish it from the store's errors.
+type streamError struct{ error }
+
+func (e streamError) Unwrap() error { return e.error }

@@ -1,6 +1,10 @@
 package gateway
 
-import pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+import (
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/gateway/pbencode"
+)
 
 // headers fills in the response header of every answer.
 type headers struct {
@@ -29,4 +33,20 @@ func (hs *headers) fillMember(h *pb.ResponseHeader) *pb.ResponseHeader {
 	h.MemberId = hs.memberID
 	h.RaftTerm = hs.store.Term()
 	return h
+}
+
+func sizeHeader(h *pb.ResponseHeader) int {
+	return pbencode.SizeNum(h.ClusterId) + pbencode.SizeNum(h.MemberId) + pbencode.SizeNum(uint64(h.Revision)) +
+		pbencode.SizeNum(h.RaftTerm)
+}
+
+func appendAnswerHeader(b []byte, h *pb.ResponseHeader) []byte {
+	if h == nil {
+		return b
+	}
+	b = pbencode.AppendHead(b, respHeader, sizeHeader(h))
+	b = pbencode.AppendNum(b, headCluster, h.ClusterId)
+	b = pbencode.AppendNum(b, headMember, h.MemberId)
+	b = pbencode.AppendNum(b, headRevision, uint64(h.Revision))
+	return pbencode.AppendNum(b, headTerm, h.RaftTerm)
 }

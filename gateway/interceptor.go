@@ -2,13 +2,9 @@ package gateway
 
 import (
 	"context"
-	"errors"
-	"log/slog"
-	"runtime/debug"
 	"unicode/utf8"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
@@ -49,26 +45,4 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 func requiresLeader(md metadata.MD) bool {
 	vs := md[rpctypes.MetadataRequireLeaderKey]
 	return len(vs) > 0 && vs[0] == rpctypes.MetadataHasLeader
-}
-
-// panicError logs a handler's panic, and returns the error for the client. The request is not logged, because it may
-// contain Secrets.
-func (s *serviceBase) panicError(method string, p any) error {
-	s.log.Error("a request caused a panic; only this request failed",
-		slog.String("method", method), slog.Any("panic", p), slog.String("stack", string(debug.Stack())))
-	return errInternal
-}
-
-// codeOf returns the code that gRPC sends for err.
-func codeOf(err error) codes.Code {
-	switch {
-	case err == nil:
-		return codes.OK
-	case errors.Is(err, context.Canceled):
-		return codes.Canceled
-	case errors.Is(err, context.DeadlineExceeded):
-		return codes.DeadlineExceeded
-	default:
-		return status.Code(err)
-	}
 }

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"context"
 	"sync/atomic"
 	"time"
 
@@ -97,5 +98,30 @@ func (s *heldStream) SendMsg(m any) error {
 	if err == nil {
 		err = s.share.acquire(s.Context())
 	}
+	return err
+}
+
+// cpuShare tracks whether a list request has permission to use a processor. See [admission.Visit.AcquireProcessor].
+type cpuShare struct {
+	visit       *admission.Visit
+	noProcessor bool
+}
+
+// release frees the list's CPU slot, if it holds one.
+func (s *cpuShare) release() {
+	if !s.noProcessor {
+		s.noProcessor = true
+		s.visit.ReleaseProcessor()
+	}
+}
+
+// acquire makes sure that a wide list holds a CPU slot, and waits for a free slot if necessary. Smaller lists need no
+// slot.
+func (s *cpuShare) acquire(ctx context.Context) error {
+	if !s.noProcessor || !s.visit.IsWideList() {
+		return nil
+	}
+	err := s.visit.AcquireProcessor(ctx)
+	s.noProcessor = err != nil
 	return err
 }

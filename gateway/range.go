@@ -51,11 +51,6 @@ func rangeReadRule(r *pb.RangeRequest) users.Rule {
 	return func(by Caller) error { return by.CheckRange(r.Key, r.RangeEnd) }
 }
 
-// streamError wraps an error from sending to the client, to distinguish it from the store's errors.
-type streamError struct{ error }
-
-func (e streamError) Unwrap() error { return e.error }
-
 // RangeStream is like Range, but sends the answer in chunks. Only the last chunk has Header, More and Count.
 func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingServer[pb.RangeStreamResponse]) error {
 	return s.admitter.admitStream(r, stream, s.sendChunks)

@@ -112,13 +112,6 @@ func New(cfg Config, store Store) *Server {
 	return s
 }
 
-// QuotaReached reports whether a NOSPACE alarm is raised. During this alarm, admission control favours deletes and
-// compactions, because they free space.
-func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
-
-// IsCorrupt reports whether a CORRUPT alarm is raised, for any member.
-func (s *Server) IsCorrupt() bool { return s.alarms.isCorrupt() }
-
 // grpcServer is a *transport.Server or a *grpc.Server.
 type grpcServer interface {
 	grpc.ServiceRegistrar

@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -12,10 +11,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 )
-
-// leaderlessTimeouts is how many election timeouts a leaderless member waits before it ends streams that have etcd's
-// "require leader" option. The delay spares clients from reopening their streams after a quick election.
-const leaderlessTimeouts = 3
 
 // stream is the gRPC interceptor for streaming calls. Keep its stack frame small, because every open watch holds one
 // such frame.
@@ -99,57 +94,4 @@ func (ss *serverStream) RecvMsg(m any) error {
 func (ss *serverStream) received(m any) {
 	ss.metrics.received.Inc()
 	ss.metrics.countResource(m)
-}
-
-// leaderStreams tracks the streams that must end when the cluster has no leader.
-type leaderStreams struct {
-	// mu guards streams. No other lock is taken while it is held.
-	mu      sync.Mutex
-	streams map[*serverStream]context.CancelCauseFunc
-}
-
-func (l *leaderStreams) add(ss *serverStream, cancel context.CancelCauseFunc) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.streams == nil {
-		l.streams = map[*serverStream]context.CancelCauseFunc{}
-	}
-	l.streams[ss] = cancel
-}
-
-func (l *leaderStreams) remove(ss *serverStream) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.streams, ss)
-}
-
-func (l *leaderStreams) end() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, cancel := range l.streams {
-		cancel(rpctypes.ErrGRPCNoLeader)
-	}
-	clear(l.streams)
-}
-
-// monitorLeader checks periodically that the member has a leader. After too long without a leader, it ends the streams
-// that clients opened with etcd's "require leader" option.
-func (s *Server) monitorLeader() {
-	ticker := s.clock.NewTicker(s.cfg.ElectionTimeout)
-	defer ticker.Stop()
-	missed := 0
-	for {
-		select {
-		case <-s.stopping:
-			return
-		case <-ticker.C():
-		}
-		if s.store.Leader() != 0 {
-			missed = 0
-			continue
-		}
-		if missed++; missed >= leaderlessTimeouts {
-			s.leaderStreams.end()
-		}
-	}
 }

@@ -1,10 +1,13 @@
 package gateway
 
 import (
+	"log/slog"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/mem"
 
 	"github.com/pebbledash/pebbledash/gateway/pbencode"
+	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
 // aliasBytes is the minimum size of an event that is passed to gRPC without a copy.
@@ -27,11 +30,6 @@ const (
 	respHeader, respID, respFragment, respEvents    = 1<<3 | 2, 2 << 3, 7 << 3, 11<<3 | 2
 	headCluster, headMember, headRevision, headTerm = 1 << 3, 2 << 3, 3 << 3, 4 << 3
 )
-
-func sizeHeader(h *pb.ResponseHeader) int {
-	return pbencode.SizeNum(h.ClusterId) + pbencode.SizeNum(h.MemberId) + pbencode.SizeNum(uint64(h.Revision)) +
-		pbencode.SizeNum(h.RaftTerm)
-}
 
 // sizeBare returns the encoded size of the message without its events.
 func (m *eventsMessage) sizeBare() int {
@@ -135,4 +133,21 @@ func (m *eventsMessage) sendFragments(limit int, send func(any) error) error {
 		}
 	}
 	return nil
+}
+
+// encodeEvent returns the encoding of an event, with the previous value if w asks for it.
+func (ws *watchStream) encodeEvent(w *watch, e *watchcache.Event) ([]byte, error) {
+	if !w.prevKV {
+		return e.Wire(), nil
+	}
+	ev, err := ws.server.cfg.Hub.WithPrevious(e)
+	if err != nil {
+		ws.server.log.Warn("ended a watch stream: cannot read a previous value", slog.Any("error", err))
+		return nil, toGRPC(err)
+	}
+	return ev, nil
+}
+
+func appendEvent(b, ev []byte) []byte {
+	return append(pbencode.AppendHead(b, respEvents, len(ev)), ev...)
 }

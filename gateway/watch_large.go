@@ -215,10 +215,6 @@ func (ws *watchStream) sendInParts(
 	return 0, send()
 }
 
-func appendEvent(b, ev []byte) []byte {
-	return append(pbencode.AppendHead(b, respEvents, len(ev)), ev...)
-}
-
 // sendAssembled assembles a response in memory and sends it. It returns when the client has read the response.
 func (ws *watchStream) sendAssembled(
 	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage,

@@ -2,15 +2,19 @@ package gateway
 
 import (
 	"bytes"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// This file speeds up kube-apiserver's consistent reads from its cache. For such a read, kube-apiserver learns the
+// This file sends progress notifications, both periodically and when kube-apiserver needs one.
+//
+// The latter speed up kube-apiserver's consistent reads from its cache. For such a read, kube-apiserver learns the
 // current revision by reading the resource's root key, such as /registry/pods. It then waits until its watch reports
 // that revision. With etcd the wait takes up to 100 ms, because kube-apiserver asks for progress at that interval.
 //
@@ -164,4 +168,31 @@ func (ws *watchStream) pushProgressOf(w *watch) error {
 func (ws *watchStream) notify(w *watch, revision int64) error {
 	w.progress.reportedRev.Store(revision)
 	return ws.send(&pb.WatchResponse{Header: ws.server.header(revision), WatchId: w.id})
+}
+
+// startTicker starts the periodic progress notifications. As in etcd, it adds jitter so that streams do not all send at
+// once.
+func (ws *watchStream) startTicker() {
+	if ws.ticker != nil {
+		return
+	}
+	interval := ws.server.interval
+	interval += time.Duration(rand.Int64N(int64(interval) / 10)) //nolint:gosec // Jitter.
+	ws.ticker = ws.server.clock.NewTicker(interval)
+	ws.ticks = ws.ticker.C()
+}
+
+// tick sends a progress notification to each watch that is up to date and has had no events since the last tick.
+func (ws *watchStream) tick() error {
+	for w := range ws.progressWatches {
+		if w.quiet {
+			if revision, ok := ws.events.Synced(w.watcher); ok {
+				if err := ws.notify(w, revision); err != nil {
+					return err
+				}
+			}
+		}
+		w.quiet = true
+	}
+	return nil
 }

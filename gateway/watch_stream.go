@@ -5,8 +5,6 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"math/rand/v2"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -347,27 +345,6 @@ func (ws *watchStream) forget(w *watch) {
 	ws.server.resourceWatches.remove(w)
 }
 
-// deliver sends d to the client: a watch's events, a watch's cancellation after a compaction, or a progress
-// notification.
-func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) error {
-	if d.Watcher == nil {
-		for w := range ws.progressWatches {
-			w.progress.reportedRev.Store(d.Revision)
-		}
-		return ws.send(&pb.WatchResponse{Header: ws.server.header(d.Revision), WatchId: noWatchID})
-	}
-	w := d.Watcher.Owner().(*watch)
-	if d.Compacted != 0 {
-		return ws.cancelCompacted(w, d.Compacted)
-	}
-	if d.Large {
-		return ws.deliverLarge(ctx, w, d)
-	}
-	w.quiet = false
-	w.progress.reportedRev.Store(d.Events[len(d.Events)-1].Revision())
-	return ws.sendEvents(ctx, w, d)
-}
-
 // cancelCompacted ends w, because w needs a revision that has been compacted. It notifies the client.
 func (ws *watchStream) cancelCompacted(w *watch, revision int64) error {
 	ws.end(w)
@@ -384,135 +361,4 @@ func (ws *watchStream) end(w *watch) {
 		clear(ws.endedIDs)
 	}
 	ws.endedIDs[w.id] = struct{}{}
-}
-
-// maxMergedBytes limits the size of a response that combines several revisions. It is below the 4 MiB that gRPC clients
-// accept by default.
-const maxMergedBytes = 3 << 20
-
-// sendEvents sends d's events in one or more responses, keeping the events of each revision together.
-func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.Delivery) error {
-	m := &ws.message
-	size := 0
-	// m.events[revStart:] holds the events of the current revision. sizeBefore is the size of the earlier events, in
-	// bytes.
-	revStart, sizeBefore := 0, 0
-	for i := 0; i < len(d.Events); i++ {
-		e := d.Events[i]
-		if i > 0 && e.Revision() != d.Events[i-1].Revision() {
-			revStart, sizeBefore = len(m.events), size
-		}
-		ev, err := ws.encodeEvent(w, e)
-		if err != nil {
-			return err
-		}
-		m.events = append(m.events, ev)
-		if size += len(ev); size > maxMergedBytes && revStart > 0 {
-			current := slices.Clone(m.events[revStart:])
-			m.events = slices.Delete(m.events, revStart, len(m.events))
-			if err := ws.flushEvents(w, e.Revision()-1); err != nil {
-				return err
-			}
-			m.events, size, revStart = append(m.events, current...), size-sizeBefore, 0
-			sizeBefore = 0
-		}
-		if w.prevKV && size-sizeBefore > ws.server.cfg.Hub.MaxRevisionBytes() {
-			first := i + 1 - len(m.events[revStart:])
-			large := d.AsLarge(first)
-			m.events = slices.Delete(m.events, revStart, len(m.events))
-			if err := ws.flushAndDeliverLarge(ctx, w, large); err != nil {
-				return err
-			}
-			i, size = first+len(large.Events)-1, 0
-			if ended := ws.watches[w.id] != w; ended || i == len(d.Events)-1 {
-				return nil
-			}
-		}
-	}
-	return ws.flushEvents(w, d.Revision)
-}
-
-// flushAndDeliverLarge sends the earlier revisions in ws.message, if there are any, and then the large revision d.
-func (ws *watchStream) flushAndDeliverLarge(ctx context.Context, w *watch, d *watchcache.Delivery) error {
-	if len(ws.message.events) > 0 {
-		if err := ws.flushEvents(w, d.Revision-1); err != nil {
-			return err
-		}
-	}
-	ws.trim(&ws.message)
-	return ws.deliverLarge(ctx, w, d)
-}
-
-// flushEvents sends the events in ws.message, with the given revision in the header.
-func (ws *watchStream) flushEvents(w *watch, revision int64) (err error) {
-	m := &ws.message
-	m.id, m.fragment = w.id, false
-	ws.server.headers.fill(&m.header, revision)
-	if w.fragment {
-		err = m.sendFragments(ws.server.cfg.MaxRequestBytes+recvOverhead, ws.sendMsg)
-	} else {
-		err = ws.sendMsg(m)
-	}
-	ws.trim(m)
-	return err
-}
-
-// encodeEvent returns the encoding of an event, with the previous value if w asks for it.
-func (ws *watchStream) encodeEvent(w *watch, e *watchcache.Event) ([]byte, error) {
-	if !w.prevKV {
-		return e.Wire(), nil
-	}
-	ev, err := ws.server.cfg.Hub.WithPrevious(e)
-	if err != nil {
-		ws.server.log.Warn("ended a watch stream: cannot read a previous value", slog.Any("error", err))
-		return nil, toGRPC(err)
-	}
-	return ev, nil
-}
-
-// trim empties m.events, and drops the slice if it has grown very large.
-func (ws *watchStream) trim(m *eventsMessage) {
-	const keep = 1024
-	clear(m.events)
-	m.events = m.events[:0]
-	if cap(m.events) > 2*keep {
-		m.events = nil
-	}
-}
-
-func (ws *watchStream) send(r *pb.WatchResponse) error { return ws.sendMsg(r) }
-
-func (ws *watchStream) sendMsg(m any) error {
-	err := ws.rpc.SendMsg(m)
-	if err != nil {
-		ws.server.streamFailed(ws.rpc.Context(), err, ws.server.metrics.watchFailures.send)
-	}
-	return err
-}
-
-// startTicker starts the periodic progress notifications. As in etcd, it adds jitter so that streams do not all send at
-// once.
-func (ws *watchStream) startTicker() {
-	if ws.ticker != nil {
-		return
-	}
-	interval := ws.server.interval
-	interval += time.Duration(rand.Int64N(int64(interval) / 10)) //nolint:gosec // Jitter.
-	ws.ticker = ws.server.clock.NewTicker(interval)
-	ws.ticks = ws.ticker.C()
-}
-
-// tick sends a progress notification to each watch that is up to date and has had no events since the last tick.
-func (ws *watchStream) tick() error {
-	for w := range ws.progressWatches {
-		if w.quiet {
-			if revision, ok := ws.events.Synced(w.watcher); ok {
-				if err := ws.notify(w, revision); err != nil {
-					return err
-				}
-			}
-		}
-		w.quiet = true
-	}
-	return nil
 }

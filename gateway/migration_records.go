@@ -1,0 +1,109 @@
+package gateway
+
+import (
+	"context"
+	"encoding/json"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// migration describes a running or finished migration. It is stored as JSON in member.MirrorTable.
+type migration struct {
+	ClusterID uint64 `json:"clusterID"`
+	Name      string `json:"name"`
+	// Base is the source cluster's compacted revision at the time of the migration's first snapshot. Never update it,
+	// because older releases of "pebbledash migrate" rely on the original value.
+	Base int64 `json:"base"`
+	// GapEnd is set if the source cluster compacted some revisions before the migration could copy them. It is the
+	// revision of the latest such compaction. This cluster may lack versions below that revision.
+	GapEnd int64 `json:"gapEnd,omitempty"`
+	// Empty is set once Begin has verified that this cluster holds no data. Only then may copying start.
+	Empty bool `json:"empty,omitempty"`
+	// Revision is the revision at which the migration finished.
+	Revision int64 `json:"revision,omitempty"`
+}
+
+// migrations holds the decoded contents of [member.MirrorTable], the table in which the cluster records its migrations.
+type migrations struct {
+	version int64
+	// running is the migration in progress, or nil.
+	running *migration
+	// finished is the last migration that has finished, or nil.
+	finished *migration
+}
+
+// localMigrations reads this member's copy of the migration records, which may be stale.
+func localMigrations(store Store) (migrations, error) {
+	return decodeMigrations(store.Records(member.MirrorTable))
+}
+
+// currentMigrations reads the migration records linearizably.
+func currentMigrations(ctx context.Context, store Store) (migrations, error) {
+	return decodeMigrations(store.LinearizableRecords(ctx, member.MirrorTable))
+}
+
+func decodeMigrations(version int64, rows map[string][]byte, err error) (migrations, error) {
+	m := migrations{version: version}
+	for name, to := range map[string]**migration{member.MirrorOn: &m.running, finishedRow: &m.finished} {
+		if row, ok := rows[name]; ok && err == nil {
+			*to = new(migration)
+			err = json.Unmarshal(row, *to)
+		}
+	}
+	return m, err
+}
+
+// migratingError returns the error for a write during a migration.
+func migratingError(store Store) error {
+	m, err := localMigrations(store)
+	if err != nil || m.running == nil {
+		return toGRPC(evaluate.ErrMirroring)
+	}
+	return status.Errorf(codes.FailedPrecondition,
+		"pebbledash: a migration from %s (cluster %s) is running; client writes are refused until you run "+
+			`"pebbledash migrate finish" or "pebbledash migrate abort"`,
+		m.running.Name, member.FormatID(m.running.ClusterID))
+}
+
+// checkNotMigrating returns an error while a migration is running. Users and roles must not change during that time.
+func checkNotMigrating(ctx context.Context, store Store) error {
+	m, err := currentMigrations(ctx, store)
+	if err == nil && m.running != nil {
+		err = migratingError(store)
+	}
+	return err
+}
+
+// writeRow writes a row of member.MirrorTable. It fails if the table has changed since m was read.
+func (s *migrationServer) writeRow(ctx context.Context, m migrations, name string, row *migration) error {
+	w := mvcc.RecordWrite{Key: name}
+	var err error
+	if row != nil {
+		if w.Value, err = json.Marshal(row); err != nil {
+			return err
+		}
+	}
+	writes := []mvcc.RecordWrite{w}
+	if name == finishedRow {
+		writes = append(writes, mvcc.RecordWrite{Key: member.MirrorOn})
+	}
+	_, err = s.store.WriteRecords(ctx, member.MirrorTable, m.version, writes)
+	return err
+}
+
+// checkSource checks that a migration is running and that its source is the given cluster.
+func (m *migrations) checkSource(clusterID uint64) error {
+	switch {
+	case m.running == nil || !m.running.Empty:
+		return evaluate.ErrNotMirroring
+	case m.running.ClusterID != clusterID:
+		return status.Errorf(codes.FailedPrecondition, "pebbledash: the running migration is from cluster %s, not from %s",
+			member.FormatID(m.running.ClusterID), member.FormatID(clusterID))
+	}
+	return nil
+}

@@ -1,0 +1,122 @@
+package gateway
+
+import (
+	"context"
+	"slices"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/pebbledash/pebbledash/gateway/watchcache"
+)
+
+// deliver sends d to the client: a watch's events, a watch's cancellation after a compaction, or a progress
+// notification.
+func (ws *watchStream) deliver(ctx context.Context, d *watchcache.Delivery) error {
+	if d.Watcher == nil {
+		for w := range ws.progressWatches {
+			w.progress.reportedRev.Store(d.Revision)
+		}
+		return ws.send(&pb.WatchResponse{Header: ws.server.header(d.Revision), WatchId: noWatchID})
+	}
+	w := d.Watcher.Owner().(*watch)
+	if d.Compacted != 0 {
+		return ws.cancelCompacted(w, d.Compacted)
+	}
+	if d.Large {
+		return ws.deliverLarge(ctx, w, d)
+	}
+	w.quiet = false
+	w.progress.reportedRev.Store(d.Events[len(d.Events)-1].Revision())
+	return ws.sendEvents(ctx, w, d)
+}
+
+// maxMergedBytes limits the size of a response that combines several revisions. It is below the 4 MiB that gRPC clients
+// accept by default.
+const maxMergedBytes = 3 << 20
+
+// sendEvents sends d's events in one or more responses, keeping the events of each revision together.
+func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.Delivery) error {
+	m := &ws.message
+	size := 0
+	// m.events[revStart:] holds the events of the current revision. sizeBefore is the size of the earlier events, in
+	// bytes.
+	revStart, sizeBefore := 0, 0
+	for i := 0; i < len(d.Events); i++ {
+		e := d.Events[i]
+		if i > 0 && e.Revision() != d.Events[i-1].Revision() {
+			revStart, sizeBefore = len(m.events), size
+		}
+		ev, err := ws.encodeEvent(w, e)
+		if err != nil {
+			return err
+		}
+		m.events = append(m.events, ev)
+		if size += len(ev); size > maxMergedBytes && revStart > 0 {
+			current := slices.Clone(m.events[revStart:])
+			m.events = slices.Delete(m.events, revStart, len(m.events))
+			if err := ws.flushEvents(w, e.Revision()-1); err != nil {
+				return err
+			}
+			m.events, size, revStart = append(m.events, current...), size-sizeBefore, 0
+			sizeBefore = 0
+		}
+		if w.prevKV && size-sizeBefore > ws.server.cfg.Hub.MaxRevisionBytes() {
+			first := i + 1 - len(m.events[revStart:])
+			large := d.AsLarge(first)
+			m.events = slices.Delete(m.events, revStart, len(m.events))
+			if err := ws.flushAndDeliverLarge(ctx, w, large); err != nil {
+				return err
+			}
+			i, size = first+len(large.Events)-1, 0
+			if ended := ws.watches[w.id] != w; ended || i == len(d.Events)-1 {
+				return nil
+			}
+		}
+	}
+	return ws.flushEvents(w, d.Revision)
+}
+
+// flushAndDeliverLarge sends the earlier revisions in ws.message, if there are any, and then the large revision d.
+func (ws *watchStream) flushAndDeliverLarge(ctx context.Context, w *watch, d *watchcache.Delivery) error {
+	if len(ws.message.events) > 0 {
+		if err := ws.flushEvents(w, d.Revision-1); err != nil {
+			return err
+		}
+	}
+	ws.trim(&ws.message)
+	return ws.deliverLarge(ctx, w, d)
+}
+
+// flushEvents sends the events in ws.message, with the given revision in the header.
+func (ws *watchStream) flushEvents(w *watch, revision int64) (err error) {
+	m := &ws.message
+	m.id, m.fragment = w.id, false
+	ws.server.headers.fill(&m.header, revision)
+	if w.fragment {
+		err = m.sendFragments(ws.server.cfg.MaxRequestBytes+recvOverhead, ws.sendMsg)
+	} else {
+		err = ws.sendMsg(m)
+	}
+	ws.trim(m)
+	return err
+}
+
+// trim empties m.events, and drops the slice if it has grown very large.
+func (ws *watchStream) trim(m *eventsMessage) {
+	const keep = 1024
+	clear(m.events)
+	m.events = m.events[:0]
+	if cap(m.events) > 2*keep {
+		m.events = nil
+	}
+}
+
+func (ws *watchStream) send(r *pb.WatchResponse) error { return ws.sendMsg(r) }
+
+func (ws *watchStream) sendMsg(m any) error {
+	err := ws.rpc.SendMsg(m)
+	if err != nil {
+		ws.server.streamFailed(ws.rpc.Context(), err, ws.server.metrics.watchFailures.send)
+	}
+	return err
+}
