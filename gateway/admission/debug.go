@@ -1,7 +1,6 @@
 package admission
 
 import (
-	"cmp"
 	"fmt"
 	"io"
 	"maps"
@@ -22,29 +21,6 @@ func (l *Limiter) Handler() http.Handler {
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		l.dump(w)
 	})
-}
-
-// allResources returns the resources, sorted by name.
-func (l *Limiter) allResources() []*resource {
-	known := *l.resources.Load()
-	list := slices.SortedFunc(maps.Values(known), func(a, b *resource) int { return cmp.Compare(a.name, b.name) })
-	return append(list, l.other)
-}
-
-// allGates returns all concurrency limits: first the limit of each request class, then the per-resource limits.
-func (l *Limiter) allGates() []*gate {
-	var list []*gate
-	for _, g := range l.gates {
-		if g != nil {
-			list = append(list, g)
-		}
-	}
-	for _, r := range l.allResources() {
-		if r.gate != nil {
-			list = append(list, r.gate)
-		}
-	}
-	return list
 }
 
 func (l *Limiter) dump(to io.Writer) {

@@ -9,8 +9,8 @@
 //
 // # Files
 //
-//	limiter.go            the Limiter and its configuration
-//	visit.go              one request's seats, from arrival to departure
+//	limiter.go            the Limiter, its configuration, and the reasons for refusals
+//	visit.go              one request's seats and CPU slot, from arrival to departure
 //	class.go              the classes, and the classification of requests
 //	resource.go           the state and counters of each resource
 //	width.go              size estimates and seat counts for lists

@@ -162,3 +162,22 @@ func (l *Limiter) arrivalOf(ctx context.Context, r *resource, req any) arrival {
 	}
 	return a
 }
+
+// allGates returns all concurrency limits: first the limit of each request class, then the per-resource limits.
+func (l *Limiter) allGates() []*gate {
+	var list []*gate
+	for _, g := range l.gates {
+		if g != nil {
+			list = append(list, g)
+		}
+	}
+	for _, r := range l.allResources() {
+		if r.gate != nil {
+			list = append(list, r.gate)
+		}
+	}
+	return list
+}
+
+// MaxWait returns how long a request may wait.
+func (l *Limiter) MaxWait() time.Duration { return l.maxWait }

@@ -106,11 +106,3 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 		gauge(descWaitingBytes, g.waitingBytes.Load(), g.name)
 	}
 }
-
-func (c *counts) rejectedAll() int64 {
-	var sum int64
-	for why := range c.rejected {
-		sum += c.rejected[why].Load()
-	}
-	return sum
-}

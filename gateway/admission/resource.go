@@ -2,7 +2,9 @@ package admission
 
 import (
 	"bytes"
+	"cmp"
 	"maps"
+	"slices"
 	"strings"
 	"sync/atomic"
 )
@@ -101,4 +103,19 @@ func isSafeLabel(name []byte) bool {
 	return len(name) > 0 && len(name) <= maxNameBytes && bytes.IndexFunc(name, func(r rune) bool {
 		return (r < 'a' || r > 'z') && (r < '0' || r > '9') && !strings.ContainsRune(".-/", r)
 	}) < 0
+}
+
+// allResources returns the resources, sorted by name.
+func (l *Limiter) allResources() []*resource {
+	known := *l.resources.Load()
+	list := slices.SortedFunc(maps.Values(known), func(a, b *resource) int { return cmp.Compare(a.name, b.name) })
+	return append(list, l.other)
+}
+
+func (c *counts) rejectedAll() int64 {
+	var sum int64
+	for why := range c.rejected {
+		sum += c.rejected[why].Load()
+	}
+	return sum
 }

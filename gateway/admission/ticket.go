@@ -32,9 +32,6 @@ type Ticket struct {
 	queued, over bool
 }
 
-// MaxWait returns how long a request may wait.
-func (l *Limiter) MaxWait() time.Duration { return l.maxWait }
-
 // Wait blocks until the request is admitted or refused. On success the caller must call Leave. ctx must be the
 // request's context, which identifies the client.
 func (v *Visit) Wait(ctx context.Context, req any) (err error) {

@@ -121,14 +121,6 @@ func (v *Visit) AcquireProcessor(ctx context.Context) error {
 // ReleaseProcessor frees the CPU slot that AcquireProcessor took, so that another list can use it.
 func (v *Visit) ReleaseProcessor() { <-v.limiter.cpuSem }
 
-// RecordListSize records the size of a list response, to improve future estimates. The first argument counts all keys
-// in the range, including those beyond the request's limit.
-func (v *Visit) RecordListSize(keys, sentKeys, sentBytes int64) {
-	if v.list != nil {
-		v.list.record(keys, sentKeys, sentBytes)
-	}
-}
-
 // recordWait adds the outcome of a wait to the metrics.
 func (v *Visit) recordWait(began time.Time, why reason) {
 	n := &v.resource.counts[v.class]

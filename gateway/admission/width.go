@@ -120,3 +120,11 @@ func (l *Limiter) txnWidth(r *pb.TxnRequest, maxDepth int) int {
 	}
 	return width
 }
+
+// RecordListSize records the size of a list response, to improve future estimates. The first argument counts all keys
+// in the range, including those beyond the request's limit.
+func (v *Visit) RecordListSize(keys, sentKeys, sentBytes int64) {
+	if v.list != nil {
+		v.list.record(keys, sentKeys, sentBytes)
+	}
+}
