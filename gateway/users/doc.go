@@ -6,6 +6,14 @@
 // be stale. So each request tells the store which version of the table was used. If that version is
 // outdated, the store refuses the request, and this package checks again with the latest table ([Authority.Write]).
 //
+// # Files
+//
+//	authority.go  the cache of users and roles, their changes, and reads and writes that repeat a stale check
+//	caller.go     identification of a gRPC caller by token or certificate, and Caller.Recheck
+//	http.go       identification of an HTTP caller, its cached logins, and its access to values
+//	password.go   password hashes, logins, and the secret for tokens
+//	rules.go      the permissions that ranges, writes, leases and streams need
+//
 // # Invariants
 //
 //  1. Once the revocation of a permission is acknowledged, it applies to all later writes and linearizable reads of
