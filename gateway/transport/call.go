@@ -358,3 +358,54 @@ func (s *Call) refuseLocked() {
 	s.conn.sendQueueLocked(s)
 	s.endLocked(nil)
 }
+
+// sendPart queues the next part of a [LongMessage] for sending. It takes ownership of the buffer.
+func (s *Call) sendPart(part mem.Buffer) error {
+	c := s.conn
+	c.mu.Lock()
+	if s.over || s.expired {
+		c.mu.Unlock()
+		part.Free()
+		return s.endedErr()
+	}
+	if part.Len() == 0 { // Do not queue an empty part: no DATA frame would be sent to remove it from the queue.
+		c.mu.Unlock()
+		part.Free()
+		return nil
+	}
+	s.sendPartLocked(part)
+	c.mu.Unlock()
+	c.flushAsync()
+	return nil
+}
+
+func (s *Call) waitReady() {
+	s.conn.mu.Lock()
+	defer s.conn.mu.Unlock()
+	for !s.readyLocked() {
+		s.drained.Wait()
+	}
+}
+
+// readyLocked reports whether a sender may proceed: the queue is short, or the call has ended.
+func (s *Call) readyLocked() bool {
+	return s.queued < streamQueue || s.over || s.ending || s.expired
+}
+
+// endedErr returns the reason why the call has ended.
+func (s *Call) endedErr() error {
+	err := s.Err()
+	if err == nil {
+		err = context.Canceled
+	}
+	return status.FromContextError(err).Err()
+}
+
+// cancelHandler cancels the call and notifies its handler.
+func (s *Call) cancelHandler(err error) {
+	s.end(err)
+	if s.incoming != nil {
+		s.incoming.close(status.FromContextError(err).Err())
+	}
+	s.notifyEnded(err)
+}

@@ -12,7 +12,6 @@ import (
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
-	"google.golang.org/grpc/status"
 )
 
 // After sending GOAWAY, the server reads and discards input, up to lingerBytes and for at most lingerTime. Closing a
@@ -255,15 +254,6 @@ func (c *conn) abandon(s *Call, err error) {
 	c.removeLocked(s)
 	c.mu.Unlock()
 	s.cancelHandler(err)
-}
-
-// cancelHandler cancels the call and notifies its handler.
-func (s *Call) cancelHandler(err error) {
-	s.end(err)
-	if s.incoming != nil {
-		s.incoming.close(status.FromContextError(err).Err())
-	}
-	s.notifyEnded(err)
 }
 
 // recentStreams holds the latest streams that the server has ended early. Late frames for them are not a protocol

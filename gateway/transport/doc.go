@@ -11,28 +11,46 @@
 // once, when it enters the connection's HPACK table, and calls with the same fields share the result.
 //
 //	socket ── input ──> frames ──> calls ──> handlers
-//	                    receive.go   request.go  server.go, stream.go
+//	                    receive.go  call_start.go  call.go, stream.go
 //	socket <── output <── frames <── queues <── answers
 //	          send.go      header_encode.go   call.go
 //
 // # Files
 //
-//	server.go                       the Server: services, accept loop and workers
-//	conn.go, closing.go             a client's connection, and its graceful close
-//	input.go, socket_*.go           the read buffer, and direct access to the socket
-//	frame.go, receive.go            HTTP/2 frames, the read loop, and the start of calls
-//	hpack.go, field.go, request.go  decoding, parsing and caching of request headers
-//	upload.go                       incoming DATA frames, and a limit on concurrent large requests
-//	call.go, codec.go               a call and its answer; encoding and compression of messages
-//	context.go, deadline.go         a call's context, response metadata and deadline
-//	batch_handler.go                handlers that take and answer calls in batches
-//	stream.go, cork.go              streaming calls, and combined writes for many streams
-//	long_message.go                 answers that are sent while they are produced
-//	http.go                         plain HTTP requests on a gRPC connection
-//	header_encode.go                encoding of response headers, trailers and statuses
-//	send.go, output.go              send queues, flow control, and the write buffer
-//	control.go, keepalive.go        settings, window updates, resets and pings
-//	bounds.go, budget.go, stall.go  connection limits, budgets for unread answers, resets of stalled calls
+//	server.go         the Server and its Config: services, accept loop, workers, coarse clock, and stopping
+//	conn.go           a client's connection: its state, its start and end, and the removal of its calls
+//	closing.go        the steps of a graceful close
+//	socket_*.go       direct access to the socket, and the size of its send queue
+//	frame.go          HTTP/2 constants, connection errors, and the encoding of frames
+//
+//	input.go          the read buffer
+//	receive.go        the read loop, the dispatch of frames, and incoming HEADERS frames
+//	upload.go         incoming DATA frames, and a limit on concurrent large requests
+//	control.go        settings, window updates, resets and priorities
+//	keepalive.go      pings, their delayed acks, and the periodic check for dead connections
+//	hpack.go          decoding of header blocks
+//	field.go          one header field: its kind and its parsed value
+//	request.go        a call's parsed header list, and the cache of such lists
+//
+//	call_start.go     a new call's way to its handler: creation, admission, registration and dispatch
+//	call.go           a Call: its state, its unary request and answer, the queuing of its data, and its end
+//	codec.go          encoding, decoding and compression of messages
+//	context.go        a call's context and response metadata
+//	deadline.go       the timer that enforces the deadlines of a connection's calls
+//	batch_handler.go  handlers that take and answer calls in batches
+//	stream.go         streaming calls as their handlers see them
+//	incoming.go       the buffer of a stream's received data
+//	long_message.go   answers that are sent while they are produced
+//	http.go           plain HTTP requests on a gRPC connection
+//
+//	header_encode.go  encoding of response headers, trailers and statuses
+//	send.go           outgoing DATA frames, flow control, and flushes to the socket
+//	output.go         the write buffer
+//	cork.go           combined writes for many streams
+//
+//	bounds.go         the constants that limit a connection
+//	budget.go         memory budgets for unread answers
+//	stall.go          resets of stalled calls
 //
 // # Protocol
 //

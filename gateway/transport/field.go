@@ -145,3 +145,5 @@ func decodeValue(name, value string) (string, error) {
 	b, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(value, "="))
 	return string(b), err
 }
+
+func isPseudo(f *field) bool { return f.name == "" || f.name[0] == ':' }

@@ -61,18 +61,6 @@ func (s *Call) httpRequest() (*http.Request, error) {
 	return r.WithContext(s.Context()), err
 }
 
-// Read implements io.Reader. It reads the body of a plain HTTP request.
-func (in *incoming) Read(b []byte) (int, error) {
-	if in.at == len(in.current) {
-		if err := in.take(true); err != nil {
-			return 0, err
-		}
-	}
-	n := copy(b, in.current[in.at:])
-	in.at += n
-	return n, nil
-}
-
 // responseWriter is the http.ResponseWriter that is passed to Config.HTTP. It sends no trailers and no 1xx responses.
 type responseWriter struct {
 	call   *Call

@@ -69,26 +69,6 @@ func (l *LongMessage) Send(part mem.Buffer) error {
 	return l.call.sendPart(part)
 }
 
-// sendPart queues the next part of a [LongMessage] for sending. It takes ownership of the buffer.
-func (s *Call) sendPart(part mem.Buffer) error {
-	c := s.conn
-	c.mu.Lock()
-	if s.over || s.expired {
-		c.mu.Unlock()
-		part.Free()
-		return s.endedErr()
-	}
-	if part.Len() == 0 { // Do not queue an empty part: no DATA frame would be sent to remove it from the queue.
-		c.mu.Unlock()
-		part.Free()
-		return nil
-	}
-	s.sendPartLocked(part)
-	c.mu.Unlock()
-	c.flushAsync()
-	return nil
-}
-
 // Ready reports whether the send queue has room for the next part. It also returns true once the call has ended.
 // Sending before Ready is true makes parts pile up in memory.
 func (l *LongMessage) Ready() bool {
@@ -100,28 +80,6 @@ func (l *LongMessage) Ready() bool {
 
 // Wait blocks until Ready is true or the call has ended.
 func (l *LongMessage) Wait() { l.call.waitReady() }
-
-func (s *Call) waitReady() {
-	s.conn.mu.Lock()
-	defer s.conn.mu.Unlock()
-	for !s.readyLocked() {
-		s.drained.Wait()
-	}
-}
-
-// readyLocked reports whether a sender may proceed: the queue is short, or the call has ended.
-func (s *Call) readyLocked() bool {
-	return s.queued < streamQueue || s.over || s.ending || s.expired
-}
-
-// endedErr returns the reason why the call has ended.
-func (s *Call) endedErr() error {
-	err := s.Err()
-	if err == nil {
-		err = context.Canceled
-	}
-	return status.FromContextError(err).Err()
-}
 
 // endLongLocked ends a unary call whose answer is sent in parts (see [SendLong]).
 func (s *Call) endLongLocked(err error) {

@@ -2,7 +2,6 @@ package transport
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"slices"
 	"strconv"
@@ -151,20 +150,4 @@ func answerType(f *field) (string, bool) {
 		return baseContentType, true
 	}
 	return baseContentType + "+" + subtype[1:], true
-}
-
-// find returns the method with the given path. If there is none, it returns a gRPC error for the client.
-func (s *Server) find(path string) (*method, *status.Status) {
-	if m := s.methods[path]; m != nil {
-		return m, nil
-	}
-	text := fmt.Sprintf("malformed method name: %q", path)
-	if at := strings.LastIndexByte(path, '/'); at > 0 && path[0] == '/' {
-		service, name := path[1:at], path[at+1:]
-		text = "unknown service " + service
-		if _, ok := s.services[service]; ok {
-			text = "unknown method " + name + " for service " + service
-		}
-	}
-	return nil, status.New(codes.Unimplemented, text)
 }

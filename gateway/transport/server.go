@@ -8,13 +8,16 @@ import (
 	"net"
 	"net/http"
 	"reflect"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/encoding"
+	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/tap"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -316,26 +319,6 @@ func (s *Server) serveConn(raw net.Conn) {
 	s.mu.Unlock()
 }
 
-// start dispatches the given calls to their handlers.
-func (c *conn) start(ready []*Call) {
-	batch := ready[:0]
-	for _, s := range ready {
-		switch {
-		case s.request.http:
-			go s.serveHTTP()
-		case s.incoming != nil:
-			go s.serveStream()
-		case s.request.method.batched && s.body[0] == 0 && s.compressor == nil && !s.answerDropped:
-			batch = append(batch, s)
-		default:
-			c.server.assign(s)
-		}
-	}
-	if len(batch) > 0 {
-		c.server.batchHandler(batch)
-	}
-}
-
 // assign runs a unary call on an idle worker or a new goroutine.
 func (s *Server) assign(call *Call) {
 	call.copyBody()
@@ -434,4 +417,20 @@ func (s *Server) closeAll() {
 	for _, c := range conns {
 		go c.close(io.ErrClosedPipe) // Closing may block if the client does not read.
 	}
+}
+
+// find returns the method with the given path. If there is none, it returns a gRPC error for the client.
+func (s *Server) find(path string) (*method, *status.Status) {
+	if m := s.methods[path]; m != nil {
+		return m, nil
+	}
+	text := fmt.Sprintf("malformed method name: %q", path)
+	if at := strings.LastIndexByte(path, '/'); at > 0 && path[0] == '/' {
+		service, name := path[1:at], path[at+1:]
+		text = "unknown service " + service
+		if _, ok := s.services[service]; ok {
+			text = "unknown method " + name + " for service " + service
+		}
+	}
+	return nil, status.New(codes.Unimplemented, text)
 }

@@ -1,0 +1,192 @@
+package transport
+
+import (
+	"encoding/binary"
+	"errors"
+	"io"
+	"sync"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// incoming buffers a stream's data until the handler reads it. The buffer holds at most the stream's window plus one
+// message.
+type incoming struct {
+	call *Call
+
+	// current[at:] is the data that the handler reads next. These three fields need no lock, because only the handler
+	// uses them.
+	current []byte
+	at      int
+	// charged is how many bytes this stream counts against maxIncompleteBytes, the connection's memory limit for
+	// incomplete messages.
+	charged int
+
+	// mu guards the fields below; conn.mu may be taken while it is held.
+	mu      sync.Mutex
+	news    sync.Cond
+	arrived []byte
+	err     error
+	// onArrival is called when data arrives or the stream ends; see AsyncReceiver.
+	onArrival func()
+	// window is the remaining receive window.
+	window int
+	// owedWindow counts the consumed bytes for which no WINDOW_UPDATE has been sent yet.
+	owedWindow int
+}
+
+func (s *Call) openStream() {
+	in := &incoming{call: s, window: streamWindow}
+	in.news.L = &in.mu
+	s.incoming = in
+	s.drained = sync.NewCond(&s.conn.mu)
+}
+
+// put buffers the payload of a DATA frame. It returns false if the frame, with its padding, exceeds the stream's
+// flow-control window.
+func (in *incoming) put(p []byte, paddedLen int) bool {
+	in.mu.Lock()
+	in.window -= paddedLen
+	if in.err == nil {
+		in.arrived = append(in.arrived, p...)
+	}
+	ok := in.window >= 0
+	in.consumedLocked(paddedLen - len(p))
+	in.notifyAndUnlock()
+	return ok
+}
+
+func (in *incoming) notifyAndUnlock() {
+	onArrival := in.onArrival
+	in.news.Broadcast()
+	in.mu.Unlock()
+	if onArrival != nil {
+		onArrival()
+	}
+}
+
+// end records that the client has sent everything.
+func (in *incoming) end() { in.close(io.EOF) }
+
+func (in *incoming) close(err error) {
+	in.mu.Lock()
+	if in.err == nil || in.err == io.EOF { //nolint:errorlint // The sentinel is never wrapped.
+		in.err = err
+	}
+	in.notifyAndUnlock()
+}
+
+// errNoMessage reports that a non-blocking read found no complete message.
+var errNoMessage = errors.New("transport: the next request message has not fully arrived yet")
+
+// next returns the next message, which is valid until the following call. Unless wait is set, it returns errNoMessage
+// instead of blocking.
+func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byte, err error) {
+	for {
+		rest := in.current[in.at:]
+		if len(rest) >= messagePrefix {
+			n := binary.BigEndian.Uint32(rest[1:])
+			if uint64(n) > uint64(maxSize) {
+				return 0, nil, tooLarge(uint64(n), maxSize).Err()
+			}
+			if whole := messagePrefix + int(n); len(rest) >= whole {
+				in.at += whole
+				return rest[0], rest[messagePrefix:whole], in.charge(0)
+			}
+		}
+		if err := in.charge(len(rest)); err != nil {
+			return 0, nil, err
+		}
+		if in.at > 0 && cap(in.current) > 2*streamWindow {
+			in.current, in.at = append([]byte(nil), rest...), 0 // An idle stream must not keep the buffer of a large message.
+		}
+		if err := in.take(wait); err != nil {
+			return 0, nil, err
+		}
+	}
+}
+
+// charge counts the n bytes of a partly received message toward the connection's memory limit. Small messages are
+// exempt.
+func (in *incoming) charge(n int) error {
+	if n <= streamWindow {
+		n = 0
+	}
+	if n == in.charged {
+		return nil
+	}
+	in.charged = n
+	s, c := in.call, in.call.conn
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s.over {
+		return nil
+	}
+	grown := n - int(s.heldBytes)
+	if grown > 0 && c.unfinished+grown > maxIncompleteBytes {
+		return status.Error(codes.ResourceExhausted, "pebbledash: the connection has too many incomplete requests")
+	}
+	c.unfinished += grown
+	s.heldBytes = int32(n)
+	return nil
+}
+
+// take moves newly arrived data into the handler's read buffer. If shouldWait is set, it blocks until data arrives.
+func (in *incoming) take(shouldWait bool) error {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	rest := len(in.current) - in.at
+	for len(in.arrived) == 0 {
+		switch {
+		case in.err == nil && !shouldWait:
+			return errNoMessage
+		case in.err == nil:
+		case in.err == io.EOF && rest > 0: //nolint:errorlint // The sentinel is never wrapped.
+			return status.Error(codes.Internal, io.ErrUnexpectedEOF.Error())
+		default:
+			return in.err
+		}
+		in.news.Wait()
+	}
+	if in.err != nil && in.err != io.EOF { //nolint:errorlint // The sentinel is never wrapped.
+		return in.err
+	}
+	if rest == 0 {
+		in.current, in.arrived = in.arrived, in.current[:0]
+	} else {
+		if in.at > 0 {
+			in.current = append(in.current[:0], in.current[in.at:]...)
+		}
+		in.current = append(in.current, in.arrived...)
+		in.arrived = in.arrived[:0]
+	}
+	in.at = 0
+	if cap(in.arrived) > 2*streamWindow {
+		in.arrived = nil
+	}
+	in.consumedLocked(len(in.current) - rest)
+	return nil
+}
+
+// consumedLocked counts n bytes as consumed, and sends a WINDOW_UPDATE when one is due.
+func (in *incoming) consumedLocked(n int) {
+	if in.owedWindow += n; in.owedWindow >= streamWindow/4 && in.err == nil {
+		in.window += in.owedWindow
+		in.call.conn.grant(in.call.id, in.owedWindow)
+		in.owedWindow = 0
+		go in.call.conn.flush() // Writing to the socket while in.mu is held would block the connection's reader.
+	}
+}
+
+// Read implements io.Reader. It reads the body of a plain HTTP request.
+func (in *incoming) Read(b []byte) (int, error) {
+	if in.at == len(in.current) {
+		if err := in.take(true); err != nil {
+			return 0, err
+		}
+	}
+	n := copy(b, in.current[in.at:])
+	in.at += n
+	return n, nil
+}
