@@ -1,6 +1,17 @@
 // Package serving provides TLS from files that may change, and the pages /flagz and /statusz. It
 // wraps k8s.io/apiserver, which does most of the work.
 //
+// # Files
+//
+//	tls.go          the first load of the files, and the configurations for listeners and outgoing connections
+//	reload.go       the loop that reloads changed files
+//	verify.go       checks of the other side's certificate: its chain, names and address
+//	authorities.go  the file of trusted CAs
+//	revoked.go      the file of revoked certificates
+//	expiration.go   the validity periods of this member's certificates
+//	selfsigned.go   creation of a self-signed certificate
+//	pages.go        /flagz and /statusz
+//
 // # Invariants
 //
 //  1. A file that cannot be loaded is logged, and does not replace the one in use.

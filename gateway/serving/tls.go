@@ -3,26 +3,15 @@ package serving
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
-	"errors"
 	"fmt"
 	"log/slog"
-	"net"
-	"net/http"
 	"os"
-	"slices"
-	"strings"
-	"sync"
-	"time"
 
 	"k8s.io/apiserver/pkg/server/dynamiccertificates"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
-
-// checkInterval is how often Run polls the TLS files, in case the file system sends no change notifications.
-const checkInterval = 2 * time.Second
 
 // TLSConfig configures TLS between a member and its clients or its peers.
 type TLSConfig struct {
@@ -72,25 +61,6 @@ type TLS struct {
 
 	// sources lists the configured files.
 	sources []source
-}
-
-// source is a file that is reloaded when it changes.
-type source struct {
-	file string
-	// keyFile is the path of the private key if the source is a certificate with a key. Otherwise it is empty.
-	keyFile string
-	load    func(context.Context) error
-	// run watches the files until the context ends. It may be nil.
-	run func(context.Context)
-	// pair holds the loaded certificate and key. It is nil for other kinds of files.
-	pair *dynamiccertificates.DynamicCertKeyPairContent
-	// loggedNotAfter is the expiry time of the last certificate that was logged as expired. It prevents repeated
-	// warnings.
-	loggedNotAfter time.Time
-	// loggedNotBefore is the NotBefore time of the last certificate that was logged as not yet valid.
-	loggedNotBefore time.Time
-	// lastError is the error message from the last check of the file. Only Run's goroutine accesses it.
-	lastError string
 }
 
 // NewTLS loads the files that cfg names. Call [TLS.Run] to reload them when they change.
@@ -184,64 +154,6 @@ func (t *TLS) base() *tls.Config {
 	}
 }
 
-// reloadLogger logs a message whenever a changed certificate, CA or CRL file has been reloaded.
-type reloadLogger struct {
-	t    *TLS
-	file string
-}
-
-// Enqueue implements dynamiccertificates.Listener.
-func (l reloadLogger) Enqueue() {
-	l.t.logger.Info("reloaded certificates after their file changed", "file", l.file)
-}
-
-// Run reloads changed files until ctx ends.
-func (t *TLS) Run(ctx context.Context) {
-	if len(t.sources) == 0 {
-		return
-	}
-	var all sync.WaitGroup
-	defer all.Wait()
-	for _, s := range t.sources {
-		if s.run != nil {
-			all.Go(func() { s.run(ctx) })
-		}
-	}
-	if t.controller != nil {
-		all.Go(func() { t.controller.Run(1, ctx.Done()) })
-	}
-	ticker := t.clock.NewTicker(checkInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C():
-			t.check(ctx)
-		}
-	}
-}
-
-// check reloads every file, and logs each problem once.
-func (t *TLS) check(ctx context.Context) {
-	for i := range t.sources {
-		s := &t.sources[i]
-		err := checkFiles(s.file, s.keyFile)
-		if err == nil {
-			err = s.load(ctx)
-		}
-		problem := ""
-		if err != nil {
-			problem = err.Error()
-		}
-		if problem != "" && problem != s.lastError {
-			t.logger.Error("cannot reload certificates, still using the old ones", "file", s.file, "error", problem)
-		}
-		s.lastError = problem
-	}
-	t.logExpired()
-}
-
 // Server returns the TLS configuration for listeners, or nil if there is no certificate. The configuration picks up
 // reloaded certificates automatically.
 func (t *TLS) Server() *tls.Config {
@@ -280,40 +192,6 @@ func (t *TLS) ServerRequestingCert() *tls.Config {
 	return c
 }
 
-// Verify checks the client certificate of an HTTP request, and sets r.TLS.VerifiedChains. It is for connections whose
-// TLS handshake left the certificate unchecked. It applies the same rules as [TLS.Server].
-func (t *TLS) Verify(r *http.Request) error {
-	if t.ca == nil {
-		return nil
-	}
-	if r.TLS == nil {
-		return errors.New("a client certificate is required, but this connection does not use TLS; use https")
-	}
-	shown := r.TLS.PeerCertificates
-	if len(shown) == 0 {
-		return errors.New("the client presented no certificate")
-	}
-	opts, ok := t.ca.VerifyOptions()
-	if !ok {
-		return errors.New("no trusted CA is loaded")
-	}
-	opts.Intermediates = x509.NewCertPool()
-	for _, c := range shown[1:] {
-		opts.Intermediates.AddCert(c)
-	}
-	chains, err := shown[0].Verify(opts)
-	if err != nil {
-		return err
-	}
-	if err := t.admitFrom(r.Context(), shown, r.RemoteAddr); err != nil {
-		return err
-	}
-	state := *r.TLS
-	state.VerifiedChains = chains
-	r.TLS = &state
-	return nil
-}
-
 // ClientConfig returns the current configuration for one outgoing connection.
 func (t *TLS) ClientConfig() *tls.Config {
 	c := t.base()
@@ -332,56 +210,4 @@ func (t *TLS) ClientConfig() *tls.Config {
 	}
 	c.VerifyConnection = func(s tls.ConnectionState) error { return t.admit(s.PeerCertificates) }
 	return c
-}
-
-// admit checks a verified certificate chain (leaf first) against AllowedNames, AllowedHosts and the revocation lists.
-func (t *TLS) admit(shown []*x509.Certificate) error {
-	if len(shown) == 0 {
-		return errors.New("the other side presented no certificate")
-	}
-	own := shown[0]
-	isFor := func(host string) bool { return own.VerifyHostname(host) == nil }
-	switch names, hosts := t.cfg.AllowedNames, t.cfg.AllowedHosts; {
-	case len(names) > 0 && !slices.Contains(names, own.Subject.CommonName):
-		return fmt.Errorf("the certificate's common name %q is not allowed", own.Subject.CommonName)
-	case len(hosts) > 0 && !slices.ContainsFunc(hosts, isFor):
-		return fmt.Errorf("the certificate of %q is not valid for any of the allowed hosts", own.Subject.CommonName)
-	case t.revoked == nil:
-		return nil
-	}
-	return t.revoked.check(shown)
-}
-
-// admitFrom is like admit, but also enforces TLSConfig.CheckAddress.
-func (t *TLS) admitFrom(ctx context.Context, shown []*x509.Certificate, from string) error {
-	if err := t.admit(shown); err != nil || !t.cfg.CheckAddress {
-		return err
-	}
-	return checkAddress(ctx, shown[0], from)
-}
-
-// checkAddress checks that the client connects from a host that its certificate names, if it names any.
-func checkAddress(ctx context.Context, cert *x509.Certificate, from string) error {
-	host, _, err := net.SplitHostPort(from)
-	if err != nil || len(cert.IPAddresses)+len(cert.DNSNames) == 0 {
-		return nil //nolint:nilerror // a Unix socket has no port, and no address to check
-	}
-	ip, _, _ := strings.Cut(host, "%") // Strip the IPv6 zone, which certificates do not contain.
-	if len(cert.IPAddresses) > 0 && cert.VerifyHostname(ip) == nil {
-		return nil
-	}
-	// Try a reverse lookup of the address, then a forward lookup of the certificate's names.
-	called, _ := net.DefaultResolver.LookupAddr(ctx, host)
-	for _, name := range called {
-		if cert.VerifyHostname(name) == nil {
-			return nil
-		}
-	}
-	for _, name := range cert.DNSNames {
-		if addresses, err := net.DefaultResolver.LookupHost(ctx, name); err == nil && slices.Contains(addresses, host) {
-			return nil
-		}
-	}
-	return fmt.Errorf("the certificate is valid for the IP addresses %v and the DNS names %q, but the connection comes from %s",
-		cert.IPAddresses, cert.DNSNames, host)
 }

@@ -1,0 +1,89 @@
+package serving
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"k8s.io/apiserver/pkg/server/dynamiccertificates"
+)
+
+// checkInterval is how often Run polls the TLS files, in case the file system sends no change notifications.
+const checkInterval = 2 * time.Second
+
+// source is a file that is reloaded when it changes.
+type source struct {
+	file string
+	// keyFile is the path of the private key if the source is a certificate with a key. Otherwise it is empty.
+	keyFile string
+	load    func(context.Context) error
+	// run watches the files until the context ends. It may be nil.
+	run func(context.Context)
+	// pair holds the loaded certificate and key. It is nil for other kinds of files.
+	pair *dynamiccertificates.DynamicCertKeyPairContent
+	// loggedNotAfter is the expiry time of the last certificate that was logged as expired. It prevents repeated
+	// warnings.
+	loggedNotAfter time.Time
+	// loggedNotBefore is the NotBefore time of the last certificate that was logged as not yet valid.
+	loggedNotBefore time.Time
+	// lastError is the error message from the last check of the file. Only Run's goroutine accesses it.
+	lastError string
+}
+
+// reloadLogger logs a message whenever a changed certificate, CA or CRL file has been reloaded.
+type reloadLogger struct {
+	t    *TLS
+	file string
+}
+
+// Enqueue implements dynamiccertificates.Listener.
+func (l reloadLogger) Enqueue() {
+	l.t.logger.Info("reloaded certificates after their file changed", "file", l.file)
+}
+
+// Run reloads changed files until ctx ends.
+func (t *TLS) Run(ctx context.Context) {
+	if len(t.sources) == 0 {
+		return
+	}
+	var all sync.WaitGroup
+	defer all.Wait()
+	for _, s := range t.sources {
+		if s.run != nil {
+			all.Go(func() { s.run(ctx) })
+		}
+	}
+	if t.controller != nil {
+		all.Go(func() { t.controller.Run(1, ctx.Done()) })
+	}
+	ticker := t.clock.NewTicker(checkInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C():
+			t.check(ctx)
+		}
+	}
+}
+
+// check reloads every file, and logs each problem once.
+func (t *TLS) check(ctx context.Context) {
+	for i := range t.sources {
+		s := &t.sources[i]
+		err := checkFiles(s.file, s.keyFile)
+		if err == nil {
+			err = s.load(ctx)
+		}
+		problem := ""
+		if err != nil {
+			problem = err.Error()
+		}
+		if problem != "" && problem != s.lastError {
+			t.logger.Error("cannot reload certificates, still using the old ones", "file", s.file, "error", problem)
+		}
+		s.lastError = problem
+	}
+	t.logExpired()
+}

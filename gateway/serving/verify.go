@@ -1,0 +1,98 @@
+package serving
+
+import (
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+)
+
+// Verify checks the client certificate of an HTTP request, and sets r.TLS.VerifiedChains. It is for connections whose
+// TLS handshake left the certificate unchecked. It applies the same rules as [TLS.Server].
+func (t *TLS) Verify(r *http.Request) error {
+	if t.ca == nil {
+		return nil
+	}
+	if r.TLS == nil {
+		return errors.New("a client certificate is required, but this connection does not use TLS; use https")
+	}
+	shown := r.TLS.PeerCertificates
+	if len(shown) == 0 {
+		return errors.New("the client presented no certificate")
+	}
+	opts, ok := t.ca.VerifyOptions()
+	if !ok {
+		return errors.New("no trusted CA is loaded")
+	}
+	opts.Intermediates = x509.NewCertPool()
+	for _, c := range shown[1:] {
+		opts.Intermediates.AddCert(c)
+	}
+	chains, err := shown[0].Verify(opts)
+	if err != nil {
+		return err
+	}
+	if err := t.admitFrom(r.Context(), shown, r.RemoteAddr); err != nil {
+		return err
+	}
+	state := *r.TLS
+	state.VerifiedChains = chains
+	r.TLS = &state
+	return nil
+}
+
+// admit checks a verified certificate chain (leaf first) against AllowedNames, AllowedHosts and the revocation lists.
+func (t *TLS) admit(shown []*x509.Certificate) error {
+	if len(shown) == 0 {
+		return errors.New("the other side presented no certificate")
+	}
+	own := shown[0]
+	isFor := func(host string) bool { return own.VerifyHostname(host) == nil }
+	switch names, hosts := t.cfg.AllowedNames, t.cfg.AllowedHosts; {
+	case len(names) > 0 && !slices.Contains(names, own.Subject.CommonName):
+		return fmt.Errorf("the certificate's common name %q is not allowed", own.Subject.CommonName)
+	case len(hosts) > 0 && !slices.ContainsFunc(hosts, isFor):
+		return fmt.Errorf("the certificate of %q is not valid for any of the allowed hosts", own.Subject.CommonName)
+	case t.revoked == nil:
+		return nil
+	}
+	return t.revoked.check(shown)
+}
+
+// admitFrom is like admit, but also enforces TLSConfig.CheckAddress.
+func (t *TLS) admitFrom(ctx context.Context, shown []*x509.Certificate, from string) error {
+	if err := t.admit(shown); err != nil || !t.cfg.CheckAddress {
+		return err
+	}
+	return checkAddress(ctx, shown[0], from)
+}
+
+// checkAddress checks that the client connects from a host that its certificate names, if it names any.
+func checkAddress(ctx context.Context, cert *x509.Certificate, from string) error {
+	host, _, err := net.SplitHostPort(from)
+	if err != nil || len(cert.IPAddresses)+len(cert.DNSNames) == 0 {
+		return nil //nolint:nilerror // a Unix socket has no port, and no address to check
+	}
+	ip, _, _ := strings.Cut(host, "%") // Strip the IPv6 zone, which certificates do not contain.
+	if len(cert.IPAddresses) > 0 && cert.VerifyHostname(ip) == nil {
+		return nil
+	}
+	// Try a reverse lookup of the address, then a forward lookup of the certificate's names.
+	called, _ := net.DefaultResolver.LookupAddr(ctx, host)
+	for _, name := range called {
+		if cert.VerifyHostname(name) == nil {
+			return nil
+		}
+	}
+	for _, name := range cert.DNSNames {
+		if addresses, err := net.DefaultResolver.LookupHost(ctx, name); err == nil && slices.Contains(addresses, host) {
+			return nil
+		}
+	}
+	return fmt.Errorf("the certificate is valid for the IP addresses %v and the DNS names %q, but the connection comes from %s",
+		cert.IPAddresses, cert.DNSNames, host)
+}
