@@ -91,26 +91,6 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// fullAt reports whether the current chunk is too full to take an event of the given revision.
-// prevRevision is the revision of the previous event.
-func (s *Stream) fullAt(revision, prevRevision int64) bool {
-	// Never split a revision, even if the chunk exceeds its limits.
-	return revision != prevRevision && (len(s.events) >= s.hub.cfg.ChunkEvents || s.bytes >= s.hub.cfg.ChunkBytes)
-}
-
-// addToChunk appends e to the events that Next will return, if w wants e. It reports whether e was added.
-func (s *Stream) addToChunk(w *Watcher, e *Event) bool {
-	if !w.wants(e) {
-		return false
-	}
-	s.events = append(s.events, e)
-	s.bytes += e.bytes
-	if w.previous {
-		s.bytes += e.bytes // Assume that the key's previous value is as large as the event.
-	}
-	return true
-}
-
 // minLaggingForSort is how many watchers must be catching up before recent events get indexed by key. With fewer
 // watchers, it is cheaper to let each one scan all the events.
 const minLaggingForSort = 16

@@ -30,22 +30,29 @@
 //
 // # Files
 //
-//	hub.go                  the Hub: publication of events, and fan-out to spans
-//	event.go                an event, encoded once for all watchers
-//	window.go               the recent batches of events, in revision order
-//	span.go, span_index.go  watched spans, their logs, and their lookup by key
-//	stream.go               streams, their watchers, and the next delivery
-//	catchup.go              reads for watchers that are behind
-//	progress.go             progress notifications for streams and watchers
-//	previous.go             a cache of previous values, for PrevKv
-//	bulk.go                 bulk deletes, whose events are loaded on demand
-//	large_revision.go       chunked delivery of revisions too large for memory, with or without PrevKv
+//	hub.go             the Hub and its Config: start, close, publication, and watchers that join or leave spans
+//	preload.go         the latest events, read from the store at startup
+//	fanout.go          the Hub's goroutine, which appends events to spans and wakes their watchers
+//	event.go           an event, encoded once for all watchers
+//	window.go          the recent batches of events, in revision order, and their lookup by key
+//	span.go            a watched key or range, with its log and its idle watchers
+//	span_index.go      the lookup of spans by key
+//	watcher.go         a watch's options, and its watcher's state
+//	stream.go          a stream: adding and removing watchers, and the next delivery
+//	catchup.go         reads for watchers that are behind
+//	progress.go        progress notifications, and the waking of streams that wait for a revision
+//	previous.go        previous values for PrevKv: their cache, their memory limit, and reads from the store
+//	bulk.go            bulk deletes, whose events are loaded on demand
+//	large_revision.go  chunked delivery of revisions too large for memory, with or without PrevKv
 //
-//	resources.go, sweep.go  the caches of all resources: reads, loading and eviction
-//	event_buffer.go         the recent events of one resource
-//	objects.go              the current keys and values of one resource
-//	memory_limit.go         the memory limit for recent events
-//	metrics.go              metrics of the hub and of each resource
+//	caching_reader.go  reads that try the cache before the store
+//	resources.go       the caches of all resources: lookup, new events, loading and eviction
+//	sweep.go           the removal of the caches of unused resources
+//	event_buffer.go    the recent events of one resource
+//	objects.go         the current keys and values of one resource
+//	cursor.go          iteration over cached objects at a revision
+//	memory_limit.go    the memory limit for recent events, which grows with the store
+//	metrics.go         metrics of the hub and of each resource
 //
 // # Invariants
 //

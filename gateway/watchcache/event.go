@@ -1,7 +1,6 @@
 package watchcache
 
 import (
-	"fmt"
 	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -39,9 +38,6 @@ type plainEvent struct {
 	Kv   *mvccpb.KeyValue
 }
 
-// noPrevious is a sentinel that means that an event has no previous value.
-var noPrevious = &mvccpb.KeyValue{}
-
 // newEvent encodes an event. It copies the key and value, so that the event does not pin its log entry.
 func newEvent(ev *mvccpb.Event) *Event {
 	encoded, kv := pbencode.Event(ev)
@@ -64,58 +60,4 @@ func (e *Event) Revision() int64 { return e.revision }
 // creates reports whether the event created its key.
 func (e *Event) creates() bool {
 	return e.plain.Type == mvccpb.Event_PUT && e.plain.Kv.CreateRevision == e.plain.Kv.ModRevision
-}
-
-// previousLocks is the number of locks in Hub.previousMu. It limits the concurrent reads of previous values.
-const previousLocks = 64
-
-// WithPrevious is like Event.Wire, but includes PrevKv. PrevKv is omitted if the key is new or its previous value is
-// compacted. WithPrevious may read from the store.
-func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
-	// As in etcd, omit a compacted PrevKv. NB: do so even if it is cached, or the answer would depend on the cache.
-	if e.creates() || e.revision-1 < h.source.Compacted() {
-		return e.wire, nil
-	}
-	if full := e.wireWithPrev.Load(); full != nil {
-		return *full, nil
-	}
-	prev := e.prev.Load()
-	if prev == nil {
-		// Only the first watcher of e reads the store. The others reuse its result.
-		mu := &h.previousMu[e.revision%previousLocks]
-		mu.Lock()
-		defer mu.Unlock()
-		if full := e.wireWithPrev.Load(); full != nil {
-			return *full, nil
-		}
-		var err error
-		if prev, err = h.readPrevious(e); err != nil {
-			return nil, err
-		}
-	}
-	if prev == noPrevious {
-		e.wireWithPrev.Store(&e.wire)
-		return e.wire, nil
-	}
-	full := pbencode.WithPrevious(e.wire, prev)
-	if !e.single {
-		h.attachments.setFull(e, full)
-	}
-	return full, nil
-}
-
-// readPrevious reads the previous value from the store. As in etcd, a compacted value counts as
-// absent.
-func (h *Hub) readPrevious(e *Event) (*mvccpb.KeyValue, error) {
-	h.previousRead.Add(1)
-	prev, err := h.source.Previous(e.plain.Kv.Key, e.revision)
-	switch {
-	case err != nil && e.revision-1 < h.source.Compacted():
-		return noPrevious, nil
-	case err != nil:
-		return nil, fmt.Errorf("watchcache: cannot read the previous value for the event at revision %d: %w", e.revision, err)
-	case prev == nil:
-		return noPrevious, nil
-	}
-	return prev, nil
 }

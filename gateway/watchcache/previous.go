@@ -1,10 +1,13 @@
 package watchcache
 
 import (
+	"fmt"
 	"sync"
 	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/gateway/pbencode"
 )
 
 // previousValues caches the latest version of recently changed keys. When a key changes again, the cached version
@@ -126,4 +129,70 @@ func (a *attachments) countLocked(e *Event, n int64) {
 func (a *attachments) growLocked(delta int64) {
 	a.bytes.Add(delta)
 	a.total.Add(delta)
+}
+
+// noPrevious is a sentinel that means that an event has no previous value.
+var noPrevious = &mvccpb.KeyValue{}
+
+// previousLocks is the number of locks in Hub.previousMu. It limits the concurrent reads of previous values.
+const previousLocks = 64
+
+// WithPrevious is like Event.Wire, but includes PrevKv. PrevKv is omitted if the key is new or its previous value is
+// compacted. WithPrevious may read from the store.
+func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
+	// As in etcd, omit a compacted PrevKv. NB: do so even if it is cached, or the answer would depend on the cache.
+	if e.creates() || e.revision-1 < h.source.Compacted() {
+		return e.wire, nil
+	}
+	if full := e.wireWithPrev.Load(); full != nil {
+		return *full, nil
+	}
+	prev := e.prev.Load()
+	if prev == nil {
+		// Only the first watcher of e reads the store. The others reuse its result.
+		mu := &h.previousMu[e.revision%previousLocks]
+		mu.Lock()
+		defer mu.Unlock()
+		if full := e.wireWithPrev.Load(); full != nil {
+			return *full, nil
+		}
+		var err error
+		if prev, err = h.readPrevious(e); err != nil {
+			return nil, err
+		}
+	}
+	if prev == noPrevious {
+		e.wireWithPrev.Store(&e.wire)
+		return e.wire, nil
+	}
+	full := pbencode.WithPrevious(e.wire, prev)
+	if !e.single {
+		h.attachments.setFull(e, full)
+	}
+	return full, nil
+}
+
+// readPrevious reads the previous value from the store. As in etcd, a compacted value counts as
+// absent.
+func (h *Hub) readPrevious(e *Event) (*mvccpb.KeyValue, error) {
+	h.previousRead.Add(1)
+	prev, err := h.source.Previous(e.plain.Kv.Key, e.revision)
+	switch {
+	case err != nil && e.revision-1 < h.source.Compacted():
+		return noPrevious, nil
+	case err != nil:
+		return nil, fmt.Errorf("watchcache: cannot read the previous value for the event at revision %d: %w", e.revision, err)
+	case prev == nil:
+		return noPrevious, nil
+	}
+	return prev, nil
+}
+
+// countPrevious adds delta to the number of watchers that want PrevKv.
+func (h *Hub) countPrevious(delta int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.previousWanted += delta; h.previousWanted <= 1 {
+		h.previous.clear()
+	}
 }

@@ -1,6 +1,8 @@
 package watchcache
 
-import "cmp"
+import (
+	"cmp"
+)
 
 // A progress notification at revision R tells the client that all watchers of the stream have received every event up
 // to R. The client may resume from R after a reconnect. So the stream must not have sent any event above R, or the
@@ -107,4 +109,35 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 	s.maxShown = reached
 	*d = Delivery{Revision: reached}
 	return true
+}
+
+// wakeAtRevision arranges to wake stream s once the hub has fanned out all events up to revision. Each stream has only
+// one such alarm, and the lowest revision wins. So after waking, s must ask again for any higher revision.
+func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
+	h.waitMu.Lock()
+	defer h.waitMu.Unlock()
+	if earlier, ok := h.waiting[s]; !ok || revision < earlier {
+		h.waiting[s] = revision
+	}
+	h.waitingCount.Store(int32(len(h.waiting)))
+}
+
+func (h *Hub) cancelWakeAtRevision(s *Stream) {
+	h.waitMu.Lock()
+	defer h.waitMu.Unlock()
+	delete(h.waiting, s)
+	h.waitingCount.Store(int32(len(h.waiting)))
+}
+
+func (h *Hub) wakeWaiting(fanned int64) {
+	h.waitMu.Lock()
+	defer h.waitMu.Unlock()
+	for s, revision := range h.waiting {
+		if revision <= fanned {
+			delete(h.waiting, s)
+			// NB: call Poke even if the stream is awake, because the stream may be about to sleep.
+			s.Poke()
+		}
+	}
+	h.waitingCount.Store(int32(len(h.waiting)))
 }

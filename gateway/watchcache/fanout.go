@@ -1,0 +1,249 @@
+package watchcache
+
+// eventsPerPass is a soft limit on the events that the hub distributes while it holds Hub.mu.
+const eventsPerPass = 512
+
+// wakeUp is a pending wake-up for the idle watchers of one [span].
+type wakeUp struct {
+	sp          *span
+	idle        []*Watcher
+	minRevision int64 // the watchers' unread events are at or above this revision
+}
+
+func (h *Hub) run() {
+	defer close(h.done)
+	for {
+		select {
+		case <-h.stop:
+			return
+		default:
+		}
+		if h.pass() {
+			continue
+		}
+		h.asleep.Store(true)
+		if h.behindWindow() && h.asleep.CompareAndSwap(true, false) {
+			continue
+		}
+		select {
+		case <-h.wake:
+		case <-h.stop:
+			return
+		}
+	}
+}
+
+func (h *Hub) behindWindow() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.pos.more() || h.pos.seg.evicted.Load()
+}
+
+// skipToTailLocked makes the hub skip all events in the window that it has not distributed yet.
+//
+// REQUIRES: there are no live watchers (h.index is empty).
+func (h *Hub) skipToTailLocked() {
+	at, appended := h.window.tail()
+	if appended != h.appended {
+		h.previous.clear()
+	}
+	h.pos, h.appended = at, appended
+	if !h.wakePending {
+		h.fanned.Store(h.appended)
+	}
+}
+
+// pass is one iteration of the hub's goroutine. It distributes new events and wakes their watchers. It reports whether
+// more events are waiting.
+func (h *Hub) pass() (more bool) {
+	h.recent.update(h.source.Bytes())
+	more = h.advance()
+	h.wakeStreams()
+	h.resolveBulks()
+	return more
+}
+
+// advance distributes new events to the watched key ranges, and reports whether more events are waiting. The caller
+// must call wakeStreams afterwards.
+func (h *Hub) advance() (more bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch {
+	case h.index.empty():
+		h.dropOldLocked(len(h.logs) - h.logsAt)
+		h.skipToTailLocked()
+	case h.pos.seg.evicted.Load():
+		h.overrunLocked()
+	default:
+		h.appendLocked()
+	}
+	h.wakePending = true
+	return h.pos.more()
+}
+
+// wakeStreams wakes the watchers that have new events. It then advances the revision that streams may report as
+// progress (Hub.fanned).
+func (h *Hub) wakeStreams() {
+	h.announce()
+	for i, c := range h.wakeUps {
+		notify(c.idle, c.minRevision)
+		clear(c.idle)
+		c.sp.spare = c.idle[:0]
+		h.wakeUps[i] = wakeUp{}
+	}
+	h.wakeUps = h.wakeUps[:0]
+
+	h.mu.Lock()
+	h.wakePending = false
+	// Watchers have been notified of all their events up to revision h.appended, so streams may now report that
+	// revision as progress.
+	//
+	// NB: another goroutine may have advanced h.appended meanwhile. That is safe, because it happens only when there
+	// are no watchers to notify.
+	fanned := h.appended
+	h.fanned.Store(fanned)
+	h.mu.Unlock()
+	if h.waitingCount.Load() > 0 {
+		h.wakeWaiting(fanned)
+	}
+}
+
+// minFanOut is the number of simultaneous wake-ups at which it pays to combine the streams' socket writes.
+const minFanOut = 8
+
+// announce calls the [Stream.OnFanOut] callbacks of the watchers that are about to be woken.
+func (h *Hub) announce() {
+	n := 0
+	for _, c := range h.wakeUps {
+		n += len(c.idle)
+	}
+	if n < minFanOut {
+		return
+	}
+	for _, c := range h.wakeUps {
+		for _, w := range c.idle {
+			if w.stream.announce != nil {
+				w.stream.announce()
+			}
+		}
+	}
+}
+
+// appendLocked appends the window's next events to the logs of the matching spans.
+func (h *Hub) appendLocked() {
+	remember := h.previousWanted > 0
+	for n := 0; n < eventsPerPass; {
+		at := h.pos
+		b := at.next()
+		if b != nil && at.seg.bulk != nil {
+			if len(h.touched) > 0 {
+				// Deliver the events collected so far before handling this bulk delete. The call below detaches the
+				// watchers of the deleted keys, so the hub could not deliver to them afterwards.
+				break
+			}
+			h.detachWatchersLocked(at.seg.bulk)
+		}
+		h.pos = at
+		if b == nil {
+			break
+		}
+		n += len(b.events)
+		for _, e := range b.events {
+			if remember {
+				if previous := h.previous.record(e); previous != nil {
+					h.attachments.setPrevious(e, previous)
+				}
+			}
+			h.found = h.index.stab(e.plain.Kv.Key, h.found[:0])
+			for _, sp := range h.found {
+				if len(sp.fresh) == 0 {
+					h.touched = append(h.touched, sp)
+				}
+				sp.fresh = append(sp.fresh, e)
+			}
+			clear(h.found) // Clear the scratch slice, so that it does not keep unwatched spans in memory.
+		}
+		h.appended = b.revision
+	}
+	for i, sp := range h.touched {
+		from := sp.fresh[0].revision
+		if idle := sp.flush(); len(idle) > 0 {
+			h.wakeUps = append(h.wakeUps, wakeUp{sp, idle, from})
+		} else {
+			sp.spare = idle
+		}
+		if !sp.listed {
+			sp.listed = true
+			h.logs = append(h.logs, sp)
+		}
+		h.touched[i] = nil
+	}
+	// We have just added events to len(h.touched) logs. Drop old events from a slightly larger number of logs, so that
+	// cleanup keeps pace with growth.
+	h.dropOldLocked(len(h.touched) + 2)
+	h.touched = h.touched[:0]
+}
+
+// dropOldLocked visits the next n logs in the queue h.logs, and drops their old events. An event is old once it has
+// left h.window.
+func (h *Hub) dropOldLocked(n int) {
+	start := h.window.start.Load()
+	for ; n > 0 && h.logsAt < len(h.logs); n-- {
+		sp := h.logs[h.logsAt]
+		h.logs[h.logsAt] = nil
+		h.logsAt++
+		if sp.listed = sp.dropUpTo(start); sp.listed {
+			h.logs = append(h.logs, sp)
+		}
+	}
+	if h.logsAt > len(h.logs)/2 {
+		kept := copy(h.logs, h.logs[h.logsAt:])
+		clear(h.logs[kept:])
+		h.logs, h.logsAt = h.logs[:kept], 0
+	}
+}
+
+// overrunLocked recovers after the hub fell so far behind that events left the window before it read them. It stops
+// live delivery to all watchers. Each watcher then catches up on the missed events by itself.
+func (h *Hub) overrunLocked() {
+	h.overruns.Add(1)
+	end := func(sp *span) {
+		if idle := sp.finish(h.appended); len(idle) > 0 {
+			h.wakeUps = append(h.wakeUps, wakeUp{sp, idle, h.appended + 1})
+		}
+	}
+	for _, sp := range h.index.exact {
+		end(sp)
+	}
+	for _, sp := range h.index.ranges {
+		end(sp)
+	}
+	h.index.clear()
+	clear(h.logs)
+	h.logs, h.logsAt = h.logs[:0], 0
+	// Hold back progress notifications until wakeStreams has told the watchers to catch up.
+	h.wakePending = true
+	h.skipToTailLocked()
+}
+
+// notify tells idle watchers that they have new events, and wakes their streams. The events are at or above
+// minRevision.
+func notify(idle []*Watcher, minRevision int64) {
+	var s *Stream
+	for _, w := range idle {
+		if w.stream != s {
+			if s != nil {
+				s.unlockAndWake()
+			}
+			s = w.stream
+			s.mu.Lock()
+		}
+		w.queued, w.queuedFrom = true, minRevision
+		if !s.closed {
+			s.inbox = append(s.inbox, w)
+		}
+	}
+	if s != nil {
+		s.unlockAndWake()
+	}
+}

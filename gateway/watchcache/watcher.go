@@ -1,0 +1,91 @@
+package watchcache
+
+import (
+	"fmt"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+)
+
+// Watch describes the events that a watcher wants.
+type Watch struct {
+	// Key and End are etcd's key and range_end. The caller must not modify them after calling Stream.Add.
+	Key, End []byte
+	// Start is the first revision to watch. Zero means the revision after the current one.
+	Start int64
+	// NoPut filters out puts. NoDelete filters out deletions.
+	NoPut, NoDelete bool
+	// Previous must be set if the watcher needs PrevKv. Call Hub.WithPrevious to add PrevKv to an event.
+	Previous bool
+	// Owner is opaque to the hub. Watcher.Owner returns it.
+	Owner any
+}
+
+// Watcher is one watch of a Stream.
+type Watcher struct {
+	stream            *Stream
+	key, end          []byte
+	start             int64 // 0 if the watch began at the current revision
+	noPut, noDelete   bool
+	previous, removed bool
+	owner             any
+	at                int // index in stream.watchers
+
+	// next is the first revision that the watcher has not received.
+	next int64
+	// lastDelivered is the revision of the last delivery. Only Watcher.check uses it.
+	lastDelivered int64
+	// span supplies the watcher's live events. It is nil while the watcher is catching up.
+	span *span
+	// started is set once the watcher has passed the check that its start revision is not compacted.
+	started bool
+	// idle is set when the watcher has read all available events. The stream clears the flag when it notices that new
+	// events have arrived.
+	idle bool
+	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
+	// loaded.
+	awaitedBulk *bulk
+	// large holds the watcher's next revision if that revision has too many events to fit in memory. Otherwise it is 0.
+	large int64
+
+	// cursor is the sequence number of the next event to read from span.log.
+	//
+	// While the watcher is waiting for new events, span.mu guards this field and the next two.
+	cursor int64
+	// round is a copy of span.round, taken when the watcher becomes idle. The span increments its counter whenever it
+	// empties its list of idle watchers.
+	round uint64
+	// place is the watcher's index in the list span.idle. The index is valid only while Watcher.round equals
+	// span.round.
+	place int
+
+	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
+	queued bool
+	// queuedFrom is a lower bound on the revisions of a queued watcher's unread events. Stream.mu guards it.
+	queuedFrom int64
+}
+
+// Owner returns the Owner value that was passed to [Stream.Add].
+func (w *Watcher) Owner() any { return w.owner }
+
+func (w *Watcher) wants(e *Event) bool {
+	if e.plain.Type == mvccpb.Event_DELETE {
+		return !w.noDelete
+	}
+	return !w.noPut
+}
+
+// check panics if the events of d are not in revision order, or repeat a revision that was already delivered to w.
+func (w *Watcher) check(d *Delivery) {
+	last := w.lastDelivered
+	for _, e := range d.Events {
+		if e.revision <= w.lastDelivered || e.revision < last || e.revision < w.start {
+			panic(fmt.Sprintf("watchcache: event at revision %d is out of order or repeated: previous event %d, last "+
+				"delivered revision %d, watch start revision %d", e.revision, last, w.lastDelivered, w.start))
+		}
+		last = e.revision
+	}
+	if d.Compacted == 0 && d.Revision < last {
+		panic(fmt.Sprintf("watchcache: a delivery reaches revision %d, but claims to end at revision %d", last, d.Revision))
+	}
+	w.lastDelivered = max(last, d.Revision)
+}
