@@ -15,6 +15,15 @@
 //
 // Names and texts are matched without regard to ASCII case.
 //
+// # Files
+//
+//	search.go     the Searcher, its limits, and scans that skip hidden keys
+//	finder.go     one running search, which lists, counts and measures the matches
+//	query.go      parsing and formatting of queries
+//	match.go      the test of one key and value against a query, and the exception for Secrets
+//	explain.go    the field and the excerpt that show where a word matched
+//	resources.go  the parts of a key, and the lookup of resources and namespaces by name
+//
 // # Invariants
 //
 //  1. A key must pass the caller's filter before its value is read. Keys that the filter hides do not affect

@@ -19,12 +19,6 @@ import (
 // definitionsPath is the storage path of CustomResourceDefinitions, below --etcd-prefix.
 const definitionsPath = "apiextensions.k8s.io/customresourcedefinitions"
 
-// errStop ends a scan early.
-var errStop = errors.New("search: stop")
-
-// Visible reports whether the user may read a key. Implementations must not retain the slice.
-type Visible = func(key []byte) (bool, error)
-
 // ObjectRef is the identity of an object, as parsed from its key.
 type ObjectRef struct {
 	// Path is the resource's path below --etcd-prefix. If the key is not an object's, Path is empty and Name is the
@@ -168,23 +162,4 @@ func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visi
 		return err
 	}
 	return status.Errorf(codes.NotFound, "no such namespace, or you have no permission to read its objects: %q", name)
-}
-
-// scan calls fn for each key in a range, skipping keys that the user cannot read. It uses this member's local state.
-func (s *Searcher) scan(ctx context.Context, key, end []byte, visible Visible, fn func(mvcc.Cursor) error) error {
-	_, err := s.source.Scan(ctx, key, end, true, filterVisible(ctx, visible, fn))
-	return err
-}
-
-// filterVisible wraps a Source.Scan callback so that it skips hidden keys. The wrapper fails once ctx ends.
-func filterVisible(ctx context.Context, visible Visible, fn func(mvcc.Cursor) error) func(mvcc.Cursor) error {
-	return func(c mvcc.Cursor) error {
-		if err := ctx.Err(); err != nil {
-			return err
-		}
-		if ok, err := visible(c.Key()); !ok || err != nil {
-			return err
-		}
-		return fn(c)
-	}
 }
