@@ -80,9 +80,6 @@ func (p *changesPage) arguments() (args []string) {
 	return args
 }
 
-// root returns kube-apiserver's --etcd-prefix with a trailing slash.
-func (c *console) root() string { return strings.TrimSuffix(string(c.Prefix), "/") + "/" }
-
 // changesBetween builds the page that lists the changes between two times or revisions.
 func (c *console) changesBetween(r *http.Request) (string, any, error) {
 	q := r.URL.Query()

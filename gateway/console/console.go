@@ -2,21 +2,18 @@ package console
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"embed"
-	"errors"
+	"encoding/json"
 	"html/template"
 	"log/slog"
 	"net/http"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-	"k8s.io/apimachinery/pkg/util/duration"
 
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/checkup"
@@ -212,119 +209,6 @@ func isForeign(r *http.Request) bool {
 	return httpaccess.HasForeignOrigin(r)
 }
 
-// errForbidden means that the caller has no permission to read the keys.
-var errForbidden = errors.New("you have no permission to read these keys")
-
-var (
-	// errNotFound means that a key does not exist.
-	errNotFound = errors.New("there is no such key")
-	// errNotFoundAtMoment means that a key did not exist at the chosen time or revision.
-	errNotFoundAtMoment = errors.New("the key did not exist at that time")
-	// errNoResource means that a resource has no objects, or that the caller has no permission to read them.
-	errNoResource = errors.New("no such resource is stored, or you have no permission to read it")
-)
-
-// notFound wraps the error for a missing key. The error page links to that key's history.
-type notFound struct {
-	error
-	key string
-}
-
-func (e notFound) Unwrap() error { return e.error }
-
-// notFoundAt returns the error for a key that has no version at the requested revision, h.From.
-func notFoundAt(h *historypb.Head, key string) error {
-	return notFound{cmp.Or(historyEnded(h), errNotFoundAtMoment), key}
-}
-
-// historyEnded returns an error if the member's history does not reach back to h.From.
-func historyEnded(h *historypb.Head) error {
-	if h.From >= h.Since {
-		return nil
-	}
-	return status.Errorf(codes.NotFound, "nothing is known about that time: this member's history begins at revision %d", h.Since)
-}
-
-// badRequest marks an error in the parameters of a page.
-type badRequest struct{ error }
-
-func codeOf(err error) int {
-	var bad badRequest
-	switch {
-	case errors.Is(err, errForbidden):
-		return http.StatusForbidden
-	case errors.Is(err, errNotFound), errors.Is(err, errNotFoundAtMoment), errors.Is(err, errNoResource):
-		return http.StatusNotFound
-	case errors.As(err, &bad):
-		return http.StatusBadRequest
-	}
-	switch status.Code(err) {
-	case codes.PermissionDenied:
-		return http.StatusForbidden
-	case codes.InvalidArgument, codes.OutOfRange, codes.FailedPrecondition:
-		return http.StatusBadRequest
-	case codes.NotFound:
-		return http.StatusNotFound
-	case codes.ResourceExhausted:
-		return http.StatusTooManyRequests
-	default:
-		return http.StatusServiceUnavailable
-	}
-}
-
-// failure is the content of the error page.
-type failure struct {
-	Text string
-	// Key, if set, is the key that was not found. The page links to its history.
-	Key string
-}
-
-func failureOf(err error) failure {
-	f := failure{Text: err.Error()}
-	var missing notFound
-	if errors.As(err, &missing) {
-		f.Key = missing.key
-	}
-	if s, ok := status.FromError(err); ok {
-		f.Text = strings.TrimPrefix(strings.TrimPrefix(s.Message(), "etcdserver: "), "pebbledash: ")
-		if s.Code() == codes.PermissionDenied {
-			f.Text = errForbidden.Error()
-		}
-	}
-	return f
-}
-
-// problem is an error in a form's input. The page shows it below the form.
-type problem struct {
-	Problem string
-	code    int
-}
-
-// capture stores err in p if the user can correct it. Otherwise it returns err.
-func (p *problem) capture(err error) error {
-	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
-		p.Problem, p.code = failureOf(err).Text, code
-		return nil
-	}
-	return err
-}
-
-func (p *problem) status() int { return cmp.Or(p.code, http.StatusOK) }
-
-// age formats a Unix time in milliseconds as an age, such as "5m", like kubectl.
-func (c *console) age(ms int64) string {
-	return duration.HumanDuration(max(0, c.Clock.Now().Sub(time.UnixMilli(ms))))
-}
-
-// iso formats a Unix time in milliseconds as RFC 3339, in UTC.
-func iso(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
-
-// utc formats Unix milliseconds for people. The browser script converts the displayed time to the local time zone.
-func utc(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04:05 MST") }
-
-// parts splits a key after each slash, so that the page can wrap it there.
-func parts(key string) []string { return strings.SplitAfter(key, "/") }
-
 // view is the data of a page's template.
 type view struct {
 	Title, Active, User, Member string
@@ -354,3 +238,21 @@ func (c *console) page(name string, fill func(*console, *http.Request) (title st
 		_, _ = w.Write(out.Bytes()) // The client may have disconnected.
 	})
 }
+
+// jsonHandler returns a handler that sends the result of getData as JSON.
+func (c *console) jsonHandler(getData func(*console, *http.Request) (any, error)) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		data, err := getData(c, r)
+		if err != nil {
+			http.Error(w, err.Error(), codeOf(err))
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		// The browser script uses this header to show or hide the warning that the page's data may be stale.
+		w.Header().Set("Pebbledash-Stale", strconv.FormatBool(c.Source.IsCutOff()))
+		_ = json.NewEncoder(w).Encode(data) // Ignore the error: the client may have disconnected.
+	})
+}
+
+// root returns kube-apiserver's --etcd-prefix with a trailing slash.
+func (c *console) root() string { return strings.TrimSuffix(string(c.Prefix), "/") + "/" }

@@ -5,19 +5,25 @@
 //
 // # Files
 //
-//	console.go               routes, authentication, templates, and the error page
-//	read.go                  reads of keys, with permission checks
-//	overview.go, members.go  the overview page: members, raft groups, checkup findings
-//	usage.go                 the page of space usage by resource
-//	keys.go                  the page of keys and folders below a prefix
-//	object.go                the page of one object or value
-//	find.go                  the page of search results
-//	changed.go               the History page: changes between two moments
-//	versions.go              the page of one key's versions, and suggested commands
-//	diff.go                  the page that compares two versions
-//	live.go                  the Live page: changes as they happen
-//	scope.go                 the selection of keys on the History and Live pages
-//	moment.go                moments and time zones in URL parameters
+//	console.go        Config, routes, authentication, and the handlers that render HTML and JSON
+//	errors.go         errors, their HTTP statuses, and their texts on the error page and in forms
+//	read.go           reads of keys, with permission checks
+//	operators_api.go  lists from the operators' API
+//	scope.go          the selection of keys on the History and Live pages
+//	moment.go         moments and time zones in URL parameters, and the time of a revision
+//	format.go         times, numbers, keys and values as text
+//	command.go        suggested commands, quoted for a shell
+//
+//	overview.go       the overview page and its live state: raft groups and metrics
+//	members.go        the overview's table of members, checkup findings, and last backup
+//	usage.go          the page of space usage by resource
+//	keys.go           the page of keys and folders below a prefix
+//	object.go         the page of one object or value, and the check for keys of Secrets
+//	find.go           the page of search results
+//	changed.go        the History page: changes between two moments
+//	versions.go       the page of one key's versions, whose rows the History page also uses
+//	diff.go           the page that compares two versions
+//	live.go           the Live page: changes as they happen
 //
 // The templates, the style sheet and the browser script are in pages/. gateway/objects formats objects as text for
 // diff.go, and gateway/historyclient parses moments.

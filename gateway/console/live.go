@@ -82,8 +82,6 @@ type changes struct {
 	OlderFrom, OlderTo int64 `json:"-"`
 }
 
-var errEnough = errors.New("stopped reading early: enough results were found")
-
 // changes returns the changes of the selected keys, starting at the revision in the URL's "from" parameter. For from=0
 // it returns the latest changes.
 func (c *console) changes(r *http.Request) (any, error) {

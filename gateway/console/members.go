@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pebbledash/pebbledash/gateway/checkup"
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -103,4 +104,13 @@ func lastBackup(c *checkup.Cluster, now time.Time) string {
 		return "none seen"
 	}
 	return checkup.FormatDuration(now.Sub(c.LastBackup)) + " ago"
+}
+
+func memberName(members []v1alpha1.ClusterMember, id string) string {
+	for _, m := range members {
+		if m.Name == id && m.Status.MemberName != "" {
+			return m.Status.MemberName
+		}
+	}
+	return id
 }

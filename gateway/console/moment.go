@@ -1,6 +1,7 @@
 package console
 
 import (
+	"context"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -107,4 +108,13 @@ func (t *pageMoment) pin(h *historypb.Head) error {
 	}
 	t.moment = member.Moment{Revision: h.From}
 	return nil
+}
+
+// revisionTime returns the approximate time of a revision in milliseconds since 1970, or 0 if it is unknown.
+func (c *console) revisionTime(ctx context.Context, rev int64) (int64, error) {
+	at, err := c.Source.RevisionTime(ctx, rev)
+	if err != nil || at.IsZero() {
+		return 0, err
+	}
+	return at.UnixMilli(), nil
 }

@@ -1,24 +1,15 @@
 package console
 
 import (
-	"bytes"
-	"cmp"
-	"context"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"net/http"
 	"strings"
-	"unicode/utf8"
 
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/pebbledash/pebbledash/gateway/objects"
-	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
-
-// maxShown limits how many bytes of a value a page shows. The limit does not apply to Kubernetes objects.
-const maxShown = 64 << 10
 
 type objectPage struct {
 	Key, Folder               string
@@ -86,18 +77,6 @@ func (c *console) object(r *http.Request) (string, any, error) {
 	return c.short(key), p, nil
 }
 
-// revisionTime returns the approximate time of a revision in milliseconds since 1970, or 0 if it is unknown.
-func (c *console) revisionTime(ctx context.Context, rev int64) (int64, error) {
-	at, err := c.Source.RevisionTime(ctx, rev)
-	if err != nil || at.IsZero() {
-		return 0, err
-	}
-	return at.UnixMilli(), nil
-}
-
-// short returns a key without kube-apiserver's prefix.
-func (c *console) short(key string) string { return cmp.Or(strings.TrimPrefix(key, c.root()), key) }
-
 func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }
 
 // show sets the page's fields that display the given value. It hides secrets unless reveal is true.
@@ -129,27 +108,8 @@ func (p *objectPage) show(value []byte, reveal bool) {
 	}
 }
 
-func asYAML(v any) string {
-	text, err := terminal.YAML(v)
-	if err != nil {
-		return err.Error()
-	}
-	return string(text)
+// isSecretKey reports whether a key belongs to the "secrets" resource.
+func (c *console) isSecretKey(key []byte) bool {
+	path, _ := c.Prefix.ResourceOf(key)
+	return string(path) == "secrets"
 }
-
-// textOrHexDump returns a value as text, or as a hex dump if it is not text.
-func textOrHexDump(value []byte) (text string, cut bool) {
-	if len(value) > maxShown {
-		value, cut = value[:maxShown], true
-	}
-	valid := value
-	for n := 0; cut && n < utf8.UTFMax-1 && !utf8.Valid(valid); n++ {
-		valid = valid[:len(valid)-1] // The truncation may have split a multi-byte character.
-	}
-	if utf8.Valid(valid) && !bytes.ContainsFunc(valid, isControl) {
-		return string(valid), cut
-	}
-	return hex.Dump(value), cut
-}
-
-func isControl(r rune) bool { return r < ' ' && r != '\n' && r != '\r' && r != '\t' || r == 0x7f }

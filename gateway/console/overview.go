@@ -1,75 +1,15 @@
 package console
 
 import (
-	"encoding/json"
-	"fmt"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 
-	"github.com/dustin/go-humanize"
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/pebbledash/pebbledash/gateway/checkup"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
-
-// jsonHandler returns a handler that sends the result of getData as JSON.
-func (c *console) jsonHandler(getData func(*console, *http.Request) (any, error)) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		data, err := getData(c, r)
-		if err != nil {
-			http.Error(w, err.Error(), codeOf(err))
-			return
-		}
-		w.Header().Set("Content-Type", "application/json")
-		// The browser script uses this header to show or hide the warning that the page's data may be stale.
-		w.Header().Set("Pebbledash-Stale", strconv.FormatBool(c.Source.IsCutOff()))
-		_ = json.NewEncoder(w).Encode(data) // Ignore the error: the client may have disconnected.
-	})
-}
-
-// list fetches all objects of a resource from the operators' API, using the credentials of r.
-func (c *console) list(r *http.Request, resource string, into any) error {
-	ask := r.Clone(r.Context())
-	ask.Method, ask.Body = http.MethodGet, http.NoBody
-	ask.URL.Path = "/apis/" + v1alpha1.GroupVersion.String() + "/" + resource
-	ask.URL.RawPath, ask.URL.RawQuery, ask.RequestURI = "", "", ask.URL.Path
-	ask.Header.Set("Accept", "application/json")
-	ask.Header.Del("Accept-Encoding")
-	answer := &responseRecorder{header: http.Header{}, code: http.StatusOK}
-	c.API.ServeHTTP(answer, ask)
-	if answer.code != http.StatusOK {
-		return fmt.Errorf("cannot list resources: the API returned HTTP status %d", answer.code)
-	}
-	return json.Unmarshal(answer.body, into)
-}
-
-// responseRecorder is an http.ResponseWriter that keeps the response in memory.
-type responseRecorder struct {
-	header http.Header
-	code   int
-	body   []byte
-}
-
-// Header implements http.ResponseWriter.
-func (r *responseRecorder) Header() http.Header { return r.header }
-
-// WriteHeader implements http.ResponseWriter.
-func (r *responseRecorder) WriteHeader(code int) { r.code = code }
-
-// Write implements http.ResponseWriter.
-func (r *responseRecorder) Write(b []byte) (int, error) {
-	r.body = append(r.body, b...)
-	return len(b), nil
-}
-
-// Flush implements http.Flusher, which k8s.io/apiserver requires.
-func (*responseRecorder) Flush() {}
-
-// CloseNotify implements http.CloseNotifier, which k8s.io/apiserver requires.
-func (*responseRecorder) CloseNotify() <-chan bool { return nil }
 
 type overview struct {
 	Members []v1alpha1.ClusterMember
@@ -93,33 +33,6 @@ type placedCell struct {
 // Cell returns one cell of the table of members, selected by member ID and column name.
 func (o overview) Cell(id, column string) placedCell {
 	return placedCell{o.Now.Members[id][column], "members." + id + "." + column}
-}
-
-func memberName(members []v1alpha1.ClusterMember, id string) string {
-	for _, m := range members {
-		if m.Name == id && m.Status.MemberName != "" {
-			return m.Status.MemberName
-		}
-	}
-	return id
-}
-
-// share is a percentage.
-type share float64
-
-// String formats s as a whole percentage, rounded down. A share between 0% and 1% is shown as "<1%".
-func (s share) String() string {
-	if 0 < s && s < 1 {
-		return "<1%"
-	}
-	return fmt.Sprintf("%d%%", int64(s))
-}
-
-func percent(part, of int64) share {
-	if of <= 0 {
-		return 0
-	}
-	return share(min(100, float64(part)*100/float64(of)))
 }
 
 func (c *console) overview(r *http.Request) (string, any, error) {
@@ -255,15 +168,3 @@ func (c *console) measure(s *state) error {
 }
 
 func value(m *dto.Metric) float64 { return m.GetGauge().GetValue() + m.GetUntyped().GetValue() }
-
-// size formats a number of bytes. console.js does the same.
-func size(bytes int64) string { return humanize.IBytes(uint64(bytes)) }
-
-// count formats a number with spaces between the thousands.
-func count(n int64) string {
-	text := fmt.Sprint(n)
-	for i := len(text) - 3; i > 0; i -= 3 {
-		text = text[:i] + "\u202f" + text[i:]
-	}
-	return text
-}

@@ -3,10 +3,12 @@ package console
 import (
 	"cmp"
 	"context"
+	"net/http"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/gateway"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -53,4 +55,11 @@ func (c *console) eachChange(ctx context.Context, key, end []byte, from, to int6
 		return err
 	}
 	return c.Source.Changes(ctx, key, end, from, to, fn)
+}
+
+// versionAt returns the version of a key at a time or revision, or nil if the key did not exist then.
+func (c *console) versionAt(r *http.Request, key []byte, t *pageMoment) (found *historypb.Version, err error) {
+	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, From: t.moment, To: t.moment, Few: true}, t.pin,
+		func(v *historypb.Version) error { found = v; return nil })
+	return found, err
 }

@@ -1,18 +1,13 @@
 package console
 
 import (
-	"fmt"
 	"net/http"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
-	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/member"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 const (
@@ -43,31 +38,6 @@ func (c *console) rowOf(r *historyclient.Record) versionRow {
 		By: strings.NewReplacer(",", ", ", "(", " (").Replace(r.Byline()), Notes: r.Summary(),
 		Agent: historyclient.UserAgents(r.Authors), AuditID: historyclient.AuditIDs(r.Authors),
 	}
-}
-
-// isSecretKey reports whether a key belongs to the "secrets" resource.
-func (c *console) isSecretKey(key []byte) bool {
-	path, _ := c.Prefix.ResourceOf(key)
-	return string(path) == "secrets"
-}
-
-// summarizeValue summarizes a value that is not an object. It never quotes a value that may be a Secret.
-func (c *console) summarizeValue(key, value []byte) string {
-	if c.isSecretKey(key) {
-		return "no object"
-	}
-	return shorten(value)
-}
-
-// shorten truncates a value to one short line.
-func shorten(value []byte) string {
-	const most = 60
-	text, cut := textOrHexDump(value[:min(len(value), most)])
-	text, _, more := strings.Cut(text, "\n")
-	if more || cut || len(value) > most {
-		text += "…"
-	}
-	return text
 }
 
 type versionsPage struct {
@@ -132,64 +102,4 @@ func placeOnTimeline(all []versionRow) {
 			all[i].X = max(0, all[i].Millis-first) * 1000 / (last - first)
 		}
 	}
-}
-
-func atFlag(revision int64) string { return "--at=" + strconv.FormatInt(revision, 10) }
-
-// plainWord matches the words that need no quotes in a shell.
-var plainWord = regexp.MustCompile(`^[A-Za-z0-9/._:=-]+$`)
-
-// command returns a "pebbledash history" command line, quoted for a shell.
-func (c *console) command(name string, args ...string) string {
-	if prefix := c.Prefix.Join(""); prefix != route.DefaultEtcdPrefix {
-		args = append(slices.Clip(args), "--etcd-prefix="+prefix)
-	}
-	return shell("pebbledash history "+name, args...)
-}
-
-// shell appends shell-quoted arguments to a command. It returns "" if an argument cannot be quoted.
-func shell(text string, args ...string) string {
-	for _, arg := range args {
-		switch {
-		case plainWord.MatchString(arg):
-		case terminal.EscapeLine(arg) == arg:
-			arg = "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
-		case strings.Contains(arg, "\x00") || strings.HasSuffix(arg, "\n"):
-			return ""
-		default:
-			// Escape control characters. When they are pasted, a terminal acts on them even inside quotes.
-			arg = `"$(printf '` + octal(arg) + `')"`
-		}
-		text += " " + arg
-	}
-	return text
-}
-
-// octal returns a printf(1) format string that prints s, using octal escapes.
-func octal(s string) string {
-	var format []byte
-	for i := range len(s) {
-		if plainWord.MatchString(s[i:i+1]) && (i > 0 || s[i] != '-') {
-			format = append(format, s[i])
-		} else {
-			format = fmt.Appendf(format, `\%03o`, s[i])
-		}
-	}
-	return string(format)
-}
-
-// commandFor returns a command line that runs the named subcommand on one key. It returns "" if the subcommand could
-// misread the key, for example "-a" as a flag, or "/a/" as a prefix.
-func (c *console) commandFor(key, name string, args ...string) string {
-	if !strings.HasPrefix(key, "/") || strings.HasSuffix(key, "/") {
-		return ""
-	}
-	return c.command(name, append([]string{key}, args...)...)
-}
-
-// versionAt returns the version of a key at a time or revision, or nil if the key did not exist then.
-func (c *console) versionAt(r *http.Request, key []byte, t *pageMoment) (found *historypb.Version, err error) {
-	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, From: t.moment, To: t.moment, Few: true}, t.pin,
-		func(v *historypb.Version) error { found = v; return nil })
-	return found, err
 }

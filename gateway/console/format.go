@@ -1,0 +1,110 @@
+package console
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/hex"
+	"fmt"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/dustin/go-humanize"
+	"k8s.io/apimachinery/pkg/util/duration"
+
+	"github.com/pebbledash/pebbledash/pkg/terminal"
+)
+
+// age formats a Unix time in milliseconds as an age, such as "5m", like kubectl.
+func (c *console) age(ms int64) string {
+	return duration.HumanDuration(max(0, c.Clock.Now().Sub(time.UnixMilli(ms))))
+}
+
+// iso formats a Unix time in milliseconds as RFC 3339, in UTC.
+func iso(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
+
+// utc formats Unix milliseconds for people. The browser script converts the displayed time to the local time zone.
+func utc(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04:05 MST") }
+
+// parts splits a key after each slash, so that the page can wrap it there.
+func parts(key string) []string { return strings.SplitAfter(key, "/") }
+
+// share is a percentage.
+type share float64
+
+// String formats s as a whole percentage, rounded down. A share between 0% and 1% is shown as "<1%".
+func (s share) String() string {
+	if 0 < s && s < 1 {
+		return "<1%"
+	}
+	return fmt.Sprintf("%d%%", int64(s))
+}
+
+func percent(part, of int64) share {
+	if of <= 0 {
+		return 0
+	}
+	return share(min(100, float64(part)*100/float64(of)))
+}
+
+// size formats a number of bytes. console.js does the same.
+func size(bytes int64) string { return humanize.IBytes(uint64(bytes)) }
+
+// count formats a number with spaces between the thousands.
+func count(n int64) string {
+	text := fmt.Sprint(n)
+	for i := len(text) - 3; i > 0; i -= 3 {
+		text = text[:i] + "\u202f" + text[i:]
+	}
+	return text
+}
+
+// maxShown limits how many bytes of a value a page shows. The limit does not apply to Kubernetes objects.
+const maxShown = 64 << 10
+
+// short returns a key without kube-apiserver's prefix.
+func (c *console) short(key string) string { return cmp.Or(strings.TrimPrefix(key, c.root()), key) }
+
+func asYAML(v any) string {
+	text, err := terminal.YAML(v)
+	if err != nil {
+		return err.Error()
+	}
+	return string(text)
+}
+
+// textOrHexDump returns a value as text, or as a hex dump if it is not text.
+func textOrHexDump(value []byte) (text string, cut bool) {
+	if len(value) > maxShown {
+		value, cut = value[:maxShown], true
+	}
+	valid := value
+	for n := 0; cut && n < utf8.UTFMax-1 && !utf8.Valid(valid); n++ {
+		valid = valid[:len(valid)-1] // The truncation may have split a multi-byte character.
+	}
+	if utf8.Valid(valid) && !bytes.ContainsFunc(valid, isControl) {
+		return string(valid), cut
+	}
+	return hex.Dump(value), cut
+}
+
+func isControl(r rune) bool { return r < ' ' && r != '\n' && r != '\r' && r != '\t' || r == 0x7f }
+
+// summarizeValue summarizes a value that is not an object. It never quotes a value that may be a Secret.
+func (c *console) summarizeValue(key, value []byte) string {
+	if c.isSecretKey(key) {
+		return "no object"
+	}
+	return shorten(value)
+}
+
+// shorten truncates a value to one short line.
+func shorten(value []byte) string {
+	const most = 60
+	text, cut := textOrHexDump(value[:min(len(value), most)])
+	text, _, more := strings.Cut(text, "\n")
+	if more || cut || len(value) > most {
+		text += "…"
+	}
+	return text
+}
