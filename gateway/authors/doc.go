@@ -1,8 +1,16 @@
 // Package authors uses kube-apiserver's audit events to find the users who made the changes in the history.
 //
-// [Webhook] receives the events, and reduces each successful write to an auditlog.Request (event.go). [Finder] compares
-// a version of an object with the requests that were made for the same key at about the same time (match.go). This
+// [Webhook] receives the events, and reduces each successful write to an auditlog.Request. [Finder] compares
+// a version of an object with the requests that were made for the same key at about the same time. This
 // comparison happens only when the history is read, so events may arrive late, twice, or in any order.
+//
+// # Files
+//
+//	webhook.go  the HTTP handler, which checks the client and decodes a list of events
+//	shallow.go  a reader that blanks out deeply nested JSON
+//	event.go    reduction of one audit event to the writes that it reports
+//	finder.go   lookup of the requests near a change, and the list of their authors
+//	match.go    the rating of how certain it is that one request made a change
 //
 // # Invariants
 //

@@ -1,0 +1,91 @@
+package authors
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/storage/auditlog"
+)
+
+const (
+	// timeStep is the resolution of the recorded revision times. A revision may have been made up to timeStep
+	// after its recorded time.
+	timeStep = time.Second
+	// maxSkew is how far the clocks of kube-apiserver and the members may be apart.
+	maxSkew = time.Second
+)
+
+// Source holds the requests that kube-apiserver has reported to the audit webhook. *auditlog.Log implements it.
+type Source interface {
+	Find(key string, from, to time.Time) ([]*auditlog.Request, error)
+}
+
+// Finder finds the Kubernetes users who may have made a change.
+type Finder struct{ Source Source }
+
+// Authors returns the users who may have made the change between two versions of a key. It returns nil if unreadable
+// audit events could make the list incomplete. It implements historyclient.AuthorsFunc.
+func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
+	if after.Time == 0 {
+		return nil
+	}
+	at, key := time.UnixMilli(after.Time), string(after.Key)
+	from, to := at.Add(-maxSkew), at.Add(timeStep+maxSkew)
+	requests, err := f.Source.Find(key, from, to)
+	if err != nil {
+		return nil
+	}
+	// Also find requests for the whole collection, such as deletecollection. If this lookup fails, carry on: the
+	// requests found above may be enough to prove the author.
+	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
+	if len(requests)+len(collection) == 0 {
+		return nil
+	}
+	c := newChange(before, after)
+	var fitting, proven []*historypb.Author
+	for _, r := range slices.Concat(requests, collection) {
+		if m := c.match(r); m == certainMatch {
+			proven = append(proven, authorOf(r, true))
+		} else if m != noMatch {
+			fitting = append(fitting, authorOf(r, m == namedMatch))
+		}
+	}
+	switch {
+	case len(proven) > 0:
+		return mergeByUser(proven)
+	case err != nil && (c.Deleted || c.isMarked || c.cur == nil || c.isCreation() && c.hasGeneratedName()):
+		return nil
+	}
+	return mergeByUser(fitting)
+}
+
+func authorOf(r *auditlog.Request, exact bool) *historypb.Author {
+	return &historypb.Author{
+		User: r.User, Groups: r.Groups, Impersonator: r.Impersonator, Address: r.Address, UserAgent: r.UserAgent, AuditId: r.AuditID, Exact: exact,
+	}
+}
+
+// mergeByUser merges authors that have the same user and impersonator. It clears the fields in which they differ.
+func mergeByUser(authors []*historypb.Author) (merged []*historypb.Author) {
+	common := func(a, b string) string {
+		if a != b {
+			return ""
+		}
+		return a
+	}
+	for _, a := range authors {
+		i := slices.IndexFunc(merged, func(m *historypb.Author) bool { return m.User == a.User && m.Impersonator == a.Impersonator })
+		if i < 0 {
+			merged = append(merged, a)
+			continue
+		}
+		m := merged[i]
+		m.Address, m.UserAgent, m.AuditId = common(m.Address, a.Address), common(m.UserAgent, a.UserAgent), common(m.AuditId, a.AuditId)
+		if m.Exact = m.Exact || a.Exact; !slices.Equal(m.Groups, a.Groups) {
+			m.Groups = nil
+		}
+	}
+	return merged
+}
