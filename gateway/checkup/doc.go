@@ -5,6 +5,15 @@
 // reports of all members, and adds the findings that need a comparison: absent members, clock skew, lagging
 // members, and late backups. [Monitor.Run] also logs a warning when the disk is filling up.
 //
+// # Files
+//
+//	report.go   the types Report and Finding, and durations in words
+//	monitor.go  the Monitor: its loop, this member's report, and the checks of /livez and /readyz
+//	metrics.go  samples of metrics, and their findings: alert rules, slow syncs and waits, expiring certificates
+//	disk.go     findings and log warnings about free disk space
+//	cluster.go  the reports of all members, and findings about absence, lag, clocks, quotas and alarms
+//	backups.go  the last backup, and the finding that the next is late
+//
 // # Invariants
 //
 //  1. A member that sends no report causes a finding. So an empty list of findings means that every member
