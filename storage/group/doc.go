@@ -29,22 +29,40 @@
 //
 // # Files
 //
-//	group.go, inbox.go                   the replica, its loop, and the loop's inputs
-//	proposal.go                          a caller's request and its outcome
-//	propose.go, inflight.go              epochs, evaluation into entries, and entries in flight
-//	entry.go, formats.go                 encoding and compression of entries; format levels
-//	pieces.go, placeholder.go            splitting of large entries, and proposing them without a copy
-//	log.go, logwriter.go                 a group's raft log, and the writer of all logs
-//	rowlogs.go                           raft logs in Pebble, for older data directories
-//	applier.go                           application of committed entries to the state
-//	readindex.go                         leadership confirmation for reads (ReadIndex)
+//	group.go          the Group, its Config and errors, and the loop that ticks raft and handles its Ready
+//	inbox.go          the queue of the loop's inputs
+//	yield.go          raft's ticks and messages during a long evaluation
+//	message_check.go  Step, and its checks of messages from other members
 //
-//	message_check.go, yield.go           checks of incoming messages; raft's work during long evaluations
-//	snapshot.go, log_restart.go          snapshots, the log's reset after a snapshot, and leadership transfers
-//	lagging.go                           rules for elections and transfers with lagging replicas
-//	conf.go, stored.go                   the list of replicas, and configuration changes
-//	force_sole.go                        forced reduction of a group to one replica
-//	metrics.go, trace.go, raftlogger.go  metrics, request traces, and raft's log messages
+//	proposal.go       a caller's request: submitting it (Do, DoAsync) and delivering its outcome
+//	epoch.go          fencing, beginning and ending an epoch; pausing evaluation (Hold, Release)
+//	propose.go        evaluating requests into entries, proposing entries, answering requests that changed nothing
+//	inflight.go       the queue of entries that are built but not yet applied
+//	placeholder.go    proposing a large entry without a copy
+//	applier.go        applying committed entries to the state
+//
+//	entry.go          the kinds of entries, and their encoding
+//	compressor.go     compressing and decompressing entries
+//	pieces.go         splitting and joining very large entries; the size limits of a request
+//	formats.go        format levels, and the timestamp for an entry
+//
+//	log.go            a group's raft log (raft.Storage): opening, caching, reading and truncating
+//	log_restart.go    the log's reset after a snapshot, and the snapshot metadata that it offers raft
+//	logwriter.go      the writer that syncs the logs of all groups together
+//	rowlogs.go        raft logs in Pebble, for older data directories
+//	bootstrap.go      the initial state and log of a new replica
+//	snapshot.go       offering, receiving and restoring snapshots; the fallback for an unreadable log
+//
+//	readindex.go      leadership confirmation for reads (ReadIndex)
+//	leadership.go     leadership transfers, reports that a member is down, and the followers' progress
+//	lagging.go        rules for elections and transfers with lagging replicas
+//	replicas.go       the list of voters and learners
+//	conf.go           proposing, encoding and applying configuration changes
+//	force_sole.go     forced reduction of a group to one replica, and the scan of unapplied entries for it
+//
+//	metrics.go        counters, their accessors, and the Collector
+//	trace.go          marking steps in request traces
+//	raftlogger.go     raft's log messages, passed to slog
 //
 // # Invariants
 //

@@ -609,16 +609,6 @@ func (g *Group) mayApplyInline() bool {
 	return g.isAlone() && g.taken <= fewRequests && g.inbox.queued.Load() == 0
 }
 
-// changesVote reports whether m changes the term or the vote of the log's hard state.
-func (l *Log) changesVote(m *raftpb.Message) bool {
-	if m.Term == nil {
-		return false
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return m.GetTerm() != l.hard.GetTerm() || m.GetVote() != l.hard.GetVote()
-}
-
 // noteApplied updates the state of the group's loop after the applier has applied a batch of committed entries.
 func (g *Group) noteApplied(a appliedNote) {
 	if a.epoch == g.seq.epoch {
@@ -680,14 +670,6 @@ func (g *Group) publish() {
 	}
 }
 
-func (g *Group) setConf(conf *raftpb.ConfState) {
-	g.conf = conf
-	replicas := replicasOf(conf)
-	g.replicas.Store(&replicas)
-	g.cfg.Log.setAlone(len(replicas.Voters)+len(replicas.Learners) == 1)
-	g.setSole()
-}
-
 // failAll fails all pending requests when the loop ends.
 func (g *Group) failAll() {
 	box := g.inbox.close()
@@ -709,47 +691,3 @@ func (g *Group) failAll() {
 
 // post runs fn on the group's loop. It drops fn if the group has stopped.
 func (g *Group) post(fn func()) { _ = g.inbox.call(fn) }
-
-// Bootstrap writes the initial state and log of a group. It is safe to retry. All voters must pass the same arguments.
-//
-// memberRows describes the members by ID, and may be empty. flushState must make the state durable.
-func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64][]byte, flushState func() error) error {
-	const index, term = 1, 1
-	if l.Bootstrapped() {
-		return nil
-	}
-	row, err := proto.Marshal(&raftpb.ConfState{Voters: voters})
-	if err != nil {
-		return fmt.Errorf("group: cannot encode the initial raft configuration: %w", err)
-	}
-	if store.Applied().Index == 0 {
-		b := store.NewBatch()
-		err := errors.Join(b.Add(index, term, nil), b.SetConfState(row))
-		for id, member := range memberRows {
-			err = errors.Join(err, b.SetMember(id, member))
-		}
-		if err != nil {
-			b.Drop()
-			return fmt.Errorf("group: cannot write the initial state: %w", err)
-		}
-		if _, err := b.Commit(); err != nil {
-			return err
-		}
-	}
-	// Flush the state before creating the log, because the log cannot rebuild the initial state after a crash.
-	if err := flushState(); err != nil {
-		return fmt.Errorf("group: cannot flush the initial state to disk: %w", err)
-	}
-	return l.Bootstrap(index, term)
-}
-
-// ConfirmLeadership implements [Core]. The callback may run on any goroutine.
-func (g *Group) ConfirmLeadership(answer func(error)) {
-	if g.sole.Load() {
-		answer(nil)
-		return
-	}
-	if err := g.inbox.read(&read{answer: answer}); err != nil {
-		answer(err)
-	}
-}

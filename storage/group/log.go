@@ -135,30 +135,6 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 	return l, nil
 }
 
-// Bootstrapped reports whether the log has ever been written.
-func (l *Log) Bootstrapped() bool { return l.begun }
-
-// IsUnused reports whether the log has stored no entry and no new term since it was bootstrapped.
-func (l *Log) IsUnused() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.last <= 1 && l.hard.GetTerm() <= 1
-}
-
-// Bootstrap makes an empty log begin after the entry with the given index and term.
-func (l *Log) Bootstrap(index, term uint64) error {
-	begins := &raftlog.Position{Index: index, Term: term}
-	if err := l.logs.Write([]raftlog.Change{{Group: l.group, Restart: begins}}, true); err != nil {
-		return fmt.Errorf("group: cannot initialize the raft log: %w", err)
-	}
-	l.begun = true
-	l.truncated, l.last, l.written = index, index, index
-	l.terms = []termRun{{index, term}}
-	l.sizes = []sizeMark{{index: index}}
-	l.hard.Term = &term
-	return nil
-}
-
 // checkAppliedLocked returns an error if the applied index is before the log's truncation point or after its last
 // entry.
 func (l *Log) checkAppliedLocked(applied uint64) error {
@@ -515,4 +491,14 @@ func (l *Log) Bytes() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.tailSize
+}
+
+// changesVote reports whether m changes the term or the vote of the log's hard state.
+func (l *Log) changesVote(m *raftpb.Message) bool {
+	if m.Term == nil {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return m.GetTerm() != l.hard.GetTerm() || m.GetVote() != l.hard.GetVote()
 }

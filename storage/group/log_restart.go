@@ -22,15 +22,6 @@ import (
 // After a crash between the steps, finishRestore carries out step 2. It recognizes such a crash because the state is
 // exactly at the snapshot. So entries must not be applied between the steps.
 
-// BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
-// does nothing if the log is already bootstrapped.
-func (l *Log) BeginEmpty() error {
-	if l.begun {
-		return nil
-	}
-	return l.Bootstrap(0, 0)
-}
-
 // finishRestore completes a snapshot restore that a crash interrupted: it resets the log to begin after the snapshot.
 // It must be called before Log.start.
 func (l *Log) finishRestore(store *mvcc.Store) error {

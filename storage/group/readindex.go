@@ -71,3 +71,14 @@ func (q *readQueue) fail(g *Group, err error) {
 		r.finish(g, err)
 	}
 }
+
+// ConfirmLeadership implements [Core]. The callback may run on any goroutine.
+func (g *Group) ConfirmLeadership(answer func(error)) {
+	if g.sole.Load() {
+		answer(nil)
+		return
+	}
+	if err := g.inbox.read(&read{answer: answer}); err != nil {
+		answer(err)
+	}
+}

@@ -1,0 +1,85 @@
+package group
+
+import (
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+// RequestLeadership asks the leader to transfer leadership to this replica. If leaderGone is set or no leader is known,
+// the replica campaigns at once, unless it is already a candidate.
+func (g *Group) RequestLeadership(leaderGone bool) {
+	g.post(func() {
+		s := g.rn.BasicStatus()
+		switch {
+		case s.Lead == g.cfg.Replica:
+		case leaderGone || s.Lead == raft.None:
+			// Campaign as if leadership had been transferred, to bypass the pre-vote and the leader lease.
+			g.step(&raftpb.Message{
+				Type: raftpb.MsgTimeoutNow.Enum(), From: &g.cfg.Replica, To: &g.cfg.Replica, Term: s.Term,
+			})
+		default:
+			g.rn.TransferLeader(g.cfg.Replica)
+		}
+	})
+}
+
+// TransferLeadership hands leadership to the given member, if this replica leads and the member is nearly up to date.
+func (g *Group) TransferLeadership(to uint64) {
+	g.post(func() {
+		if g.role == raft.StateLeader && g.isNearlyCaughtUp(to) {
+			g.rn.TransferLeader(to)
+		}
+	})
+}
+
+// ReportMemberDown tells the group that a member is down, so that an election need not wait for the election timeout.
+// If campaign is set and the group is left without a leader, this replica campaigns at once.
+func (g *Group) ReportMemberDown(member uint64, campaign bool) {
+	g.post(func() {
+		// This makes the raft leader send the member only one message at a time.
+		g.rn.ReportUnreachable(member)
+		if g.rn.BasicStatus().LeadTransferee == member {
+			// We were transferring leadership to the member that is down. Raft drops proposals meanwhile, so cancel the
+			// transfer by naming ourselves as the target.
+			g.rn.TransferLeader(g.cfg.Replica)
+		}
+		if s := g.rn.BasicStatus(); s.Lead != member && s.Lead != raft.None {
+			return
+		}
+		if err := g.rn.ForgetLeader(); err != nil {
+			g.cfg.Logger.Debug("could not make raft forget the unreachable leader", "error", err)
+		}
+		if campaign {
+			if err := g.rn.Campaign(); err != nil {
+				g.cfg.Logger.Debug("could not start an election", "error", err)
+			}
+		}
+	})
+}
+
+// Progress is a leader's view of another replica.
+type Progress struct {
+	// Leads is false if the local replica is not the leader. The other fields are then meaningless.
+	Leads bool
+	// Match is the index of the last entry that the other replica is known to have.
+	Match uint64
+	// Last is the index of the last entry in the local log.
+	Last uint64
+	// Active is set if the other replica has answered within an election timeout.
+	Active bool
+}
+
+// Progress passes fn a map of all replicas' progress. The map is empty unless this replica is the leader. The call to
+// fn runs on the group's loop.
+func (g *Group) Progress(fn func(map[uint64]Progress)) error {
+	return g.inbox.call(func() {
+		out := map[uint64]Progress{}
+		if s := g.rn.Status(); s.RaftState == raft.StateLeader {
+			last, _ := g.cfg.Log.LastIndex()
+			for id, p := range s.Progress {
+				out[id] = Progress{Leads: true, Match: p.Match, Last: max(last, p.Match), Active: p.RecentActive}
+			}
+		}
+		fn(out)
+	})
+}
