@@ -1,9 +1,7 @@
 package peer
 
 import (
-	"context"
 	"fmt"
-	"sync"
 	"sync/atomic"
 )
 
@@ -85,28 +83,6 @@ func (t *Transport) answered(calls []*AsyncCall) {
 	}
 }
 
-// Incoming is a call that another member has made.
-type Incoming struct {
-	callContext
-	in      *inbound
-	id      uint64
-	method  byte
-	payload []byte
-	size    int
-}
-
-// Context returns a context that ends when the caller gives up or becomes unreachable.
-func (c *Incoming) Context() context.Context { return &c.callContext }
-
-// Method returns the call's method.
-func (c *Incoming) Method() byte { return c.method }
-
-// Payload returns the call's payload, which the handler owns.
-func (c *Incoming) Payload() []byte { return c.payload }
-
-// Serve passes c to Handler.Call on a worker goroutine. REQUIRES: c has not been answered.
-func (c *Incoming) Serve() { c.in.t.workers.do(c) }
-
 // Answers collects replies so that they can be sent together. Use it for the calls that Config.HandleBatch receives. It
 // is not safe for concurrent use.
 type Answers struct{ of []answersTo }
@@ -134,51 +110,4 @@ func (a *Answers) Send() {
 		to.in.answer(to.records)
 	}
 	a.of = nil
-}
-
-// callContext is the context of an incoming call. It allocates lazily, because most calls are
-// answered before anything waits on Done.
-type callContext struct {
-	// Context is the connection's context.
-	context.Context //nolint:containedctx // This type is a context.
-	gone            atomic.Bool
-
-	// mu guards the fields below. It is held during calls into the context package, which takes its own locks.
-	mu     sync.Mutex
-	whole  context.Context //nolint:containedctx // As above.
-	cancel context.CancelFunc
-}
-
-// Err implements context.Context.
-func (x *callContext) Err() error {
-	if x.gone.Load() {
-		return context.Canceled
-	}
-	return x.Context.Err()
-}
-
-// Done implements context.Context.
-func (x *callContext) Done() <-chan struct{} { return x.stdContext().Done() }
-
-// stdContext returns a standard context that ends when x ends. Derive child contexts from the result, because package
-// context starts a goroutine for each child of a custom context such as x.
-func (x *callContext) stdContext() context.Context {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.whole == nil {
-		x.whole, x.cancel = context.WithCancel(x.Context)
-		if x.gone.Load() {
-			x.cancel()
-		}
-	}
-	return x.whole
-}
-
-func (x *callContext) end() {
-	x.gone.Store(true)
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.cancel != nil {
-		x.cancel()
-	}
 }

@@ -1,7 +1,6 @@
 package peer
 
 import (
-	"context"
 	"fmt"
 	"sync"
 )
@@ -157,81 +156,4 @@ func (p *callPool) get() *pendingCall {
 func (p *callPool) put(c *pendingCall) {
 	*c = pendingCall{done: c.done}
 	p.pool.Put(c)
-}
-
-// call sends a call to the other member, and waits for its answer or the end of ctx.
-func (s *outbound) call(ctx context.Context, method byte, payload []byte) ([]byte, error) {
-	if err := ctx.Err(); err != nil {
-		return nil, notSent(err)
-	}
-	c := s.t.calls.get()
-	c.method = method
-	id, err := s.calls.add(c)
-	if err != nil {
-		return nil, notSent(err)
-	}
-	if err := s.out.push(record{kind: recordCall, method: method, id: id, payload: payload, call: c}, false); err != nil {
-		if s.calls.remove(id) == nil {
-			<-c.done // The connection has broken. Wait until the call has been marked as failed.
-		}
-		s.t.calls.put(c)
-		return nil, notSent(err)
-	}
-	select {
-	case <-c.done:
-	case <-ctx.Done():
-		if s.calls.remove(id) != nil {
-			return nil, fmt.Errorf("%w: %w", s.retract(id, c), ctx.Err())
-		}
-		<-c.done // The answer is being delivered.
-	}
-	reply, err := c.reply, c.err
-	if !c.withdrawn { // Do not reuse a canceled call, which may still be in the send queue.
-		s.t.calls.put(c)
-	}
-	return reply, err
-}
-
-// retract cancels a call. It returns ErrNotSent if the call was still queued, and ErrUnknown otherwise. REQUIRES: the
-// call has been removed from the callTable.
-func (s *outbound) retract(id uint64, c *pendingCall) error {
-	if s.out.withdraw(c) {
-		return ErrNotSent
-	}
-	_ = s.out.push(record{kind: recordCancel, id: id}, false)
-	return ErrUnknown
-}
-
-// abandon fails each pending call for which matchMethod returns true.
-func (s *outbound) abandon(matchMethod func(method byte) bool) {
-	var finished []*AsyncCall
-	for _, id := range s.calls.find(matchMethod) {
-		if c := s.calls.remove(id); c != nil {
-			c.err = s.retract(id, c)
-			finished = c.finish(finished)
-		}
-	}
-	s.t.answered(finished)
-}
-
-// notSent converts an error of the send queue or the [callTable] to ErrBusy or ErrNotSent.
-func notSent(err error) error {
-	if err == errFull { //nolint:errorlint // errFull is never wrapped.
-		return ErrBusy
-	}
-	return fmt.Errorf("%w: %w", ErrNotSent, err)
-}
-
-// answered delivers an answer to its call, unless the caller has given up.
-func (s *outbound) answered(r *record) {
-	c := s.calls.remove(r.id)
-	if c == nil {
-		return
-	}
-	if r.kind == recordReply {
-		c.reply = r.payload
-	} else {
-		c.err = failure{class: r.method, code: r.code, message: string(r.payload)}.err()
-	}
-	s.answers = c.finish(s.answers)
 }

@@ -23,20 +23,30 @@
 //
 // # Files
 //
-//	transport.go            the Transport, its configuration, and the Handler interface
-//	peer.go, dial.go        outgoing connections: dialing, pings and reconnection
-//	accept.go, refusals.go  incoming connections, and throttled logging of refusals
-//	greet.go                the greeting, which checks version, cluster and member
-//	callback.go             connections that the other member opens on request
-//	session.go, outbox.go   a stream's reader, writer and send queue
-//	frame.go, codec.go      encoding of frames and records; the pass-through gRPC codec
-//	calls.go                outgoing calls that await their replies
-//	workers.go              the goroutine pool for incoming calls
-//	call_batch.go           batched calls and replies, which bypass that pool
-//	ask.go                  anonymous calls by URL, as from a joining member
-//	snapshot.go             sending and receiving of snapshots
-//	errors.go               errors and their wire format
-//	metrics.go              metrics of connections, queues and snapshots
+//	transport.go   the Transport, its Config and Handler; the set of peers; Send, Notify and Call
+//	peer.go        one other member: its URLs, and the loop that connects, runs the connection and reconnects
+//	dial.go        dialing one URL, and watching the connection with pings
+//	accept.go      the gRPC server: TLS handshakes, the connection limit, and admitting a member
+//	refusals.go    throttled logging of refused connections
+//	greet.go       the greeting's messages, and their checks of version, cluster and member
+//	callback.go    connections that the other member opens on request
+//
+//	session.go     a stream's reader and writer loops
+//	outbox.go      a stream's send queue
+//	frame.go       encoding of frames and records, and their size limits
+//	codec.go       the pass-through gRPC codec
+//
+//	outbound.go    the calling end of a connection: making a call, canceling it, and delivering its reply
+//	calls.go       the table of outgoing calls that await their replies
+//	inbound.go     the serving end of a connection: dispatching records, limiting calls, and queuing replies
+//	incoming.go    one incoming call, and its context
+//	workers.go     the goroutine pool for incoming calls
+//	call_batch.go  batched calls and replies (CallAsync, Answers), which need no goroutine each
+//	ask.go         anonymous calls by URL, as from a joining member
+//	snapshot.go    sending and receiving of snapshots
+//
+//	errors.go      errors and their wire format
+//	metrics.go     metrics of connections, queues and snapshots; the format of IDs in labels and logs
 //
 // # Invariants
 //

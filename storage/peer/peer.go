@@ -45,18 +45,6 @@ type peer struct {
 	failures map[string]string
 }
 
-// outbound is a connection on which this member calls a peer. Either side may have dialed it (see callback.go).
-type outbound struct {
-	session
-	link  carrier
-	url   string
-	since time.Time
-	calls callTable
-	// answers holds the asynchronous calls whose replies arrived in the current gRPC message. Only the reader goroutine
-	// uses it.
-	answers []*AsyncCall
-}
-
 func newPeer(t *Transport, id uint64, urls []string) *peer {
 	p := &peer{
 		t:           t,

@@ -1,0 +1,218 @@
+package peer
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync"
+)
+
+// inbound is a connection on which this member receives a peer's messages and answers its calls.
+type inbound struct {
+	session
+	// ctx is canceled when the connection closes.
+	ctx context.Context
+	// callsBack is set if we can ask the peer, over this connection, to open another connection for us (see
+	// callback.go).
+	callsBack bool
+	// finished is closed when the connection delivers no more input.
+	finished chan struct{}
+	// batch holds the calls decoded from the current gRPC message. Only the reader goroutine uses it.
+	batch []*Incoming
+
+	// mu guards the fields below. No other lock is taken while it is held.
+	mu sync.Mutex
+	// active holds the calls that are being handled.
+	active map[uint64]*Incoming
+	// bytes is the total size of the active calls' payloads.
+	bytes int
+	// count is the number of calls that are being handled, or whose answers wait to be sent. Config.MaxCalls limits it.
+	count int
+}
+
+// serveTalk serves another member's call of the gRPC method Talk. Its stream carries raft messages, calls and replies.
+func (t *Transport) serveTalk(st stream, raw net.Conn) error {
+	h, ok, err := t.admit(st, raw)
+	if !ok {
+		return err
+	}
+	from := h.from
+	ctx, cancel := context.WithCancel(st.Context())
+	id := formatID(from)
+	in := &inbound{
+		session: session{
+			t:      t,
+			member: from,
+			stream: st,
+			cut: func() {
+				// Close the connection before canceling the handlers, so that their "context canceled" errors are never
+				// sent as replies.
+				_ = raw.Close()
+				cancel()
+			},
+			// A member can have up to 1<<slotBits pending calls. Make room for twice as many replies.
+			out:      newOutbox(2<<slotBits, t.cfg.MaxCallBytes, t.cfg.LazyDelay, t.clock),
+			sent:     t.metrics.sentBytes.WithLabelValues(id),
+			received: t.metrics.receivedBytes.WithLabelValues(id),
+		},
+		ctx:       ctx,
+		callsBack: h.newest >= callbackVersion,
+		finished:  make(chan struct{}),
+		active:    map[uint64]*Incoming{},
+	}
+	defer in.cut()
+	defer t.unregisterInbound(in)
+	if !t.registerInbound(in) {
+		return errClosed
+	}
+	if err := st.SendMsg(outgoing(h.welcome())); err != nil {
+		return err
+	}
+	if p := t.peer(from); p != nil {
+		p.kick() // The member is up, so dial it soon.
+	} else if from != 0 {
+		t.addUnknownPeer(from)
+	}
+	var writer sync.WaitGroup
+	writer.Go(func() { in.write(in.repliesTaken) })
+	err = in.read(in.handleRecord, in.dispatchBatch)
+	in.cut()
+	in.out.close()
+	writer.Wait()
+	return err
+}
+
+// registerInbound makes conn the member's current connection. It cuts any older one and waits for it to end. It returns
+// false if the Transport is closed.
+func (t *Transport) registerInbound(conn *inbound) bool {
+	t.mu.Lock()
+	old := t.accepted[conn.member]
+	t.accepted[conn.member] = conn
+	t.mu.Unlock()
+	if old != nil {
+		old.cut()
+		<-old.finished
+	}
+	return t.ctx.Err() == nil
+}
+
+func (t *Transport) unregisterInbound(in *inbound) {
+	close(in.finished)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.accepted[in.member] == in {
+		delete(t.accepted, in.member)
+	}
+}
+
+// handleRecord dispatches one message from the peer.
+func (s *inbound) handleRecord(r *record) error {
+	h := s.t.cfg.Handler
+	switch r.kind {
+	case recordRaft:
+		h.Raft(s.member, uint16(r.id), r.payload)
+	case recordNotice:
+		h.Notice(s.member, r.payload)
+	case recordCall:
+		return s.begin(r)
+	case recordCancel:
+		s.cancelCall(r.id)
+	default:
+		return unexpected(r)
+	}
+	return nil
+}
+
+// begin accepts a call from another member. It refuses the call as busy if the connection would exceed Config.MaxCalls
+// or Config.MaxCallBytes.
+func (s *inbound) begin(r *record) error {
+	c := &Incoming{in: s, id: r.id, method: r.method, payload: r.payload, size: len(r.payload)}
+	c.callContext.Context = s.ctx
+	s.mu.Lock()
+	s.count++
+	busy := s.count > s.t.cfg.MaxCalls || s.bytes > 0 && s.bytes+c.size > s.t.cfg.MaxCallBytes
+	if !busy {
+		if s.active[c.id] != nil {
+			s.mu.Unlock()
+			return fmt.Errorf("%w: duplicate call ID", ErrProtocol)
+		}
+		s.active[c.id] = c
+		s.bytes += c.size
+	}
+	s.mu.Unlock()
+	if busy {
+		s.t.metrics.busyCalls.Inc()
+		return s.fail(c.id, failure{class: classBusy})
+	}
+	if s.t.cfg.HandleBatch == nil {
+		c.Serve()
+	} else {
+		s.batch = append(s.batch, c)
+	}
+	return nil
+}
+
+// dispatchBatch passes the calls that arrived in one gRPC message to Config.HandleBatch.
+func (s *inbound) dispatchBatch() {
+	if len(s.batch) > 0 {
+		s.t.cfg.HandleBatch(s.member, s.batch)
+		clear(s.batch)
+		s.batch = s.batch[:0]
+	}
+}
+
+func (s *inbound) cancelCall(id uint64) {
+	s.mu.Lock()
+	c := s.active[id]
+	s.mu.Unlock()
+	if c != nil {
+		c.end()
+	}
+}
+
+// answer adds the given replies to the send queue, and removes their calls from s.active.
+func (s *inbound) answer(answers []record) {
+	s.mu.Lock()
+	for i := range answers {
+		s.bytes -= s.active[answers[i].id].size
+		delete(s.active, answers[i].id)
+	}
+	s.mu.Unlock()
+	queued, _ := s.out.pushAll(answers)
+	for i, r := range answers[queued:] {
+		// pushAll stopped at the answer that did not fit in the queue (i == 0). Try the answers after it one by one,
+		// because they may be smaller.
+		if i > 0 && s.out.push(r, false) == nil {
+			continue
+		}
+		if r.kind == recordFailure {
+			// This error reply cannot be queued. Close the connection instead, so that the call fails with ErrUnknown.
+			s.cut()
+			continue
+		}
+		// The reply could not be queued, so try to send a short error instead.
+		_ = s.fail(r.id, failure{class: classUnknown, message: "the reply queue is full"})
+	}
+}
+
+// fail answers a call with an error.
+func (s *inbound) fail(id uint64, f failure) error {
+	err := s.out.push(f.record(id), false)
+	if err != nil {
+		// The error reply cannot be added to the send queue. Close the connection, so that the caller gets ErrUnknown.
+		s.cut()
+	}
+	return err
+}
+
+// repliesTaken is called when a batch leaves the send queue. Each answer in the batch ends one call, which makes room
+// for a new call under Config.MaxCalls.
+func (s *inbound) repliesTaken(batch []record) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i := range batch {
+		if batch[i].kind != recordCallBack {
+			s.count--
+		}
+	}
+}
