@@ -32,6 +32,15 @@
 // Checksums are CRC-32C. A record's checksum covers the whole record except the entries' data. Each
 // entry has its own checksum for its data. The format should not be changed.
 //
+// # Files
+//
+//	files.go     Files and the types of its API; opening, closing, and reading entries
+//	write.go     writing changes as one record, and applying them in memory
+//	load.go      replaying the segments for Open, and detecting damage
+//	grouplog.go  the in-memory index of one group's entries
+//	segment.go   naming, starting, preallocating, reusing and removing segments; copying an idle group's entries
+//	record.go    encoding and decoding of records
+//
 // # Invariants
 //
 //  1. A record is written only when all earlier ones are synced. So only the last record of a segment
