@@ -9,6 +9,14 @@
 // The package only keeps track of things in memory. storage/sequencer tells it when an epoch begins or ends, and
 // storage/group tells it which entries have been applied.
 //
+// # Files
+//
+//	line.go     the Line: epochs, handing out revisions, the current and closed revisions, and calls of the Sink
+//	merge.go    the queues that hold the groups' events and merge them in revision order
+//	promise.go  the sequencer's promises, from which other members learn the closed revision
+//	wait.go     checking or waiting until a revision or a read's Point is applied
+//	metrics.go  metrics
+//
 // # Invariants
 //
 //  1. Within an epoch, each revision is handed out once, and is greater than the previous one.
