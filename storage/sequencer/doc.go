@@ -13,6 +13,15 @@
 // Two functions work on the data of a stopped member: [FindAbandoned] for --force-new-cluster, and [LastDecision] for
 // storage/inspect.
 //
+// # Files
+//
+//	sequencer.go  taking over, ending an epoch, and read points for linearizable reads
+//	round.go      multi-group requests: queuing, evaluating and committing them in batches
+//	decision.go   the encoding of a decision's effects, and LastDecision
+//	pause.go      pausing all groups, so that another member can take over
+//	abandoned.go  the search for entries that were never committed (FindAbandoned)
+//	metrics.go    metrics
+//
 // # Invariants
 //
 //  1. A sequencer assigns revisions only while all groups are in its epoch, and after all decisions of earlier

@@ -6,8 +6,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
-
-	"github.com/pebbledash/pebbledash/pkg/tracing"
 )
 
 // counts holds the values of the metrics.
@@ -78,12 +76,5 @@ func (s *Sequencer) noteRoundLocked(rd *round) {
 func (s *Sequencer) noteReleaseLocked(rd *round) {
 	if s.cfg.Clock != nil {
 		s.counts.heldMicros.Add(int64(s.cfg.Clock.Since(rd.startTime) / time.Microsecond))
-	}
-}
-
-// mark adds the given step to the trace of every request in rd.
-func (rd *round) mark(s tracing.Step) {
-	for _, c := range rd.calls {
-		c.trace.Mark(s)
 	}
 }
