@@ -11,6 +11,15 @@
 //   - The work of the primary: [Lessor.Renew], [Lessor.TimeToLive], and the expiry loop (see [Lessor.Wait]).
 //     A member is the primary from [Lessor.Promote] until [Lessor.Demote].
 //
+// # Files
+//
+//	lessor.go      the Lessor, effects from the log, lookups of leases, TTL limits, and time arithmetic
+//	primary.go     promotion, demotion and pausing; waiting for due work, and expiring leases
+//	renew.go       renewals, and their waits for a revocation or a checkpoint
+//	checkpoint.go  scheduling checkpoints, handing out the due ones, and retrying them
+//	queue.go       the heap that orders leases by due time
+//	metrics.go     metrics
+//
 // # Invariants
 //
 //  1. A lease lives for at least its TTL after its grant or its last acknowledged renewal, across

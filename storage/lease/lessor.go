@@ -208,92 +208,6 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	}
 }
 
-// Promote makes this member the primary: the member that expires leases. Each lease gets the time left at its last
-// checkpoint, or its full TTL if it has no checkpoint. The extension is added to that time. If too many leases would
-// expire at once, some are delayed.
-//
-// REQUIRES: all log entries of earlier leaders are applied, because those entries may revoke leases.
-func (le *Lessor) Promote(extension time.Duration) {
-	le.mu.Lock()
-	defer le.mu.Unlock()
-	if le.primary {
-		le.stopLocked()
-	}
-	le.primary = true
-	le.restartLocked(extension)
-}
-
-// Pause suspends or resumes the expiry of all leases. Pass true to suspend. Resuming restarts the leases' countdowns,
-// as after a leader change.
-//
-// Pause may be called on any member. It does not cancel revocations in progress.
-func (le *Lessor) Pause(on bool, extension time.Duration) {
-	le.mu.Lock()
-	defer le.mu.Unlock()
-	if le.paused == on {
-		return
-	}
-	le.paused = on
-	if le.primary && !on {
-		le.restartLocked(extension)
-	}
-}
-
-// restartLocked restarts the countdown of each lease that is not being revoked, and schedules new checkpoints. It does
-// not cancel revocations or checkpoints in progress, because raft may yet commit them.
-func (le *Lessor) restartLocked(extension time.Duration) {
-	now := le.now()
-	all := make([]entry, 0, len(le.leases))
-	var retries []*lease // leases whose revocation has failed
-	for id, l := range le.leases {
-		due, queued := after(now, seconds(l.effectiveTTL()), extension), l.pos[byExpiry] >= 0
-		if queued {
-			// Never move the expiry earlier. Right after a renewal, effectiveTTL can be too short, because it uses a
-			// checkpoint from before the renewal.
-			due = max(due, l.due[byExpiry])
-		}
-		if !l.revoking {
-			all = append(all, entry{due, id, l})
-		} else if queued {
-			retries = append(retries, l)
-		}
-		l.pos[byExpiry], l.pos[byCheckpoint] = -1, -1
-	}
-	le.queues[byCheckpoint].items = nil
-	sortEntries(all)
-	// A sorted slice is a valid heap.
-	items := make([]*lease, len(all))
-	for i, rate := 0, le.cfg.MaxExpiriesPerSecond; i < len(all); i++ {
-		if i >= rate {
-			// Limit the rate of expiries: all[i] expires at least one second after all[i-rate]. The slice stays sorted.
-			all[i].due = max(all[i].due, after(all[i-rate].due, time.Second))
-		}
-		items[i] = all[i].lease
-		items[i].due[byExpiry], items[i].pos[byExpiry] = all[i].due, int32(i)
-	}
-	le.queues[byExpiry].items = items
-
-	planned := 0
-	for _, l := range items {
-		if !l.checkpointing && le.planCheckpointLocked(l, after(now, seconds(int64(planned/maxCheckpointsPerSecond)))) {
-			planned++
-		}
-	}
-	for _, l := range retries {
-		le.queues[byExpiry].set(l, now)
-	}
-	le.kickLocked()
-}
-
-// Demote ends this member's role as the primary (see [Lessor.Promote]). Leases no longer expire here, and waiting
-// renewals get ErrNotPrimary.
-func (le *Lessor) Demote() {
-	le.mu.Lock()
-	defer le.mu.Unlock()
-	le.stopLocked()
-	le.primary = false
-}
-
 // Exists reports whether a lease with the given ID exists.
 func (le *Lessor) Exists(id int64) bool {
 	_, ok := le.TTL(id)
@@ -374,21 +288,6 @@ func sortEntries(all []entry) {
 
 func (le *Lessor) now() time.Duration { return le.clock.Since(le.base) }
 
-// stopLocked discards all scheduled expiries and checkpoints, and wakes all waiting renewals.
-func (le *Lessor) stopLocked() {
-	for _, l := range le.leases {
-		for q := range numQueues {
-			l.due[q], l.pos[q] = forever, -1
-		}
-		l.revoking, l.checkpointing, l.unsettled = false, false, false
-	}
-	for q := range le.queues {
-		le.queues[q].items = nil
-	}
-	le.revoking = 0
-	le.wakeAllRenewalsLocked()
-}
-
 // dropLocked cancels l's scheduled expiry and checkpoint, and wakes the Renew calls that wait on l. It does not delete
 // l from le.leases.
 func (le *Lessor) dropLocked(l *lease) {
@@ -400,35 +299,6 @@ func (le *Lessor) dropLocked(l *lease) {
 		le.revoking--
 	}
 	le.wakeRenewalsLocked(l.id)
-}
-
-// expireAtLocked schedules the lease's expiry.
-func (le *Lessor) expireAtLocked(l *lease, at time.Duration) {
-	le.queues[byExpiry].set(l, at)
-	le.kickLocked()
-}
-
-// waitingLocked returns a channel that is closed when a renewal of the lease should try again.
-func (le *Lessor) waitingLocked(id int64) <-chan struct{} {
-	c := le.waiting[id]
-	if c == nil {
-		c = make(chan struct{})
-		le.waiting[id] = c
-	}
-	return c
-}
-
-func (le *Lessor) wakeRenewalsLocked(id int64) {
-	if c := le.waiting[id]; c != nil {
-		close(c)
-		delete(le.waiting, id)
-	}
-}
-
-func (le *Lessor) wakeAllRenewalsLocked() {
-	for id := range le.waiting {
-		le.wakeRenewalsLocked(id)
-	}
 }
 
 func seconds(n int64) time.Duration {

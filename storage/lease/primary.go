@@ -5,62 +5,6 @@ import (
 	"time"
 )
 
-// Remaining is the checkpoint of one lease: its ID, and the number of seconds that it has left.
-type Remaining struct{ ID, Seconds int64 }
-
-// Renew gives a lease its full TTL again, and returns that TTL. The result "reset" reports whether the lease may have a
-// stored checkpoint, which is now outdated.
-//
-// The renewal happens only in memory. A new leader restarts each lease from its checkpoint, or else from its full TTL.
-// To make the renewal survive a leader change, the caller must do one of two things before answering the client:
-//
-//   - If reset is true, clear the checkpoint by applying Remaining{ID: id, Seconds: 0}.
-//   - Otherwise, have a quorum confirm that this member still leads core, because another leader would not know of the
-//     renewal. Start that check after Renew has returned.
-//
-// If the lease is already being revoked, Renew waits for the revocation and returns ErrNotFound. It returns
-// ErrNotPrimary if this member loses the leadership meanwhile.
-func (le *Lessor) Renew(ctx context.Context, id int64) (ttl int64, reset bool, err error) {
-	for {
-		ttl, reset, wait, err := le.renew(id)
-		if wait == nil {
-			return ttl, reset, err
-		}
-		select {
-		case <-wait:
-		case <-ctx.Done():
-			return 0, false, ctx.Err()
-		}
-	}
-}
-
-// renew is one attempt of Renew. If it returns a channel, the caller must wait on it and retry.
-func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, err error) {
-	le.mu.Lock()
-	defer le.mu.Unlock()
-	l := le.leases[id]
-	switch {
-	case !le.primary:
-		return 0, false, nil, ErrNotPrimary
-	case l == nil:
-		return 0, false, nil, ErrNotFound
-	case l.revoking:
-		return 0, false, le.waitingLocked(id), nil
-	}
-	now := le.now()
-	le.expireAtLocked(l, after(now, seconds(l.ttl)))
-	if l.checkpointing {
-		// A checkpoint with the old remaining time is being written. Wait for it to finish, so that it cannot undo this
-		// renewal.
-		return 0, false, le.waitingLocked(id), nil
-	}
-	if l.pos[byCheckpoint] < 0 {
-		le.planCheckpointLocked(l, now)
-	}
-	le.metrics.renewed.Inc()
-	return l.ttl, l.remaining > 0 || l.unsettled, nil, nil
-}
-
 // Wait blocks until a lease has expired, a checkpoint is due, or ctx ends. It is meant for one caller, the expiry loop:
 //
 //	for le.Wait(ctx) == nil {
@@ -133,81 +77,6 @@ func (le *Lessor) RevokeFailed(id int64) {
 	}
 }
 
-// DueCheckpoints returns the checkpoints that are due. The caller must propose them in one entry, and then call
-// CheckpointDone.
-//
-// DueCheckpoints examines at most maxLeases leases. So checkpoints may still be due even if the result is empty.
-func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
-	le.mu.Lock()
-	defer le.mu.Unlock()
-	var due []Remaining
-	now := le.now()
-	if le.paused {
-		return nil
-	}
-	for range maxLeases {
-		l, at := le.queues[byCheckpoint].first()
-		if l == nil || at > now {
-			break
-		}
-		le.queues[byCheckpoint].remove(l)
-		left := ceilSeconds(l.due[byExpiry] - now)
-		switch {
-		case left <= 0:
-			// Do nothing: the lease is about to be revoked. If a renewal saves it, le.renew schedules a checkpoint.
-		case left >= l.effectiveTTL():
-			// A checkpoint is useful only if it lowers the TTL that is saved on disk. Try again later.
-			le.planCheckpointLocked(l, now)
-		default:
-			l.checkpointing = true
-			due = append(due, Remaining{ID: l.id, Seconds: left})
-		}
-	}
-	return due
-}
-
-// CheckpointDone records the outcome of a batch from DueCheckpoints. A nil err means that this member has applied the
-// batch. Otherwise the checkpoints are due again after RetryInterval.
-func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
-	le.mu.Lock()
-	defer le.mu.Unlock()
-	now := le.now()
-	for _, r := range batch {
-		l := le.leases[r.ID]
-		if l == nil || !l.checkpointing {
-			continue // Meanwhile the lease was revoked, or this member was promoted or demoted.
-		}
-		l.checkpointing = false
-		switch {
-		case l.revoking:
-		case err != nil:
-			l.unsettled = true
-			le.checkpointAtLocked(l, after(now, le.cfg.RetryInterval))
-		default:
-			le.planCheckpointLocked(l, now)
-		}
-		if !l.revoking {
-			le.wakeRenewalsLocked(l.id)
-		}
-	}
-}
-
-// planCheckpointLocked schedules a lease's next checkpoint, and reports whether it did. A lease that expires within
-// CheckpointInterval needs none.
-func (le *Lessor) planCheckpointLocked(l *lease, now time.Duration) bool {
-	if l.due[byExpiry] == forever || l.due[byExpiry]-now <= le.cfg.CheckpointInterval {
-		return false
-	}
-	at := after(now, le.cfg.CheckpointInterval, checkpointGrain-1)
-	le.checkpointAtLocked(l, at-at%checkpointGrain)
-	return true
-}
-
-func (le *Lessor) checkpointAtLocked(l *lease, at time.Duration) {
-	le.queues[byCheckpoint].set(l, at)
-	le.kickLocked()
-}
-
 func (le *Lessor) nextLocked() time.Duration {
 	if le.paused {
 		return forever
@@ -226,4 +95,111 @@ func (le *Lessor) kickLocked() {
 		default:
 		}
 	}
+}
+
+// expireAtLocked schedules the lease's expiry.
+func (le *Lessor) expireAtLocked(l *lease, at time.Duration) {
+	le.queues[byExpiry].set(l, at)
+	le.kickLocked()
+}
+
+// Promote makes this member the primary: the member that expires leases. Each lease gets the time left at its last
+// checkpoint, or its full TTL if it has no checkpoint. The extension is added to that time. If too many leases would
+// expire at once, some are delayed.
+//
+// REQUIRES: all log entries of earlier leaders are applied, because those entries may revoke leases.
+func (le *Lessor) Promote(extension time.Duration) {
+	le.mu.Lock()
+	defer le.mu.Unlock()
+	if le.primary {
+		le.stopLocked()
+	}
+	le.primary = true
+	le.restartLocked(extension)
+}
+
+// Pause suspends or resumes the expiry of all leases. Pass true to suspend. Resuming restarts the leases' countdowns,
+// as after a leader change.
+//
+// Pause may be called on any member. It does not cancel revocations in progress.
+func (le *Lessor) Pause(on bool, extension time.Duration) {
+	le.mu.Lock()
+	defer le.mu.Unlock()
+	if le.paused == on {
+		return
+	}
+	le.paused = on
+	if le.primary && !on {
+		le.restartLocked(extension)
+	}
+}
+
+// restartLocked restarts the countdown of each lease that is not being revoked, and schedules new checkpoints. It does
+// not cancel revocations or checkpoints in progress, because raft may yet commit them.
+func (le *Lessor) restartLocked(extension time.Duration) {
+	now := le.now()
+	all := make([]entry, 0, len(le.leases))
+	var retries []*lease // leases whose revocation has failed
+	for id, l := range le.leases {
+		due, queued := after(now, seconds(l.effectiveTTL()), extension), l.pos[byExpiry] >= 0
+		if queued {
+			// Never move the expiry earlier. Right after a renewal, effectiveTTL can be too short, because it uses a
+			// checkpoint from before the renewal.
+			due = max(due, l.due[byExpiry])
+		}
+		if !l.revoking {
+			all = append(all, entry{due, id, l})
+		} else if queued {
+			retries = append(retries, l)
+		}
+		l.pos[byExpiry], l.pos[byCheckpoint] = -1, -1
+	}
+	le.queues[byCheckpoint].items = nil
+	sortEntries(all)
+	// A sorted slice is a valid heap.
+	items := make([]*lease, len(all))
+	for i, rate := 0, le.cfg.MaxExpiriesPerSecond; i < len(all); i++ {
+		if i >= rate {
+			// Limit the rate of expiries: all[i] expires at least one second after all[i-rate]. The slice stays sorted.
+			all[i].due = max(all[i].due, after(all[i-rate].due, time.Second))
+		}
+		items[i] = all[i].lease
+		items[i].due[byExpiry], items[i].pos[byExpiry] = all[i].due, int32(i)
+	}
+	le.queues[byExpiry].items = items
+
+	planned := 0
+	for _, l := range items {
+		if !l.checkpointing && le.planCheckpointLocked(l, after(now, seconds(int64(planned/maxCheckpointsPerSecond)))) {
+			planned++
+		}
+	}
+	for _, l := range retries {
+		le.queues[byExpiry].set(l, now)
+	}
+	le.kickLocked()
+}
+
+// Demote ends this member's role as the primary (see [Lessor.Promote]). Leases no longer expire here, and waiting
+// renewals get ErrNotPrimary.
+func (le *Lessor) Demote() {
+	le.mu.Lock()
+	defer le.mu.Unlock()
+	le.stopLocked()
+	le.primary = false
+}
+
+// stopLocked discards all scheduled expiries and checkpoints, and wakes all waiting renewals.
+func (le *Lessor) stopLocked() {
+	for _, l := range le.leases {
+		for q := range numQueues {
+			l.due[q], l.pos[q] = forever, -1
+		}
+		l.revoking, l.checkpointing, l.unsettled = false, false, false
+	}
+	for q := range le.queues {
+		le.queues[q].items = nil
+	}
+	le.revoking = 0
+	le.wakeAllRenewalsLocked()
 }
