@@ -81,3 +81,11 @@ func (p Prefix) ResourceName(path string) string {
 	}
 	return below
 }
+
+// normalizePrefix cleans a prefix as kube-apiserver does. The result starts with a slash, and only "/" ends with one.
+func normalizePrefix(s string) (string, error) {
+	if !isPlain(s) {
+		return "", fmt.Errorf("%q has characters that cannot be used; use letters, digits and any of ._-~:@+/", s)
+	}
+	return path.Join("/", s), nil
+}

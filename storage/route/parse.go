@@ -3,7 +3,6 @@ package route
 import (
 	"fmt"
 	"maps"
-	"path"
 	"slices"
 	"strings"
 
@@ -98,14 +97,6 @@ func parseEntry(s string) (entry, error) {
 		return entry{}, fmt.Errorf("invalid group name in %q: %w", s, err)
 	}
 	return entry{resource, group}, nil
-}
-
-// normalizePrefix cleans a prefix as kube-apiserver does. The result starts with a slash, and only "/" ends with one.
-func normalizePrefix(s string) (string, error) {
-	if !isPlain(s) {
-		return "", fmt.Errorf("%q has characters that cannot be used; use letters, digits and any of ._-~:@+/", s)
-	}
-	return path.Join("/", s), nil
 }
 
 // isPlain reports whether s has only characters that are safe in the text form of a Table (see Table.String).
