@@ -3,7 +3,6 @@ package mvcc
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 
@@ -267,42 +266,4 @@ func (ad *adopter) repairLeases(g GroupID) error {
 		// row.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
-}
-
-func hasLease(db *engine.DB, id int64) (bool, error) {
-	_, closer, err := db.Get(CoreGroup.leaseKey(nil, id))
-	if errors.Is(err, engine.ErrNotFound) {
-		return false, nil
-	}
-	if err != nil {
-		return false, err
-	}
-	return true, closer.Close()
-}
-
-// AttachedLeases calls fn for every lease that has attached keys, in ID order, even if the lease no
-// longer exists. Its cost grows with the number of leases, not of keys.
-func (s *Store) AttachedLeases(fn func(id int64) error) error {
-	lower, upper := s.group.bounds(tableAttach)
-	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
-	if err != nil {
-		return fmt.Errorf("mvcc: cannot list the leases that have keys: %w", err)
-	}
-	defer func() { _ = it.Close() }()
-	for ok := it.First(); ok; {
-		key := it.Key()
-		if len(key) < tablePrefixLen+8 {
-			return fmt.Errorf("mvcc: malformed row in the index of keys by lease: %x", key)
-		}
-		id := int64(binary.BigEndian.Uint64(key[tablePrefixLen:]))
-		if err := fn(id); err != nil {
-			return err
-		}
-		_, next := s.group.attachBounds(id)
-		ok = it.SeekGE(next)
-	}
-	if err := it.Error(); err != nil {
-		return fmt.Errorf("mvcc: cannot list the leases that have keys attached: %w", err)
-	}
-	return nil
 }

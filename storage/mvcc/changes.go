@@ -255,34 +255,6 @@ func (k *keyChanges) maybeEmitDelete(version *Head, upTo int64) error {
 	return nil
 }
 
-// cloneForData returns an iterator over [tableData] that sees the same state of the database as the given iterator.
-func (s *Store) cloneForData(it *engine.Iterator) (*engine.Iterator, error) {
-	lower, upper := s.group.bounds(tableData)
-	data, err := it.Clone(engine.CloneOptions{
-		IterOptions: &engine.IterOptions{LowerBound: lower, UpperBound: upper},
-	})
-	if err != nil {
-		return nil, fmt.Errorf("mvcc: %w", err)
-	}
-	return data, nil
-}
-
-// recordAt returns the encoded version of key at exactly rev. rowKey is the engine key under which that version is
-// stored.
-func recordAt(data *engine.Iterator, rowKey, key []byte, rev Revision) ([]byte, error) {
-	if !data.SeekPrefixGE(rowKey) || string(data.Key()) != string(rowKey) {
-		if err := data.Error(); err != nil {
-			return nil, fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
-		}
-		return nil, fmt.Errorf("mvcc: the database is damaged: the data for revision %d.%d of key %q is missing", rev.Main, rev.Sub, key)
-	}
-	rec, err := data.ValueAndErr()
-	if err != nil {
-		return nil, fmt.Errorf("mvcc: cannot look up a version of a key: %w", err)
-	}
-	return rec, nil
-}
-
 // makeEvent builds an event from copies of key and rec. rec is a row of [tableData], and is empty for a tombstone.
 func makeEvent(key, rec []byte, rev Revision) (*mvccpb.Event, error) {
 	buf := make([]byte, len(key)+len(rec))

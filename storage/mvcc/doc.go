@@ -7,24 +7,48 @@
 //
 // # Files
 //
-//	store.go, revision.go, metrics.go           the store and its point reads; revisions, spans, counters
-//	keys.go, meta.go                            encoding of keys, versions and metadata rows
-//	effects.go, batch.go                        encoding of effects, and their application in batches
-//	staged.go, long_entry.go                    long entries: staged pieces, and application in several batches
-//	lease.go, records.go, times.go              leases, tables of cluster data, and times of revisions
-//	bulk.go, bulk_count.go, bulk_tombstones.go  bulk deletes, their key counts, and their deferred tombstones
+//	store.go            the Store: its opening, its current and compacted revisions, and the member list
+//	revision.go         Revision, and the checks that a revision can be read
+//	span.go             Span, a range of user keys
+//	groupset.go         GroupSet, a set of group IDs
+//	keys.go             GroupID, and the encoding of Pebble keys
+//	head.go             Head, the metadata of a version, and the encoding of a version's row
+//	meta.go             metadata rows: applied position, closed revision, raft configuration, last decision
+//	metrics.go          counters of activity, the size for the quota, and the size on disk
 //
-//	scan.go, count.go                           range scans, and cached key counts for paged lists
-//	changes.go, walk.go                         changes in revision order, from the revision index
-//	versions.go                                 all stored versions of a span, in key order
-//	scrub*.go, scrub_keeper.go                  deletion of compacted versions, and their handover to the history
-//	hash.go, hash_tail.go                       etcd's HashKV, before and after a compaction
+//	effects.go          encoding of effects, the payload of a log entry
+//	batch.go            the Batch, which applies effects and sets metadata, and its Outcome
+//	staged.go           storage of the pieces of an entry that is not complete yet
+//	long_entry.go       application of one long entry in several Pebble batches
+//	lease.go            leases, and the keys and groups that use them
+//	records.go          tables of cluster data, such as users and alarms
+//	times.go            the times at which revisions were made
+//	bulk.go             bulk deletes: their rows, and how reads hide their keys
+//	bulk_count.go       counting and recounting of the keys that a bulk delete selects
+//	bulk_tombstones.go  deferred writing of a bulk delete's tombstones
 //
-//	export.go, ingest.go                        transfer of all rows to a replica far behind
-//	view.go, view_readahead.go, restore.go      export and import of versions for etcd's snapshot files
-//	delta.go                                    the versions between two revisions, for incremental backups
-//	backup_adopt.go, backup_replay.go           restore of a backup: its checkpoint, then later changes
-//	verify.go                                   checks of all rows against the invariants
+//	get.go              reads of one key at a revision
+//	scan.go             reads of a range of keys at a revision
+//	count.go            cached key counts for paged lists
+//	changes.go          events in revision order, and checks whether a change was applied
+//	walk.go             the iterator over the revision indexes of one or more stores
+//	versions.go         Version, and reads of all stored versions of a key or span
+//	hash.go             etcd's HashKV
+//	hash_tail.go        HashKV at the compacted revision, from a checksum saved before the scrub
+//
+//	scrub.go            deletion of compacted versions
+//	scrublong.go        the scrub of a revision that is too large for one batch
+//	scrub_keeper.go     handover of compacted versions to the history
+//
+//	export.go           sending of a raft snapshot: all rows, in chunks
+//	ingest.go           receipt of a raft snapshot, which replaces all rows
+//	view.go             the View, from which etcd's snapshot files are written
+//	view_readahead.go   batched reading of a View's versions
+//	restore.go          import of etcd's snapshot files
+//	delta.go            the versions between two revisions, for incremental backups
+//	backup_adopt.go     restore of a full backup's checkpoint
+//	backup_replay.go    restore of incremental backups on top of a full backup
+//	verify.go           checks of all rows against the invariants
 //
 // # Layout
 //

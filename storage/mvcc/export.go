@@ -29,11 +29,6 @@ const (
 	chunkEndLen = 1 + 8 + chunkSumLen
 )
 
-// span returns the engine's bounds for all rows of the group.
-func (g GroupID) span() (lower, upper []byte) {
-	return engine.AppendPrefix(g.table(nil, 0)), engine.AppendPrefix(g.table(nil, 0xff))
-}
-
 // chunkSums computes the running checksum of a stream of chunks.
 type chunkSums struct {
 	table *crc32.Table

@@ -366,38 +366,3 @@ func (s *Store) reload() error {
 	s.revision.Store(applied.Revision)
 	return nil
 }
-
-// Restored returns the index and the term of the last ingested snapshot, or 0 if there was none.
-func (s *Store) Restored() (index, term uint64, err error) {
-	row, err := s.readMeta(metaRestored)
-	if err != nil || row == nil {
-		return 0, 0, err
-	}
-	if len(row) != 16 {
-		return 0, 0, fmt.Errorf("mvcc: metadata row %s has an invalid value: %x", metaRestored, row)
-	}
-	return binary.BigEndian.Uint64(row), binary.BigEndian.Uint64(row[8:]), nil
-}
-
-// checkKey returns an error unless key is a valid Pebble key of the group (see Layout in doc.go).
-func (g GroupID) checkKey(key []byte) error {
-	// The shortest valid key consists of the group's ID (2 bytes), a table's letter (1 byte), and 0x00.
-	if len(key) <= tablePrefixLen || key[0] != byte(g>>8) || key[1] != byte(g) {
-		return fmt.Errorf("row %x does not belong to group %d", key, g)
-	}
-	switch key[2] {
-	case tableData:
-		prefix, main, sub, err := engine.SplitVersion(key)
-		if err != nil || len(prefix) < tablePrefixLen || key[len(prefix)] != 0 || main <= 0 || sub > maxSub ||
-			(sub == 0) != (len(key) == len(prefix)+10) {
-			return fmt.Errorf("row %x does not encode a key and a revision", key)
-		}
-	case tableAttach, tableBulk, tableJoin, tableLease, tableMember, tableMeta, tableRecord, tableRevs, tableStaged, tableTime:
-		if key[len(key)-1] != 0 {
-			return fmt.Errorf("row %x has an unexpected revision suffix", key)
-		}
-	default:
-		return fmt.Errorf("row %x has an unknown key prefix; the sender might be running a newer version", key)
-	}
-	return nil
-}

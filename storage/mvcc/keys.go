@@ -3,11 +3,7 @@ package mvcc
 import (
 	"encoding/binary"
 	"fmt"
-	"iter"
 	"math"
-	"math/bits"
-
-	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -37,37 +33,6 @@ type GroupID uint16
 
 // CoreGroup owns every key that no route matches.
 const CoreGroup GroupID = 1
-
-// GroupSet is a set of groups, stored as a bit mask. Bit n stands for the group with ID n.
-type GroupSet uint64
-
-// OnlyCore is the set that contains only core.
-const OnlyCore GroupSet = 1 << CoreGroup
-
-// With returns the set with g in it.
-func (s GroupSet) With(g GroupID) GroupSet { return s | 1<<g }
-
-// Without returns the set without g.
-func (s GroupSet) Without(g GroupID) GroupSet { return s &^ (1 << g) }
-
-// Has reports whether g is in the set.
-func (s GroupSet) Has(g GroupID) bool { return s>>g&1 == 1 }
-
-// All returns the groups in the order of their ids.
-func (s GroupSet) All() iter.Seq[GroupID] {
-	return func(yield func(GroupID) bool) {
-		for ; s != 0; s &= s - 1 {
-			if !yield(GroupID(bits.TrailingZeros64(uint64(s)))) {
-				return
-			}
-		}
-	}
-}
-
-// Only returns the only group in the set. ok is false unless the set contains exactly one group.
-func (s GroupSet) Only() (g GroupID, ok bool) {
-	return GroupID(bits.TrailingZeros64(uint64(s))), s != 0 && s&(s-1) == 0
-}
 
 func (g GroupID) table(dst []byte, table byte) []byte {
 	return append(dst, byte(g>>8), byte(g), table)
@@ -176,44 +141,30 @@ func (g GroupID) attachBounds(id int64) (lower, upper []byte) {
 	return lower, upper
 }
 
-// Head is the metadata of a version.
-type Head struct {
-	// Mod, Create, Version and Lease have the meaning that they have in etcd.
-	Mod, Create, Version, Lease int64
+// span returns the engine's bounds for all rows of the group.
+func (g GroupID) span() (lower, upper []byte) {
+	return engine.AppendPrefix(g.table(nil, 0)), engine.AppendPrefix(g.table(nil, 0xff))
 }
 
-// appendRecord encodes a version of a key as a row of tableData. The encoding is never empty, because an empty row is a
-// tombstone.
-func appendRecord(dst []byte, h Head, value []byte) []byte {
-	dst = binary.AppendUvarint(dst, uint64(h.Create))
-	dst = binary.AppendUvarint(dst, uint64(h.Version))
-	dst = binary.AppendUvarint(dst, uint64(h.Lease))
-	return append(dst, value...)
-}
-
-// splitRecord decodes rec, a stored version of a key, into its metadata and value. The returned value shares memory
-// with rec. Do not call it for a tombstone.
-func splitRecord(rec []byte, mod int64) (h Head, value []byte, err error) {
-	h.Mod = mod
-	value = rec
-	for _, field := range []*int64{&h.Create, &h.Version, &h.Lease} {
-		v, n := binary.Uvarint(value)
-		if n <= 0 {
-			return Head{}, nil, fmt.Errorf("mvcc: malformed key-value record (%d bytes) at revision %d", len(rec), mod)
-		}
-		*field, value = int64(v), value[n:]
+// checkKey returns an error unless key is a valid Pebble key of the group (see Layout in doc.go).
+func (g GroupID) checkKey(key []byte) error {
+	// The shortest valid key consists of the group's ID (2 bytes), a table's letter (1 byte), and 0x00.
+	if len(key) <= tablePrefixLen || key[0] != byte(g>>8) || key[1] != byte(g) {
+		return fmt.Errorf("row %x does not belong to group %d", key, g)
 	}
-	return h, value, nil
-}
-
-// keyValue builds a KeyValue that aliases key and value.
-func (h Head) keyValue(key, value []byte) *mvccpb.KeyValue {
-	kv := new(mvccpb.KeyValue)
-	h.setKeyValue(kv, key, value)
-	return kv
-}
-
-func (h Head) setKeyValue(kv *mvccpb.KeyValue, key, value []byte) {
-	kv.Key, kv.Value = key, value
-	kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease = h.Create, h.Mod, h.Version, h.Lease
+	switch key[2] {
+	case tableData:
+		prefix, main, sub, err := engine.SplitVersion(key)
+		if err != nil || len(prefix) < tablePrefixLen || key[len(prefix)] != 0 || main <= 0 || sub > maxSub ||
+			(sub == 0) != (len(key) == len(prefix)+10) {
+			return fmt.Errorf("row %x does not encode a key and a revision", key)
+		}
+	case tableAttach, tableBulk, tableJoin, tableLease, tableMember, tableMeta, tableRecord, tableRevs, tableStaged, tableTime:
+		if key[len(key)-1] != 0 {
+			return fmt.Errorf("row %x has an unexpected revision suffix", key)
+		}
+	default:
+		return fmt.Errorf("row %x has an unknown key prefix; the sender might be running a newer version", key)
+	}
+	return nil
 }

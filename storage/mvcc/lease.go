@@ -134,28 +134,43 @@ func (s *Store) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte
 	return keys, err
 }
 
-// each calls fn for every row in [lower, upper). key and row are valid only during the call.
-func (s *Store) each(lower, upper []byte, fn func(key, row []byte) error) error {
-	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
-	if err != nil {
-		return fmt.Errorf("mvcc: %w", err)
-	}
-	return eachRow(it, fn)
-}
-
-// eachRow calls fn for every row of an iterator, and closes the iterator.
-func eachRow(it *engine.Iterator, fn func(key, row []byte) error) (err error) {
-	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		var row []byte
-		if row, err = it.ValueAndErr(); err == nil {
-			err = fn(it.Key(), row)
-		}
-	}
-	if cerr := it.Close(); err == nil && cerr != nil {
-		err = fmt.Errorf("mvcc: %w", cerr)
-	}
-	return err
-}
-
 // Lease is the durable part of a lease. TTL and Remaining are in seconds.
 type Lease struct{ ID, TTL, Remaining int64 }
+
+func hasLease(db *engine.DB, id int64) (bool, error) {
+	_, closer, err := db.Get(CoreGroup.leaseKey(nil, id))
+	if errors.Is(err, engine.ErrNotFound) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	return true, closer.Close()
+}
+
+// AttachedLeases calls fn for every lease that has attached keys, in ID order, even if the lease no
+// longer exists. Its cost grows with the number of leases, not of keys.
+func (s *Store) AttachedLeases(fn func(id int64) error) error {
+	lower, upper := s.group.bounds(tableAttach)
+	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
+	if err != nil {
+		return fmt.Errorf("mvcc: cannot list the leases that have keys: %w", err)
+	}
+	defer func() { _ = it.Close() }()
+	for ok := it.First(); ok; {
+		key := it.Key()
+		if len(key) < tablePrefixLen+8 {
+			return fmt.Errorf("mvcc: malformed row in the index of keys by lease: %x", key)
+		}
+		id := int64(binary.BigEndian.Uint64(key[tablePrefixLen:]))
+		if err := fn(id); err != nil {
+			return err
+		}
+		_, next := s.group.attachBounds(id)
+		ok = it.SeekGE(next)
+	}
+	if err := it.Error(); err != nil {
+		return fmt.Errorf("mvcc: cannot list the leases that have keys attached: %w", err)
+	}
+	return nil
+}

@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -101,4 +102,75 @@ func (s *Store) readMetaRevision(name string) (int64, error) {
 
 func encodeRevision(main int64) []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(main))
+}
+
+// viewRow returns a copy of a row, or nil if the row does not exist.
+func viewRow(it *engine.Iterator, key []byte) ([]byte, error) {
+	if !it.SeekGE(key) || !bytes.Equal(it.Key(), key) {
+		return nil, it.Error()
+	}
+	row, err := it.ValueAndErr()
+	return bytes.Clone(row), err
+}
+
+func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
+	row, err := viewRow(it, key)
+	if err != nil || row == nil {
+		return 0, err
+	}
+	if len(row) != 8 {
+		return 0, fmt.Errorf("mvcc: metadata row %x is not a valid revision: %x", key, row)
+	}
+	return int64(binary.BigEndian.Uint64(row)), nil
+}
+
+// ConfState returns the raft configuration that Batch.SetConfState last stored, or nil if there is none.
+func (s *Store) ConfState() ([]byte, error) { return s.readMeta(metaConfState) }
+
+// Decision returns the ID of core's last decision, or 0 if there is none. others holds the decision's encoded effects
+// on the other groups.
+func (s *Store) Decision() (id uint64, others []byte, err error) {
+	row, err := s.readMeta(metaDecision)
+	if err != nil || row == nil {
+		return 0, nil, err
+	}
+	if len(row) < 8 {
+		return 0, nil, fmt.Errorf("mvcc: the metadata row for the last multi-group change is truncated: %x", row)
+	}
+	return binary.BigEndian.Uint64(row), row[8:], nil
+}
+
+// Closed returns the closed revision last stored by [Batch.SetClosed], or 0 if there is none.
+func (s *Store) Closed() (int64, error) { return s.readMetaRevision(metaClosed) }
+
+// DurableApplied returns the applied position that is on disk, and would survive a crash.
+func (s *Store) DurableApplied() (Applied, error) {
+	key := s.group.metaKey(metaApplied)
+	_, upper := s.group.bounds(tableMeta)
+	it, err := s.db.NewIter(&engine.IterOptions{
+		LowerBound: key, UpperBound: upper, OnlyReadGuaranteedDurable: true,
+	})
+	if err != nil {
+		return Applied{}, fmt.Errorf("mvcc: cannot read the applied index from disk: %w", err)
+	}
+	a := Applied{Revision: FirstRevision}
+	if it.First() && string(it.Key()) == string(key) {
+		a, err = decodeApplied(it.Value())
+	}
+	if cerr := it.Close(); err == nil {
+		err = cerr
+	}
+	return a, err
+}
+
+// Restored returns the index and the term of the last ingested snapshot, or 0 if there was none.
+func (s *Store) Restored() (index, term uint64, err error) {
+	row, err := s.readMeta(metaRestored)
+	if err != nil || row == nil {
+		return 0, 0, err
+	}
+	if len(row) != 16 {
+		return 0, 0, fmt.Errorf("mvcc: metadata row %s has an invalid value: %x", metaRestored, row)
+	}
+	return binary.BigEndian.Uint64(row), binary.BigEndian.Uint64(row[8:]), nil
 }

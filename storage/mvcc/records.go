@@ -134,3 +134,42 @@ func (r *Restore) Records(table string, rows []RecordWrite) error {
 	r.keyBuf = CoreGroup.recordKey(r.keyBuf[:0], table, "")
 	return r.set(r.keyBuf, encodeRevision(1))
 }
+
+// RecordTable summarizes a table of records.
+type RecordTable struct {
+	Name             string
+	Version, Records int64
+}
+
+// RecordTables calls fn for every table of records, in the order of their names.
+func (s *Store) RecordTables(fn func(RecordTable)) error {
+	lower, upper := s.group.bounds(tableRecord)
+	var at RecordTable
+	err := s.each(lower, upper, func(key, row []byte) error {
+		rest := key[tablePrefixLen : len(key)-1]
+		n := 0
+		for n < len(rest) && rest[n] != 0 {
+			n++
+		}
+		if n == 0 || n == len(rest) {
+			return fmt.Errorf("mvcc: an internal record has a malformed key: %x", key)
+		}
+		if name := string(rest[:n]); name != at.Name {
+			if at.Name != "" {
+				fn(at)
+			}
+			at = RecordTable{Name: name}
+		}
+		if n+1 < len(rest) {
+			at.Records++
+			return nil
+		}
+		var err error
+		at.Version, err = recordsVersion(row)
+		return err
+	})
+	if err == nil && at.Name != "" {
+		fn(at)
+	}
+	return err
+}

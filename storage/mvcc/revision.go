@@ -23,45 +23,23 @@ var (
 	ErrFutureRevision = errors.New("mvcc: required revision is a future revision")
 )
 
-// Span is the interval [Key, End) of user keys; a nil End is unbounded.
-type Span struct{ Key, End []byte }
+// maxRevision stands for the newest applied state. No change ever gets this revision.
+const maxRevision = 1<<63 - 1
 
-// SpanOf converts etcd's key and range_end to a Span. An empty end selects only key. An end of "\x00" selects
-// key and all keys after it.
-func SpanOf(key, end []byte) Span {
-	switch {
-	case len(end) == 0:
-		next := make([]byte, len(key)+1)
-		copy(next, key)
-		return Span{key, next}
-	case len(end) == 1 && end[0] == 0:
-		return Span{key, nil}
-	default:
-		return Span{key, end}
+// Latest is a revision that stands for the newest applied state.
+const Latest int64 = maxRevision
+
+// checkRevision returns an error if rev is in the future or has been compacted.
+func (s *Store) checkRevision(rev int64) error {
+	if rev > s.Revision() {
+		return ErrFutureRevision
 	}
+	return s.checkCompacted(rev)
 }
 
-// Contains reports whether key lies in the span.
-func (s Span) Contains(key []byte) bool {
-	return string(key) >= string(s.Key) && (s.End == nil || string(key) < string(s.End))
-}
-
-// Single reports whether the span holds exactly one key.
-func (s Span) Single() bool {
-	n := len(s.Key)
-	return len(s.End) == n+1 && s.End[n] == 0 && string(s.End[:n]) == string(s.Key)
-}
-
-// intersect returns the intersection of two spans.
-func (s Span) intersect(other Span) Span {
-	if string(s.Key) < string(other.Key) {
-		s.Key = other.Key
+func (s *Store) checkCompacted(rev int64) error {
+	if rev < s.Compacted() {
+		return ErrCompacted
 	}
-	if s.End == nil || other.End != nil && string(other.End) < string(s.End) {
-		s.End = other.End
-	}
-	return s
+	return nil
 }
-
-// Empty reports whether no key can lie in the span.
-func (s Span) Empty() bool { return s.End != nil && string(s.Key) >= string(s.End) }

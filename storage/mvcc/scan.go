@@ -77,9 +77,6 @@ type openSegment struct {
 // stepsPerCheck is the number of rows between two checks of a scan's context.
 const stepsPerCheck = 1024
 
-// Latest is a revision that stands for the newest applied state.
-const Latest int64 = maxRevision
-
 // Scan opens a cursor over the keys in span at main revision rev, which may be [Latest]. rev must not be compacted.
 func (s *Store) Scan(ctx context.Context, span Span, rev int64) (Cursor, error) {
 	sc, err := s.scan(ctx, span, rev)

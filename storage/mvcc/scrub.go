@@ -2,7 +2,6 @@ package mvcc
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"math"
 	"runtime"
@@ -171,36 +170,6 @@ func (r *scrubRound) prepare(limit int) (err error) {
 	})
 }
 
-// errTooMuch means that one round of [Store.Scrub] would copy more than [Keeper.MaxRoundBytes] to the history.
-var errTooMuch = errors.New("mvcc: the batch of compacted versions is too large to copy to the history")
-
-// withinKeeperLimit calls fn with the maximum number of changes to process. If fn returns errTooMuch, it is called
-// again with a lower number.
-func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
-	if r.keeper == nil {
-		return fn(limit)
-	}
-	s, bytes := r.store, r.keeper.MaxRoundBytes()
-	for n := limit; ; {
-		if s.roundChanges > 0 {
-			n = min(limit, s.roundChanges)
-		}
-		r.changes, r.looked, r.keptBytes, r.maxBytes = nil, 0, 0, bytes
-		if n == 1 {
-			r.maxBytes = math.MaxInt64
-		}
-		err := fn(n)
-		if errors.Is(err, errTooMuch) {
-			s.roundChanges = max(min(r.looked, n)/2, 1)
-			continue
-		}
-		if err == nil && r.keptBytes < bytes/4 {
-			s.roundChanges = min(2*s.roundChanges, limit)
-		}
-		return err
-	}
-}
-
 // findAllReplaced looks up the old version that each of r.changes replaced, and offers these versions to r.keeper, if
 // set. It uses the same read view as the given iterator.
 func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
@@ -322,23 +291,6 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 			return err
 		}
 	}
-	return nil
-}
-
-// keep offers the iterator's current version to the [Keeper]. See [Keeper.Wants] for freedAt.
-func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freedAt int64) error {
-	k := r.keeper
-	if k == nil || !k.Wants(key, freedAt) {
-		return nil
-	}
-	row, err := data.ValueAndErr()
-	if err != nil {
-		return fmt.Errorf("mvcc: cannot read a compacted version to add it to the history: %w", err)
-	}
-	if r.keptBytes += int64(len(key) + len(row)); r.keptBytes > r.maxBytes {
-		return errTooMuch
-	}
-	k.Keep(key, rev, row)
 	return nil
 }
 

@@ -1,8 +1,9 @@
 package mvcc
 
 import (
-	"bytes"
+	"errors"
 	"fmt"
+	"math"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -32,49 +33,49 @@ type Keeper interface {
 // SetKeeper sets the store's Keeper. It must be called before the first [Store.Scrub].
 func (s *Store) SetKeeper(k Keeper) { s.keeper = k }
 
-// KeyRevision identifies one version of a key. It also holds the revision of the key's next version.
-type KeyRevision struct {
-	Key []byte
-	Rev Revision
-	// Newer is the revision of the key's next version, or 0 if that is unknown.
-	Newer int64
+// errTooMuch means that one round of [Store.Scrub] would copy more than [Keeper.MaxRoundBytes] to the history.
+var errTooMuch = errors.New("mvcc: the batch of compacted versions is too large to copy to the history")
+
+// withinKeeperLimit calls fn with the maximum number of changes to process. If fn returns errTooMuch, it is called
+// again with a lower number.
+func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
+	if r.keeper == nil {
+		return fn(limit)
+	}
+	s, bytes := r.store, r.keeper.MaxRoundBytes()
+	for n := limit; ; {
+		if s.roundChanges > 0 {
+			n = min(limit, s.roundChanges)
+		}
+		r.changes, r.looked, r.keptBytes, r.maxBytes = nil, 0, 0, bytes
+		if n == 1 {
+			r.maxBytes = math.MaxInt64
+		}
+		err := fn(n)
+		if errors.Is(err, errTooMuch) {
+			s.roundChanges = max(min(r.looked, n)/2, 1)
+			continue
+		}
+		if err == nil && r.keptBytes < bytes/4 {
+			s.roundChanges = min(2*s.roundChanges, limit)
+		}
+		return err
+	}
 }
 
-// FillNewer looks up KeyRevision.Newer for each element that lacks it.
-func (s *Store) FillNewer(all []KeyRevision) error {
-	lower, upper := s.group.bounds(tableData)
-	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
+// keep offers the iterator's current version to the [Keeper]. See [Keeper.Wants] for freedAt.
+func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freedAt int64) error {
+	k := r.keeper
+	if k == nil || !k.Wants(key, freedAt) {
+		return nil
+	}
+	row, err := data.ValueAndErr()
 	if err != nil {
-		return fmt.Errorf("mvcc: cannot look up newer versions of keys: %w", err)
+		return fmt.Errorf("mvcc: cannot read a compacted version to add it to the history: %w", err)
 	}
-	defer func() { _ = it.Close() }()
-	var seek []byte
-	for i := range all {
-		v := &all[i]
-		if v.Newer > 0 {
-			continue
-		}
-		seek = s.group.dataKey(seek[:0], v.Key, v.Rev)
-		if !it.SeekLT(seek) {
-			if err := it.Error(); err != nil {
-				return fmt.Errorf("mvcc: cannot look up the next version of a key: %w", err)
-			}
-			continue
-		}
-		key, rev, err := splitDataKey(it.Key())
-		if err != nil {
-			return err
-		}
-		if bytes.Equal(key, v.Key) {
-			v.Newer = rev.Main
-		}
+	if r.keptBytes += int64(len(key) + len(row)); r.keptBytes > r.maxBytes {
+		return errTooMuch
 	}
+	k.Keep(key, rev, row)
 	return nil
-}
-
-// DecodeVersion decodes the arguments of [Keeper.Keep] into a Version. The result shares memory with the key and record
-// slices.
-func DecodeVersion(rev Revision, key, record []byte) (v Version, err error) {
-	err = v.set(rev, key, record)
-	return v, err
 }

@@ -8,8 +8,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
-
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -170,22 +168,6 @@ func (s *Store) Compacted() int64 { return s.compacted.Load() }
 // Applied returns how far the log has been applied. Only the applying goroutine may call it.
 func (s *Store) Applied() Applied { return s.applied }
 
-// ConfState returns the raft configuration that Batch.SetConfState last stored, or nil if there is none.
-func (s *Store) ConfState() ([]byte, error) { return s.readMeta(metaConfState) }
-
-// Decision returns the ID of core's last decision, or 0 if there is none. others holds the decision's encoded effects
-// on the other groups.
-func (s *Store) Decision() (id uint64, others []byte, err error) {
-	row, err := s.readMeta(metaDecision)
-	if err != nil || row == nil {
-		return 0, nil, err
-	}
-	if len(row) < 8 {
-		return 0, nil, fmt.Errorf("mvcc: the metadata row for the last multi-group change is truncated: %x", row)
-	}
-	return binary.BigEndian.Uint64(row), row[8:], nil
-}
-
 // Members calls fn for each cluster member. An empty row marks a removed member. fn may retain row.
 func (s *Store) Members(fn func(id uint64, row []byte)) error {
 	lower, upper := s.group.bounds(tableMember)
@@ -198,123 +180,25 @@ func (s *Store) Members(fn func(id uint64, row []byte)) error {
 	})
 }
 
-// Closed returns the closed revision last stored by [Batch.SetClosed], or 0 if there is none.
-func (s *Store) Closed() (int64, error) { return s.readMetaRevision(metaClosed) }
-
-// DurableApplied returns the applied position that is on disk, and would survive a crash.
-func (s *Store) DurableApplied() (Applied, error) {
-	key := s.group.metaKey(metaApplied)
-	_, upper := s.group.bounds(tableMeta)
-	it, err := s.db.NewIter(&engine.IterOptions{
-		LowerBound: key, UpperBound: upper, OnlyReadGuaranteedDurable: true,
-	})
+// each calls fn for every row in [lower, upper). key and row are valid only during the call.
+func (s *Store) each(lower, upper []byte, fn func(key, row []byte) error) error {
+	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return Applied{}, fmt.Errorf("mvcc: cannot read the applied index from disk: %w", err)
+		return fmt.Errorf("mvcc: %w", err)
 	}
-	a := Applied{Revision: FirstRevision}
-	if it.First() && string(it.Key()) == string(key) {
-		a, err = decodeApplied(it.Value())
-	}
-	if cerr := it.Close(); err == nil {
-		err = cerr
-	}
-	return a, err
+	return eachRow(it, fn)
 }
 
-// checkRevision returns an error if rev is in the future or has been compacted.
-func (s *Store) checkRevision(rev int64) error {
-	if rev > s.Revision() {
-		return ErrFutureRevision
-	}
-	return s.checkCompacted(rev)
-}
-
-func (s *Store) checkCompacted(rev int64) error {
-	if rev < s.Compacted() {
-		return ErrCompacted
-	}
-	return nil
-}
-
-// Get returns the key as it was at main revision rev, or nil if it did not exist. The KeyValue
-// belongs to the caller.
-func (s *Store) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
-	var kv *mvccpb.KeyValue
-	err := s.point(key, rev, func(h Head, value []byte) {
-		buf := make([]byte, len(key)+len(value))
-		copy(buf[copy(buf, key):], value)
-		kv = h.keyValue(buf[:len(key):len(key)], buf[len(key):])
-	})
-	return kv, err
-}
-
-// Head returns the key's newest applied version without its value. ok reports whether the key
-// exists.
-func (s *Store) Head(key []byte) (h Head, ok bool, err error) { return s.HeadAt(key, maxRevision) }
-
-// HeadAt returns the metadata that key had at main revision rev. ok reports whether the key existed then.
-func (s *Store) HeadAt(key []byte, rev int64) (h Head, ok bool, err error) {
-	err = s.point(key, rev, func(found Head, _ []byte) { h, ok = found, true })
-	return h, ok, err
-}
-
-// Latest is like Get for the newest applied version.
-func (s *Store) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.Get(key, maxRevision) }
-
-// maxRevision stands for the newest applied state. No change ever gets this revision.
-const maxRevision = 1<<63 - 1
-
-// point calls fn with the version of key at rev, if the key existed then. The value is valid only during the call.
-func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
-	if len(key) == 0 {
-		return nil
-	}
-	var keyBuf, upperBuf [256]byte
-	seek := s.group.dataSeek(keyBuf[:0], key, rev)
-	opts := engine.IterOptions{UpperBound: s.group.dataPrefix(upperBuf[:0], key)}
-	// Append a zero byte, which moves the upper bound just past all versions of key.
-	opts.UpperBound = engine.AppendPrefix(opts.UpperBound)
-	it, pending, err := s.view(&opts)
-	if err != nil {
-		return fmt.Errorf("mvcc: cannot open an iterator to read a key: %w", err)
-	}
-	if err := s.checkCompacted(rev); err != nil {
-		_ = it.Close()
-		return err
-	}
-	if it.SeekPrefixGE(seek) {
-		if len(pending) == 0 {
-			err = s.pointRow(it, fn)
-		} else {
-			err = s.pointRow(it, func(h Head, value []byte) {
-				if !pending.deletesHead(key, h, rev) {
-					fn(h, value)
-				}
-			})
+// eachRow calls fn for every row of an iterator, and closes the iterator.
+func eachRow(it *engine.Iterator, fn func(key, row []byte) error) (err error) {
+	for ok := it.First(); ok && err == nil; ok = it.Next() {
+		var row []byte
+		if row, err = it.ValueAndErr(); err == nil {
+			err = fn(it.Key(), row)
 		}
 	}
 	if cerr := it.Close(); err == nil && cerr != nil {
-		err = fmt.Errorf("mvcc: cannot close the iterator after reading a key: %w", cerr)
+		err = fmt.Errorf("mvcc: %w", cerr)
 	}
 	return err
-}
-
-func (s *Store) pointRow(it *engine.Iterator, found func(Head, []byte)) error {
-	_, rev, err := splitDataKey(it.Key())
-	if err != nil {
-		return err
-	}
-	rec, err := it.ValueAndErr()
-	if err != nil {
-		return fmt.Errorf("mvcc: cannot read a key's value: %w", err)
-	}
-	if len(rec) == 0 {
-		return nil
-	}
-	h, value, err := splitRecord(rec, rev.Main)
-	if err != nil {
-		return err
-	}
-	found(h, value)
-	return nil
 }

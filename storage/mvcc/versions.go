@@ -1,12 +1,38 @@
 package mvcc
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
+
+// Version is one stored version of a key. Key and Value are valid only until the next version is read.
+type Version struct {
+	Rev        Revision
+	Key, Value []byte
+	Head       Head
+	// Tombstone is set for a deletion, which has no value and no metadata ([Head]).
+	Tombstone bool
+}
+
+// set decodes a stored version into v. rec is empty for a tombstone.
+func (v *Version) set(rev Revision, key, rec []byte) (err error) {
+	*v = Version{Rev: rev, Key: key, Tombstone: len(rec) == 0}
+	if !v.Tombstone {
+		v.Head, v.Value, err = splitRecord(rec, rev.Main)
+	}
+	return err
+}
+
+// DecodeVersion decodes the arguments of [Keeper.Keep] into a Version. The result shares memory with the key and record
+// slices.
+func DecodeVersion(rev Revision, key, record []byte) (v Version, err error) {
+	err = v.set(rev, key, record)
+	return v, err
+}
 
 // Versions calls fn for every version in span that is still on disk, whether compacted or not. It visits the keys in
 // order, and each key's versions newest first. A Version is valid only during the call of fn. The optional filter can
@@ -127,4 +153,107 @@ func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions
 			return nil, err
 		}
 	}
+}
+
+// History calls fn for every stored version of a key, oldest first, including compacted ones that are not deleted yet.
+// The Version is valid only during the call.
+func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error) error {
+	if len(key) == 0 {
+		return nil
+	}
+	lower := s.group.dataPrefix(nil, key)
+	it, bulk, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: engine.AppendPrefix(lower[:len(lower):len(lower)])})
+	if err != nil {
+		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
+	}
+	defer func() { _ = it.Close() }()
+	// last holds the metadata of the previously visited version.
+	var last *Head
+	// A bulk delete writes its tombstones later, so the iterator can miss a deletion. maybeEmitTombstone looks for such
+	// a deletion in the revisions (last.Mod, upTo], and passes it to fn. That tombstone has no sub-revision yet.
+	maybeEmitTombstone := func(upTo int64) error {
+		if last == nil {
+			return nil
+		}
+		main := bulk.next(key, *last, upTo)
+		if last = nil; main == 0 {
+			return nil
+		}
+		return fn(&Version{Rev: Revision{Main: main}, Key: key, Tombstone: true})
+	}
+	for ok := it.Last(); ok; ok = it.Prev() {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		user, rev, err := splitDataKey(it.Key())
+		if err != nil {
+			return err
+		}
+		if string(user) != string(key) {
+			continue
+		}
+		rec, err := it.ValueAndErr()
+		if err != nil {
+			return fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
+		}
+		if err := maybeEmitTombstone(rev.Main - 1); err != nil {
+			return err
+		}
+		row := Version{Rev: rev, Key: user, Tombstone: len(rec) == 0}
+		if !row.Tombstone {
+			if row.Head, row.Value, err = splitRecord(rec, rev.Main); err != nil {
+				return fmt.Errorf("key %q: %w", key, err)
+			}
+			if len(bulk) > 0 {
+				last = &Head{Mod: row.Head.Mod, Lease: row.Head.Lease}
+			}
+		}
+		if err := fn(&row); err != nil {
+			return err
+		}
+	}
+	if err := it.Error(); err != nil {
+		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
+	}
+	return maybeEmitTombstone(maxRevision)
+}
+
+// KeyRevision identifies one version of a key. It also holds the revision of the key's next version.
+type KeyRevision struct {
+	Key []byte
+	Rev Revision
+	// Newer is the revision of the key's next version, or 0 if that is unknown.
+	Newer int64
+}
+
+// FillNewer looks up KeyRevision.Newer for each element that lacks it.
+func (s *Store) FillNewer(all []KeyRevision) error {
+	lower, upper := s.group.bounds(tableData)
+	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
+	if err != nil {
+		return fmt.Errorf("mvcc: cannot look up newer versions of keys: %w", err)
+	}
+	defer func() { _ = it.Close() }()
+	var seek []byte
+	for i := range all {
+		v := &all[i]
+		if v.Newer > 0 {
+			continue
+		}
+		seek = s.group.dataKey(seek[:0], v.Key, v.Rev)
+		if !it.SeekLT(seek) {
+			if err := it.Error(); err != nil {
+				return fmt.Errorf("mvcc: cannot look up the next version of a key: %w", err)
+			}
+			continue
+		}
+		key, rev, err := splitDataKey(it.Key())
+		if err != nil {
+			return err
+		}
+		if bytes.Equal(key, v.Key) {
+			v.Newer = rev.Main
+		}
+	}
+	return nil
 }

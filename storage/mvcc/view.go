@@ -26,15 +26,6 @@ type View struct {
 	applied  Applied
 }
 
-// Version is one stored version of a key. Key and Value are valid only until the next version is read.
-type Version struct {
-	Rev        Revision
-	Key, Value []byte
-	Head       Head
-	// Tombstone is set for a deletion, which has no value and no metadata ([Head]).
-	Tombstone bool
-}
-
 // NewView pins a view of the stores at rev, or returns ErrCompacted. It waits for Pebble to flush the memtables.
 // compactedRev must return the current compacted revision.
 //
@@ -116,41 +107,12 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 	return err
 }
 
-// viewRow returns a copy of a row, or nil if the row does not exist.
-func viewRow(it *engine.Iterator, key []byte) ([]byte, error) {
-	if !it.SeekGE(key) || !bytes.Equal(it.Key(), key) {
-		return nil, it.Error()
-	}
-	row, err := it.ValueAndErr()
-	return bytes.Clone(row), err
-}
-
-func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
-	row, err := viewRow(it, key)
-	if err != nil || row == nil {
-		return 0, err
-	}
-	if len(row) != 8 {
-		return 0, fmt.Errorf("mvcc: metadata row %x is not a valid revision: %x", key, row)
-	}
-	return int64(binary.BigEndian.Uint64(row)), nil
-}
-
 // Applied returns how far core had applied its log when the view was opened, regardless of the view's revision.
 func (v *View) Applied() Applied { return v.applied }
 
 // ConfState returns the core group's raft configuration, or nil if there is none.
 func (v *View) ConfState() ([]byte, error) {
 	return viewRow(v.core, v.walk.stores[0].store.group.metaKey(metaConfState))
-}
-
-// set decodes a stored version into v. rec is empty for a tombstone.
-func (v *Version) set(rev Revision, key, rec []byte) (err error) {
-	*v = Version{Rev: rev, Key: key, Tombstone: len(rec) == 0}
-	if !v.Tombstone {
-		v.Head, v.Value, err = splitRecord(rec, rev.Main)
-	}
-	return err
 }
 
 // Versions calls fn for every version, in revision order. It reads ahead in batches.

@@ -1,0 +1,89 @@
+package mvcc
+
+import (
+	"fmt"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// Get returns the key as it was at main revision rev, or nil if it did not exist. The KeyValue
+// belongs to the caller.
+func (s *Store) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
+	var kv *mvccpb.KeyValue
+	err := s.point(key, rev, func(h Head, value []byte) {
+		buf := make([]byte, len(key)+len(value))
+		copy(buf[copy(buf, key):], value)
+		kv = h.keyValue(buf[:len(key):len(key)], buf[len(key):])
+	})
+	return kv, err
+}
+
+// Head returns the key's newest applied version without its value. ok reports whether the key
+// exists.
+func (s *Store) Head(key []byte) (h Head, ok bool, err error) { return s.HeadAt(key, maxRevision) }
+
+// HeadAt returns the metadata that key had at main revision rev. ok reports whether the key existed then.
+func (s *Store) HeadAt(key []byte, rev int64) (h Head, ok bool, err error) {
+	err = s.point(key, rev, func(found Head, _ []byte) { h, ok = found, true })
+	return h, ok, err
+}
+
+// Latest is like Get for the newest applied version.
+func (s *Store) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.Get(key, maxRevision) }
+
+// point calls fn with the version of key at rev, if the key existed then. The value is valid only during the call.
+func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
+	if len(key) == 0 {
+		return nil
+	}
+	var keyBuf, upperBuf [256]byte
+	seek := s.group.dataSeek(keyBuf[:0], key, rev)
+	opts := engine.IterOptions{UpperBound: s.group.dataPrefix(upperBuf[:0], key)}
+	// Append a zero byte, which moves the upper bound just past all versions of key.
+	opts.UpperBound = engine.AppendPrefix(opts.UpperBound)
+	it, pending, err := s.view(&opts)
+	if err != nil {
+		return fmt.Errorf("mvcc: cannot open an iterator to read a key: %w", err)
+	}
+	if err := s.checkCompacted(rev); err != nil {
+		_ = it.Close()
+		return err
+	}
+	if it.SeekPrefixGE(seek) {
+		if len(pending) == 0 {
+			err = s.pointRow(it, fn)
+		} else {
+			err = s.pointRow(it, func(h Head, value []byte) {
+				if !pending.deletesHead(key, h, rev) {
+					fn(h, value)
+				}
+			})
+		}
+	}
+	if cerr := it.Close(); err == nil && cerr != nil {
+		err = fmt.Errorf("mvcc: cannot close the iterator after reading a key: %w", cerr)
+	}
+	return err
+}
+
+func (s *Store) pointRow(it *engine.Iterator, found func(Head, []byte)) error {
+	_, rev, err := splitDataKey(it.Key())
+	if err != nil {
+		return err
+	}
+	rec, err := it.ValueAndErr()
+	if err != nil {
+		return fmt.Errorf("mvcc: cannot read a key's value: %w", err)
+	}
+	if len(rec) == 0 {
+		return nil
+	}
+	h, value, err := splitRecord(rec, rev.Main)
+	if err != nil {
+		return err
+	}
+	found(h, value)
+	return nil
+}
