@@ -23,16 +23,6 @@ func MaxAnswer(ctx context.Context) int {
 	return limit
 }
 
-type repeatKey struct{}
-
-// WithRepeat marks a read as a retry, so that caches do not count two misses for one request.
-func WithRepeat(ctx context.Context) context.Context {
-	return context.WithValue(ctx, repeatKey{}, true)
-}
-
-// IsRepeat reports whether ctx is marked as a repeated read (see [WithRepeat]).
-func IsRepeat(ctx context.Context) bool { return ctx.Value(repeatKey{}) != nil }
-
 // answerFits reports whether res is within the size limit set by WithMaxAnswer.
 func (r *request) answerFits(res *Result) bool {
 	if !r.multiOp && len(res.PrevKVs) < 2 {

@@ -30,18 +30,25 @@
 //
 // # Files
 //
-//	op.go                   the types of operations and results
-//	needs.go                the groups that a request touches
-//	evaluator.go            the Evaluator, which builds one group's entries
-//	multigroup.go           the MultiGroup, which builds effects for several groups
-//	stage.go                the evaluation steps that Evaluator and MultiGroup share
-//	request.go              the state of one request during its evaluation
-//	single_ops.go           single operations: puts, deletes, compactions, leases, records
-//	txn.go                  transactions and their comparisons
-//	range.go                range reads, whole or streamed
-//	answer_limit.go         the size limit of answers
-//	overlay.go, keyruns.go  unapplied changes, layered over the applied state
-//	head_cache.go           a cache of the metadata of recently used keys
-//	bulk.go                 deletes of too many keys to list in an entry
-//	mirror.go               replay of another cluster's changes during a migration
+//	op.go             the types of operations and results, and estimates of an operation's size
+//	needs.go          the groups that a request touches
+//	config.go         the configuration, and the limits on a request's changes
+//	state.go          the interfaces to the applied state
+//
+//	evaluator.go      the Evaluator, which builds one group's entries
+//	multigroup.go     the MultiGroup, which builds effects for several groups
+//	stage.go          the steps that Evaluator and MultiGroup share: Do, and pauses for raft
+//	request.go        one request's changes, from its provisional revision to its effects
+//
+//	single_ops.go     single operations: puts, deletes, reads within writes, compactions, leases, records
+//	txn.go            transactions and their comparisons
+//	range.go          range reads, whole or streamed
+//	answer_limit.go   the size of answers, and its limit
+//	bulk.go           deletes of too many keys to list in an entry
+//	mirror.go         replay of another cluster's changes during a migration
+//
+//	overlay.go        the unapplied changes of earlier requests
+//	working_state.go  reads that merge the applied state, the overlay, and the request's own changes
+//	keyruns.go        a list of changed keys that can be searched by range
+//	head_cache.go     a cache of the metadata of recently used keys
 package evaluate

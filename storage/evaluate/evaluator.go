@@ -19,60 +19,6 @@ var (
 	ErrMultiGroup = errors.New("evaluate: the request involves more than one raft group")
 )
 
-// Leases is the applied state of the leases.
-type Leases interface {
-	Exists(id int64) bool
-	// Joined reports whether core has recorded that group g uses the lease. Groups other than core must join a lease
-	// before they attach keys to it.
-	Joined(id int64, g mvcc.GroupID) bool
-	// Groups returns the groups, other than core, that may have keys attached to the lease.
-	Groups(id int64) []mvcc.GroupID
-}
-
-// Config configures an [Evaluator] or a [MultiGroup]. Optional functions may be nil.
-type Config struct {
-	Leases Leases
-	// MinTTL is the minimum TTL of a lease, in seconds.
-	MinTTL int64
-	// Present returns the greatest revision that clients may see. This field may be nil if there is only one group.
-	Present func() int64
-	// Compacted returns the revision of the latest compaction. If the field is nil, the revision is read from the
-	// state.
-	//
-	// NB: Compacted must report a compaction as soon as core applies it, without waiting for the other groups.
-	// Otherwise the evaluator could accept a second compaction at a lower revision, and replicas would fail to apply
-	// it.
-	Compacted func() int64
-	// Mirroring reports whether the applied state shows a running migration. If so, ordinary writes are refused.
-	Mirroring func() bool
-	// Limits returns the current limits on how much one request may change. It is called once per batch of requests.
-	Limits func() Limits
-	// Panicked is called when the evaluation of a request panics.
-	Panicked func(op Op, cause any, stack []byte)
-	// Time returns the current time in Unix milliseconds, or 0 if the format level does not allow timestamps.
-	Time func() int64
-
-	// Next hands out the next revision. It is called once for each request that changes a key, when
-	// the request can no longer fail.
-	Next func() int64
-	// NextAt is like Next, but the caller chooses the revision, which must exceed all earlier ones. A migration uses it
-	// to keep the source cluster's revisions. It is set only for a [MultiGroup].
-	NextAt func(revision int64)
-	// Meanwhile is called periodically during a long evaluation, so that the caller can attend to urgent
-	// tasks. It must not call the evaluator.
-	Meanwhile func()
-}
-
-// Limits holds the upper bounds on the changes of one request.
-type Limits struct {
-	// Bytes limits the size of the changes. A request that exceeds it fails with TooLarge.
-	Bytes    int
-	TooLarge error
-	// Listed is the maximum number of deleted keys that a request may list in its log entry, or 0 for no limit. A
-	// larger delete becomes a bulk delete.
-	Listed int
-}
-
 // Evaluator evaluates the requests of one group in log order, and builds the group's log entries from their
 // effects. Only the group's loop may use it.
 type Evaluator struct {

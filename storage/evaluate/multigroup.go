@@ -8,12 +8,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Space is the applied state of all groups, together with the mapping of keys to groups.
-type Space interface {
-	State
-	Router
-}
-
 // MultiGroup evaluates batches of requests that span several groups. It is not safe for concurrent use.
 //
 // A MultiGroup reads only the applied state of the groups. So before each batch, the caller must pause core and every

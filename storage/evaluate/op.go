@@ -1,6 +1,8 @@
 package evaluate
 
 import (
+	"slices"
+
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -205,4 +207,17 @@ func Size(op Op) int {
 	default:
 		return fixed
 	}
+}
+
+// DeletesRanges reports whether a request may delete an unbounded number of keys.
+func DeletesRanges(op Op) bool {
+	switch op := op.(type) {
+	case *DeleteRange:
+		return len(op.End) > 0
+	case *LeaseRevoke:
+		return true
+	case *Txn:
+		return slices.ContainsFunc(op.Success, DeletesRanges) || slices.ContainsFunc(op.Failure, DeletesRanges)
+	}
+	return false
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"runtime"
 	"slices"
 
@@ -331,8 +330,12 @@ func sortKVs(kvs []*mvccpb.KeyValue, r *Range) {
 	slices.SortStableFunc(kvs, by)
 }
 
-// ErrInternal means that a bug made the evaluation fail. The request had no effect.
-var ErrInternal = errors.New("evaluate: the request failed with an internal error; nothing was changed")
+type repeatKey struct{}
 
-// ErrKeyNotFound means that a put with ignore_value or ignore_lease found no key.
-var ErrKeyNotFound = errors.New("evaluate: key not found")
+// WithRepeat marks a read as a retry, so that caches do not count two misses for one request.
+func WithRepeat(ctx context.Context) context.Context {
+	return context.WithValue(ctx, repeatKey{}, true)
+}
+
+// IsRepeat reports whether ctx is marked as a repeated read (see [WithRepeat]).
+func IsRepeat(ctx context.Context) bool { return ctx.Value(repeatKey{}) != nil }

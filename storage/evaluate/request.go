@@ -2,6 +2,7 @@ package evaluate
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"runtime/debug"
 	"slices"
@@ -325,3 +326,6 @@ func (r *request) leaseExists(id int64) bool {
 	}
 	return r.s.leaseExists(id)
 }
+
+// ErrInternal means that a bug made the evaluation fail. The request had no effect.
+var ErrInternal = errors.New("evaluate: the request failed with an internal error; nothing was changed")

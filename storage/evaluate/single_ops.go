@@ -418,3 +418,6 @@ func (r *request) records(c *Records, res *Result) error {
 	res.Revision = r.currentRevision()
 	return nil
 }
+
+// ErrKeyNotFound means that a put with ignore_value or ignore_lease found no key.
+var ErrKeyNotFound = errors.New("evaluate: key not found")

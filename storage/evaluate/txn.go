@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -270,17 +269,4 @@ func readTxn(ctx context.Context, state Reader, head int64, t *Txn, b *branches,
 		}
 	}
 	return nil
-}
-
-// DeletesRanges reports whether a request may delete an unbounded number of keys.
-func DeletesRanges(op Op) bool {
-	switch op := op.(type) {
-	case *DeleteRange:
-		return len(op.End) > 0
-	case *LeaseRevoke:
-		return true
-	case *Txn:
-		return slices.ContainsFunc(op.Success, DeletesRanges) || slices.ContainsFunc(op.Failure, DeletesRanges)
-	}
-	return false
 }

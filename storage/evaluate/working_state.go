@@ -1,0 +1,248 @@
+package evaluate
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// workingState is the state that a request sees. It has three layers: the applied state, the changes in flight, and
+// the request's own changes.
+type workingState struct {
+	state State
+	heads heads
+	// overlay holds the changes of earlier requests that are evaluated but not yet applied.
+	overlay *overlay
+	// entries points to the list of log entries that are in flight or being built.
+	entries *[]entry
+	own     map[string]*version
+	// changed lists the keys that the request itself has changed.
+	changed keyRuns
+	// bulk are the request's own BulkDeletes.
+	bulk []*mvcc.BulkDelete
+	// tombstone is a shared deletion marker. It stands in for keys that a bulk delete has removed.
+	tombstone *version
+}
+
+// note makes v the new version of the key, so that the request's later operations see the change.
+func (w *workingState) note(key string, v *version) {
+	w.own[key] = v
+	w.changed.add(key)
+}
+
+// forget discards the current request's changes. It keeps the unapplied changes of earlier requests.
+func (w *workingState) forget() {
+	w.bulk = nil
+	if len(w.own) == 0 {
+		return
+	}
+	if len(w.own) > maxReusedKeys {
+		w.own = map[string]*version{}
+	} else {
+		clear(w.own)
+	}
+	w.changed.reset()
+}
+
+// unapplied returns the key's newest unapplied version, or nil.
+func (w *workingState) unapplied(key []byte) *version {
+	v, ok := w.own[string(key)]
+	if !ok {
+		v = w.overlay.keys[string(key)]
+	}
+	if v != nil && !v.deleted && w.hides(key, v.head) {
+		return w.tombstone
+	}
+	return v
+}
+
+// head returns the key's newest version without its value.
+func (w *workingState) head(key []byte) (mvcc.Head, bool, error) {
+	if v := w.unapplied(key); v != nil {
+		return v.head, !v.deleted, nil
+	}
+	h, ok := w.heads.get(key)
+	if !ok {
+		var err error
+		if h.head, h.ok, err = w.state.Head(key); err != nil {
+			return mvcc.Head{}, false, err
+		}
+		w.heads.put(string(key), h)
+	}
+	if h.ok && w.hides(key, h.head) {
+		return mvcc.Head{}, false, nil
+	}
+	return h.head, h.ok, nil
+}
+
+func (w *workingState) get(key []byte) (*mvccpb.KeyValue, error) {
+	if v := w.unapplied(key); v != nil {
+		return v.keyValue(bytes.Clone(key)), nil
+	}
+	kv, err := w.state.Latest(key)
+	if kv != nil && w.hides(key, mvcc.Head{Mod: kv.ModRevision, Lease: kv.Lease}) {
+		kv = nil
+	}
+	return kv, err
+}
+
+func (w *workingState) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
+	// Merge the keys that have unapplied changes with the keys in the store. A change that is applied concurrently
+	// cannot be missed, because it stays in the overlay until this goroutine removes it.
+	over := w.keysIn(span)
+	base, err := w.state.ScanLatest(ctx, span)
+	if err != nil {
+		return nil, err
+	}
+	return &mergedCursor{w: w, base: base, over: over}, nil
+}
+
+// knownCount and noteCount do nothing, because cached counts do not cover unapplied changes.
+func (w *workingState) knownCount(mvcc.Span) (int64, bool) { return 0, false }
+
+func (w *workingState) noteCount(mvcc.Span, int64) {}
+
+// keysIn returns the keys of span that have an unapplied version, sorted.
+func (w *workingState) keysIn(span mvcc.Span) []string {
+	keys := w.changed.appendIn(nil, span)
+	for i := range *w.entries {
+		keys = (*w.entries)[i].keys.appendIn(keys, span)
+	}
+	slices.Sort(keys)
+	return slices.Compact(keys)
+}
+
+// mergedCursor iterates over the store's keys and the unapplied keys, in key order.
+type mergedCursor struct {
+	w    *workingState
+	base *mvcc.Scanner
+	over []string
+
+	baseKey  []byte
+	baseOK   bool
+	baseRead bool
+	// current is the unapplied version at the cursor, or nil if the current key comes from base.
+	current    *version
+	currentKey []byte
+	err        error
+}
+
+// Next moves to the next existing key.
+func (m *mergedCursor) Next() bool {
+	for {
+		if !m.baseRead {
+			m.baseRead = true
+			if m.baseOK = m.nextBase(); m.baseOK {
+				m.baseKey = m.base.Key()
+			}
+		}
+		if m.Err() != nil {
+			return false
+		}
+		if len(m.over) == 0 {
+			m.current = nil
+			m.currentKey, m.baseRead = m.baseKey, false
+			return m.baseOK
+		}
+		order := -1
+		if m.baseOK {
+			order = strings.Compare(m.over[0], string(m.baseKey))
+		}
+		if order > 0 {
+			m.current = nil
+			m.currentKey, m.baseRead = m.baseKey, false
+			return true
+		}
+		if order == 0 {
+			m.baseRead = false // Skip the store's version, which the unapplied one replaces.
+		}
+		key := m.over[0]
+		m.over = m.over[1:]
+		v := m.w.unapplied([]byte(key))
+		if v.deleted {
+			continue
+		}
+		m.current, m.currentKey = v, []byte(key)
+		return true
+	}
+}
+
+// nextBase moves to the store's next key. It skips the keys that an unapplied BulkDelete covers.
+func (m *mergedCursor) nextBase() bool {
+	for m.base.Next() {
+		if !m.w.hasBulk() {
+			return true
+		}
+		deleted, err := m.w.deletedInBulk(m.base.Key(), m.base.Mod(), m.base.Head)
+		if m.err = err; err != nil {
+			return false
+		}
+		if !deleted {
+			return true
+		}
+	}
+	return false
+}
+
+// Key returns the current key, valid until the next move.
+func (m *mergedCursor) Key() []byte { return m.currentKey }
+
+// KV returns the current key and value.
+func (m *mergedCursor) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
+	if m.current == nil {
+		return m.base.KV(keysOnly)
+	}
+	kv := m.current.keyValue(m.currentKey)
+	if keysOnly {
+		kv.Value = nil
+	}
+	return kv, nil
+}
+
+// BorrowKV implements mvcc.Cursor.
+func (m *mergedCursor) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
+	if m.current == nil {
+		return m.base.BorrowKV(kv, keysOnly)
+	}
+	v := m.current
+	kv.Key, kv.Value = m.currentKey, v.value
+	if keysOnly {
+		kv.Value = nil
+	}
+	kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease = v.head.Create, v.head.Mod, v.head.Version, v.head.Lease
+	return nil
+}
+
+// MaxSize implements mvcc.Cursor.
+func (m *mergedCursor) MaxSize() int {
+	if m.current == nil {
+		return m.base.MaxSize()
+	}
+	return proto.Size(m.current.keyValue(m.currentKey))
+}
+
+// CountRest counts the remaining keys and ends the scan.
+func (m *mergedCursor) CountRest() (int64, error) {
+	var n int64
+	for m.Next() {
+		n++
+	}
+	return n, m.Err()
+}
+
+// Err returns the error that ended the scan, if any.
+func (m *mergedCursor) Err() error {
+	if m.err != nil {
+		return m.err
+	}
+	return m.base.Err()
+}
+
+// Close releases the read view.
+func (m *mergedCursor) Close() error { return m.base.Close() }
