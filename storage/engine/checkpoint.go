@@ -14,16 +14,3 @@ func Checkpoint(db *DB, dir string) error {
 	}
 	return nil
 }
-
-// SyncDir syncs a directory, which makes its entries durable.
-func SyncDir(fs FS, dir string) error {
-	f, err := fs.OpenDir(dir)
-	if err != nil {
-		return err
-	}
-	err = f.Sync()
-	if cerr := f.Close(); err == nil {
-		err = cerr
-	}
-	return err
-}

@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"bytes"
 	"context"
 	"io"
 	"sync"
@@ -25,34 +24,10 @@ type DB struct {
 	replaceState atomic.Pointer[replacement]
 }
 
-// replacement describes a running Replace of [lower, upper). The zero value means that no Replace is running.
-type replacement struct {
-	lower, upper []byte
-	done         chan struct{} // closed when the rows are no longer being replaced
-}
-
 func newDB(db *pebble.DB) *DB {
 	d := &DB{pebble: db}
 	d.replaceState.Store(&replacement{})
 	return d
-}
-
-// touches reports whether a running [Replace] overlaps [lower, upper). A nil bound is unbounded.
-func (r *replacement) touches(lower, upper []byte) bool {
-	return r.done != nil && (upper == nil || Compare(r.lower, upper) < 0) && (lower == nil || Compare(lower, r.upper) < 0)
-}
-
-// replace calls fn, which replaces the rows in [lower, upper). New reads of that range wait until fn returns.
-func (d *DB) replace(lower, upper []byte, fn func() error) error {
-	d.replaceMu.Lock()
-	defer d.replaceMu.Unlock()
-	r := &replacement{bytes.Clone(lower), bytes.Clone(upper), make(chan struct{})}
-	d.replaceState.Store(r)
-	defer func() {
-		d.replaceState.Store(&replacement{})
-		close(r.done)
-	}()
-	return fn()
 }
 
 // NewIter opens an iterator. It waits for any [Replace] that overlaps the bounds.

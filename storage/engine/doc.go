@@ -12,21 +12,31 @@
 //
 // # Files
 //
-//	engine.go                   Open, Pebble's options, and logging of Pebble's events
-//	db.go                       the methods of an open database
-//	key.go                      layout and order of keys with version suffixes
-//	view.go, checkpoint.go      long-lived read views, and checkpoints
-//	table.go                    table format, table writer, and replacement of key ranges
-//	readonly.go                 read-only databases, and the check of all LSM levels
-//	cache.go, memory_*.go       the adaptive block cache, and release of freed memory
-//	metrics.go                  Pebble's metrics and write stalls, for Prometheus
+//	engine.go       Open, its Config, Pebble's options, and aliases for Pebble's types
+//	db.go           the methods of an open database
+//	key.go          layout and order of keys with version suffixes
+//	view.go         long-lived iterators that pin no memtables
+//	checkpoint.go   copies of a database, made with hard links
+//	table.go        the format of tables, and the TableWriter
+//	replace.go      atomic replacement of a key range with new tables
+//	readonly.go     read-only databases and file systems, and the check of all LSM levels
+//	cache.go        the adaptive block cache
+//	memory_*.go     release of freed memory to the operating system
 //
-//	fs.go                       the file system interface, and file systems for tests
-//	tablefs.go                  buffered writes to tables and blob files
-//	logfs.go, fallocate_*.go    preallocation of write-ahead logs
-//	markerfs.go                 directory syncs around changes of Pebble's marker files
-//	manifest.go, manifestfs.go  shortening of a long manifest during Open
-//	failstop.go                 the stop of a database after a fatal disk error
-//	fuse.go, guard.go           conversion of a database's fatal failures into errors
-//	damage.go                   recognition of a damaged database
+//	events.go       handling of Pebble's events and log messages
+//	stalls.go       counters of write stalls and slow disk operations
+//	metrics.go      the Collector of metrics for Prometheus
+//
+//	fs.go           the file system interface, free space, directory syncs, and file systems for tests
+//	tablefs.go      buffered writes to tables and blob files
+//	logfs.go        preallocation of write-ahead logs
+//	fallocate_*.go  the system call for preallocation
+//	markerfs.go     directory syncs around changes of Pebble's marker files
+//	manifest.go     decoding and shortening of a long manifest
+//	manifestfs.go   the file system that gives Pebble the shortened manifest during Open
+//
+//	failstop.go     the stop of a database after a fatal disk error
+//	fuse.go         the Fuse, which lets the process outlive a failed database
+//	guard.go        the Guard, which turns a panic or runtime.Goexit in one call into an error
+//	damage.go       recognition of a damaged database
 package engine

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -164,3 +165,26 @@ func (f *failStopFile) SyncTo(length int64) (bool, error) {
 
 // Close implements File.
 func (f *failStopFile) Close() error { return f.fs.check(f.File.Close(), f.alwaysFatal) }
+
+// open calls pebble.Open on a new goroutine. If the disk fails, pebble.Open may block forever or call
+// runtime.Goexit.
+func (fs *failStop) open(dir string, opts *pebble.Options) (*pebble.DB, error) {
+	type result struct {
+		db  *pebble.DB
+		err error
+	}
+	done := make(chan result, 1)
+	go func() {
+		db, err := pebble.Open(dir, opts)
+		done <- result{db, err}
+	}()
+	select {
+	case r := <-done:
+		if err := fs.finishOpen(); err != nil {
+			return nil, err
+		}
+		return r.db, r.err
+	case err := <-fs.openErr:
+		return nil, err
+	}
+}

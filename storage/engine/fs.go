@@ -43,3 +43,16 @@ func SpaceLeft(fs FS, dir string) (left, total uint64, ok bool, err error) {
 
 // WrapFaulty wraps fs so that inj decides which operations fail.
 func WrapFaulty(fs FS, inj Injector) FS { return errorfs.Wrap(fs, inj) }
+
+// SyncDir syncs a directory, which makes its entries durable.
+func SyncDir(fs FS, dir string) error {
+	f, err := fs.OpenDir(dir)
+	if err != nil {
+		return err
+	}
+	err = f.Sync()
+	if cerr := f.Close(); err == nil {
+		err = cerr
+	}
+	return err
+}

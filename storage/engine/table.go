@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"context"
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -98,29 +97,6 @@ func (t *TableWriter) Size() uint64 { return t.w.Raw().EstimatedSize() }
 func (t *TableWriter) Close() error {
 	if err := t.w.Close(); err != nil {
 		return fmt.Errorf("engine: cannot finish writing an SSTable: %w", err)
-	}
-	return nil
-}
-
-// Replace replaces all rows in [lower, upper) with the rows of the given SSTable files, and takes ownership of those
-// files. A reader sees the old rows or the new ones, never a mix. Open iterators stay valid.
-//
-// When Replace returns, the new rows and all earlier commits to db are durable.
-//
-// REQUIRES: all keys in the files are in [lower, upper), and nothing writes to that range. Neither lower nor
-// upper has a version suffix.
-func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) error {
-	// Flush first, to make earlier commits durable. This also saves IngestAndExcise from doing its own flush, which
-	// could block all commits.
-	if err := db.Flush(); err != nil {
-		return fmt.Errorf("engine: cannot flush the database before replacing a key range: %w", err)
-	}
-	err := db.replace(lower, upper, func() error {
-		_, err := db.pebble.IngestAndExcise(ctx, paths, nil, nil, pebble.KeyRange{Start: lower, End: upper})
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("engine: cannot replace a key range with new SSTables: %w", err)
 	}
 	return nil
 }

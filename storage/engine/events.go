@@ -1,0 +1,92 @@
+package engine
+
+import (
+	"fmt"
+	"log/slog"
+	"runtime"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// maxBackgroundErrors is how many flushes and LSM compactions may fail in a row before the database fails. Pebble would
+// retry forever, without a pause.
+const maxBackgroundErrors = 10
+
+func listener(cfg Config) *pebble.EventListener {
+	var failures atomic.Int64
+	if cfg.Clock == nil {
+		cfg.Clock = clock.Real{}
+	}
+	l := &pebble.EventListener{
+		BackgroundError: func(err error) {
+			// Pebble reports the same failure several times. Log only the first report.
+			switch failures.Add(1) {
+			case 1:
+				cfg.Logger.Error("a background write to the database failed; retrying", "dir", cfg.Dir, "error", err.Error())
+			case maxBackgroundErrors:
+				cfg.Fatal(fmt.Errorf("engine: background writes to %s keep failing: %w", cfg.Dir, err))
+			}
+		},
+		DataCorruption: func(info pebble.DataCorruptionInfo) {
+			cfg.Fatal(fmt.Errorf("engine: corrupt data in %s: %w", info.Path, info.Details))
+		},
+		DiskSlow: func(info pebble.DiskSlowInfo) {
+			cfg.Stalls.SlowDisk()
+			cfg.Logger.Warn("disk is slow", "path", info.Path, "operation", info.OpType.String(), "took", info.Duration)
+		},
+		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
+			cfg.Stalls.begin(cfg.Clock)
+			cfg.Logger.Warn("writes are stalled until the database has flushed", "dir", cfg.Dir, "reason", info.Reason)
+		},
+		WriteStallEnd: cfg.Stalls.end,
+		FlushEnd: func(info pebble.FlushInfo) {
+			if info.Err != nil {
+				return
+			}
+			failures.Store(0)
+			if cfg.Flushed != nil {
+				cfg.Flushed()
+			}
+		},
+	}
+	return l
+}
+
+// logger adapts Pebble's logging to slog. Pebble reports a failed commit through Fatalf, which must
+// not return.
+type logger struct {
+	log   *slog.Logger
+	fatal func(error)
+}
+
+func (l logger) Infof(format string, args ...any) {
+	l.log.Debug("pebble", "message", fmt.Sprintf(format, args...))
+}
+
+func (l logger) Errorf(format string, args ...any) {
+	l.log.Error("pebble", "message", fmt.Sprintf(format, args...))
+}
+
+func (l logger) Fatalf(format string, args ...any) {
+	err := &failure{message: fmt.Sprintf("engine: "+format, args...)}
+	for _, arg := range args {
+		if cause, ok := arg.(error); ok {
+			err.cause = cause
+		}
+	}
+	l.fatal(err)
+	runtime.Goexit()
+}
+
+// failure is a fatal message from Pebble, with the error that caused it.
+type failure struct {
+	message string
+	cause   error
+}
+
+func (f *failure) Error() string { return f.message }
+
+func (f *failure) Unwrap() error { return f.cause }
