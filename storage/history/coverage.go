@@ -100,3 +100,11 @@ func cover(batch *engine.Batch, g mvcc.GroupID, existing []Interval, newInterval
 	}
 	return out, batch.Set(intervalKey(g, newInterval.From), newInterval.encode(), nil)
 }
+
+// Covered returns the intervals of group g's revisions that were fully copied to the history, oldest first. An interval
+// stays listed after its versions expire.
+func (st *Store) Covered(g mvcc.GroupID) []Interval {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.covered[g]
+}

@@ -2,10 +2,8 @@ package history
 
 import (
 	"errors"
-	"fmt"
 	"math"
 
-	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -164,21 +162,4 @@ func (st *Store) checkHasTimes() error {
 		}
 	}
 	return errNoTimes
-}
-
-var errNoSpace = fmt.Errorf("history: less than %d MiB of disk space is free", leastSpace>>20)
-
-// checkSpace returns an error if the disk is nearly full or the database has failed.
-func (st *Store) checkSpace() error {
-	if !st.hasSpace(0) {
-		return errors.Join(errNoSpace, st.Err())
-	}
-	return st.Err()
-}
-
-// hasSpace reports whether the given number of bytes fits on the disk, with a reserve of leastSpace left over. If the
-// free space is unknown, it assumes that there is enough.
-func (st *Store) hasSpace(bytes uint64) bool {
-	left, _, known, err := engine.SpaceLeft(st.cfg.FS, st.cfg.Dir)
-	return err != nil || !known || left >= leastSpace+bytes
 }

@@ -153,3 +153,33 @@ func (c *classes) inSpan(span mvcc.Span) []int {
 	}
 	return in
 }
+
+// MaxBytes returns the limit on the history's size on disk.
+func (st *Store) MaxBytes() int64 { return st.classes.maxBytes() }
+
+// NotKept lists the resources in span whose history is turned off. The list includes "*" if the history is off by
+// default. It omits short-lived resources, such as events and leases.
+func (st *Store) NotKept(span mvcc.Span) (names []string) {
+	for _, i := range st.classes.inSpan(span) {
+		if c := st.classes.all[i]; !c.keeps() && !slices.Contains(route.EphemeralResources(), c.name) {
+			names = append(names, cmp.Or(c.name, "*"))
+		}
+	}
+	return names
+}
+
+// KeepsAny reports whether the history keeps the versions of any key in span.
+func (st *Store) KeepsAny(span mvcc.Span) bool {
+	return slices.ContainsFunc(st.classes.inSpan(span), func(i int) bool { return st.classes.all[i].keeps() })
+}
+
+// ShortestRetention returns the shortest retention of the resources that have a history.
+func (st *Store) ShortestRetention() time.Duration {
+	shortest := time.Duration(math.MaxInt64)
+	for _, c := range st.classes.all {
+		if c.keeps() {
+			shortest = min(shortest, c.Retention)
+		}
+	}
+	return shortest
+}

@@ -1,99 +1,17 @@
 package history
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"math"
 	"slices"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // Latest is a time in the far future. As an upper bound, it means no limit.
 var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
-
-// NotKept lists the resources in span whose history is turned off. The list includes "*" if the history is off by
-// default. It omits short-lived resources, such as events and leases.
-func (st *Store) NotKept(span mvcc.Span) (names []string) {
-	for _, i := range st.classes.inSpan(span) {
-		if c := st.classes.all[i]; !c.keeps() && !slices.Contains(route.EphemeralResources(), c.name) {
-			names = append(names, cmp.Or(c.name, "*"))
-		}
-	}
-	return names
-}
-
-// Since returns how far back in time the history of span reaches. It returns the zero time if no old versions have been
-// deleted yet. ok is false if the history is turned off for some keys in span.
-func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
-	now := st.cfg.Clock.Now()
-	later := func(forgotten time.Time, l Limits) {
-		if forgotten.IsZero() {
-			return
-		}
-		// The history begins at the time up to which it was trimmed, or at the retention cutoff if that is later.
-		for _, t := range []time.Time{forgotten, now.Add(-l.Retention)} {
-			if t.After(since) {
-				since = t
-			}
-		}
-	}
-	ok = true
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	for _, i := range st.classes.inSpan(span) {
-		c := st.classes.all[i]
-		if !c.keeps() {
-			ok = false
-			continue
-		}
-		later(st.forgotten[c.name], c.Limits)
-	}
-	// An earlier configuration may have given a resource stricter limits. The versions deleted back then are gone, so
-	// take those deletions into account.
-	for name, t := range st.forgotten {
-		if _, own := st.classes.byName[name]; !own && name != "" && st.cfg.Limits.keeps() && st.classes.touches(name, span) {
-			later(t, st.cfg.Limits)
-		}
-	}
-	return since, ok
-}
-
-// KeepsAny reports whether the history keeps the versions of any key in span.
-func (st *Store) KeepsAny(span mvcc.Span) bool {
-	return slices.ContainsFunc(st.classes.inSpan(span), func(i int) bool { return st.classes.all[i].keeps() })
-}
-
-// Horizon returns how far back in time the history of key reaches. If the history is turned off for key, it returns
-// [Latest], a time in the far future.
-func (st *Store) Horizon(key []byte) time.Time {
-	c := st.classes.all[st.classes.ranges[st.classes.rangeOf(key)].class]
-	if !c.keeps() {
-		return Latest
-	}
-	horizon := st.cfg.Clock.Now().Add(-c.Retention)
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	if forgotten := st.forgotten[c.name]; forgotten.After(horizon) {
-		return forgotten
-	}
-	return horizon
-}
-
-// ShortestRetention returns the shortest retention of the resources that have a history.
-func (st *Store) ShortestRetention() time.Duration {
-	shortest := time.Duration(math.MaxInt64)
-	for _, c := range st.classes.all {
-		if c.keeps() {
-			shortest = min(shortest, c.Retention)
-		}
-	}
-	return shortest
-}
 
 // ErrNextSlot can be returned by Read's callback to skip the remaining versions of the current time slot (see
 // slotSpan).

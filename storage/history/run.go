@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -146,13 +145,4 @@ func (st *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	st.Bytes.Add(added.Bytes)
 	st.grown.Store(true)
 	return nil
-}
-
-// addSlots adds newSlots to st.present. Call it before ingesting versions into them.
-func (st *Store) addSlots(newSlots []slot) {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	all := append(slices.Clone(st.present), newSlots...)
-	slices.Sort(all)
-	st.present = slices.Compact(all)
 }

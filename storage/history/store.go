@@ -1,7 +1,6 @@
 package history
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -170,61 +169,6 @@ func (st *Store) Err() error { return st.fuse.Err() }
 // do calls fn, which uses the database. NB: if the database fails, do returns at once, and fn may still be running.
 func (st *Store) do(fn func() error) error { return st.fuse.Do(fn) }
 
-// trimInterval is how often Run looks for expired versions to delete.
-const trimInterval = time.Minute
-
-// Run deletes expired versions until ctx is done.
-func (st *Store) Run(ctx context.Context) {
-	ticker := st.cfg.Clock.NewTicker(trimInterval)
-	defer ticker.Stop()
-	for {
-		for !st.tryTrim(ctx) {
-			soon := st.cfg.Clock.NewTimer(behindRetryDelay)
-			select {
-			case <-ctx.Done():
-				soon.Stop()
-				return
-			case <-soon.C():
-			}
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C():
-		}
-	}
-}
-
-// errBehind means that old versions cannot be deleted yet. Deleting them needs the timestamps of their revisions, which
-// may be missing after a crash until the raft log is replayed.
-var errBehind = errors.New("history: cannot delete old versions until the member has replayed its raft log")
-
-// behindRetryDelay is how long Run waits to retry after Trim has returned [errBehind].
-const behindRetryDelay = 100 * time.Millisecond
-
-// tryTrim calls Trim. It returns false if the caller must retry because the member has yet to replay its raft log.
-func (st *Store) tryTrim(ctx context.Context) bool {
-	err := st.Trim(ctx)
-	if errors.Is(err, errBehind) {
-		return false
-	}
-	if err != nil && ctx.Err() == nil && st.Err() == nil {
-		st.cfg.Logger.Warn("cannot delete the oldest versions from the history", "error", err)
-	}
-	return true
-}
-
-// MakeRoom deletes the oldest versions if the history exceeds its size limit. It is called between the steps of a
-// scrub, so the history never grows far beyond the limit.
-func (st *Store) MakeRoom(ctx context.Context) {
-	if !st.grown.Swap(false) {
-		return
-	}
-	if used, err := st.DiskUsage(); err == nil && int64(used) > st.MaxBytes() && !st.tryTrim(ctx) {
-		st.grown.Store(true)
-	}
-}
-
 // Close closes the history.
 // REQUIRES: no other call is running.
 func (st *Store) Close() error {
@@ -232,47 +176,4 @@ func (st *Store) Close() error {
 		return nil // Closing a failed database could block forever.
 	}
 	return st.do(st.db.Close)
-}
-
-// each calls fn for every row of a table.
-func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error) {
-	it, err := db.NewIter(&engine.IterOptions{LowerBound: engine.AppendPrefix([]byte{table}), UpperBound: engine.AppendPrefix([]byte{table + 1})})
-	if err != nil {
-		return fmt.Errorf("history: %w", err)
-	}
-	defer func() { err = errors.Join(err, it.Close()) }()
-	for ok := it.First(); ok; ok = it.Next() {
-		row, err := it.ValueAndErr()
-		if err == nil {
-			err = fn(it.Key(), row)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return it.Error()
-}
-
-// Covered returns the intervals of group g's revisions that were fully copied to the history, oldest first. An interval
-// stays listed after its versions expire.
-func (st *Store) Covered(g mvcc.GroupID) []Interval {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	return st.covered[g]
-}
-
-// DiskUsage estimates the size of the versions on disk.
-func (st *Store) DiskUsage() (n uint64, err error) {
-	err = st.do(func() (err error) {
-		n, err = st.diskUsage()
-		return err
-	})
-	return n, err
-}
-
-// MaxBytes returns the limit on the history's size on disk.
-func (st *Store) MaxBytes() int64 { return st.classes.maxBytes() }
-
-func (st *Store) diskUsage() (uint64, error) {
-	return st.db.EstimateDiskUsage(engine.AppendPrefix([]byte{tableVersions}), engine.AppendPrefix([]byte{tableVersions + 1}))
 }

@@ -2,7 +2,6 @@ package history
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
@@ -11,74 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// tableForgotten records how far back the history reaches. It has one row for each resource with its own limits, and
-// one row for all other keys. A row holds the time before which versions may be missing, or 0 if none are missing. If
-// the history is turned off, that time is in the far future.
-//
-// A resource keeps its row when it returns to the default limits, because its deleted versions remain missing.
-
 // retentionMargin extends the retention period, to allow for clock skew between sequencers and for the one-second
 // precision of revision times.
 const retentionMargin = time.Minute
-
-// readForgotten loads st.forgotten from tableForgotten.
-func (st *Store) readForgotten() error {
-	return each(st.db, tableForgotten, func(key, row []byte) error {
-		if len(row) != 8 {
-			return fmt.Errorf("%w: malformed row with key %x and value %x", errBadCoverage, key, row)
-		}
-		var t time.Time
-		if ms := binary.BigEndian.Uint64(row); ms > 0 {
-			t = time.UnixMilli(int64(ms))
-		}
-		st.forgotten[string(key[1:len(key)-1])] = t
-		return nil
-	})
-}
-
-func setForgotten(batch *engine.Batch, class string, t time.Time) error {
-	var ms uint64
-	if !t.IsZero() {
-		ms = uint64(t.UnixMilli())
-	}
-	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
-}
-
-// updateForgotten updates the start time of each resource's history after a configuration change. For example, if the
-// history has just been turned on for pods, their start time becomes the current time.
-func (st *Store) updateForgotten() error {
-	now := st.cfg.Clock.Now()
-	after := map[string]time.Time{}
-	keeps := func(class string, does bool) {
-		t, known := st.forgotten[class]
-		if !known {
-			// This resource is new in the configuration, so it inherits the default start time, which is stored under
-			// "".
-			t = st.forgotten[""]
-		}
-		if !does {
-			t = Latest
-		} else if t.After(now) {
-			t = now
-		}
-		after[class] = t
-	}
-	for class := range st.forgotten {
-		keeps(class, st.cfg.Limits.keeps())
-	}
-	for _, c := range st.classes.all {
-		keeps(c.name, c.keeps())
-	}
-	batch := st.db.NewBatch()
-	defer func() { _ = batch.Close() }()
-	for class, t := range after {
-		if err := setForgotten(batch, class, t); err != nil {
-			return err
-		}
-	}
-	st.forgotten = after
-	return batch.Commit(engine.Sync)
-}
 
 // Trim deletes expired versions. If a size limit is exceeded or the disk is nearly full, it also deletes unexpired
 // versions, oldest first.
@@ -150,34 +84,6 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	return st.trimAll(ctx, slots, firstKept, skipCut)
 }
 
-// refreshSlots reloads st.present, the cached list of ten-minute periods that contain versions.
-func (st *Store) refreshSlots() error {
-	slots, err := st.slots()
-	if err != nil {
-		return err
-	}
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	st.present = slots
-	return nil
-}
-
-// slots returns the ten-minute periods that contain at least one version, oldest first.
-func (st *Store) slots() (all []slot, err error) {
-	it, err := st.db.NewIter(&engine.IterOptions{
-		LowerBound: engine.AppendPrefix([]byte{tableVersions}), UpperBound: engine.AppendPrefix([]byte{tableVersions + 1}),
-	})
-	if err != nil {
-		return nil, err
-	}
-	for ok := it.First(); ok; {
-		s := slot(binary.BigEndian.Uint32(it.Key()[1:]))
-		all = append(all, s)
-		ok = it.SeekGE(engine.AppendPrefix((s + 1).table(nil, tableVersions)))
-	}
-	return all, errors.Join(it.Error(), it.Close())
-}
-
 // shorten decides what to delete so that the history of one resource, st.classes.all[class], fits into maxBytes.
 //
 // It sets firstKept[class] to the oldest time slot to keep. If a part of that slot must be deleted, the result
@@ -207,17 +113,6 @@ func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int
 		left -= n
 	}
 	return nil, nil
-}
-
-// rangeBounds returns the Pebble bounds of one key range within the ten-minute period s. The last argument is the index
-// of the key range.
-func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
-	lower = s.versionsKey(nil, []byte(st.classes.ranges[at].start))
-	if at+1 < len(st.classes.ranges) {
-		return lower, s.versionsKey(nil, []byte(st.classes.ranges[at+1].start))
-	}
-	_, upper = s.bounds()
-	return lower, upper
 }
 
 // forget deletes old versions from the given slots (ten-minute periods). Each [class] of keys has its own cutoff: the
@@ -268,74 +163,6 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	return err
 }
 
-// noteMissing does the bookkeeping before versions are deleted from the ten-minute period s. It records that the
-// history is incomplete before the time "until". It also drops the period's size statistics up to revision rev.
-//
-// Both steps affect a [class] of keys only if match(class) is true.
-//
-// REQUIRES: st.writeMu is held.
-func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
-	batch := st.db.NewBatch()
-	defer func() { _ = batch.Close() }()
-	noted := map[string]time.Time{}
-	st.mu.Lock()
-	for name, t := range st.forgotten {
-		// If a resource has been removed from the configuration, byName yields 0, the index of the default retention
-		// limits.
-		if match(st.classes.byName[name]) && t.Before(until) {
-			noted[name] = until
-		}
-	}
-	st.mu.Unlock()
-	for name, t := range noted {
-		if err := setForgotten(batch, name, t); err != nil {
-			return err
-		}
-	}
-	if err := st.forgetUsage(batch, s, match, rev); err != nil {
-		return err
-	}
-	if err := batch.Commit(engine.Sync); err != nil {
-		return err
-	}
-	st.mu.Lock()
-	for name, t := range noted {
-		st.forgotten[name] = t
-	}
-	st.mu.Unlock()
-	st.Slots.Add(1)
-	return nil
-}
-
-// forgetUsage deletes the size statistics of the ten-minute period s, up to revision rev. The match function selects
-// the affected resources.
-func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
-	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
-	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
-	if err != nil {
-		return err
-	}
-	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		var of usageKey
-		if of, _, err = splitUsage(it.Key(), it.Value()); err != nil {
-			break
-		}
-		_, to, _, _ := engine.SplitVersion(it.Key())
-		name := of.resource
-		class, own := st.classes.byName[name]
-		if name == "" {
-			class, own = st.classes.byName[Other]
-		}
-		if !own {
-			class = 0
-		}
-		if match(class) && to <= rev {
-			err = batch.Delete(it.Key(), nil)
-		}
-	}
-	return errors.Join(err, it.Error(), it.Close())
-}
-
 // trimAll deletes the oldest ten-minute periods until the history fits its total size limit and the disk has enough
 // free space. At a very large period, it may stop and return a [cut]: a plan for the caller to delete part of that
 // period.
@@ -369,4 +196,59 @@ func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut b
 		}
 	}
 	return nil, nil
+}
+
+// trimInterval is how often Run looks for expired versions to delete.
+const trimInterval = time.Minute
+
+// Run deletes expired versions until ctx is done.
+func (st *Store) Run(ctx context.Context) {
+	ticker := st.cfg.Clock.NewTicker(trimInterval)
+	defer ticker.Stop()
+	for {
+		for !st.tryTrim(ctx) {
+			soon := st.cfg.Clock.NewTimer(behindRetryDelay)
+			select {
+			case <-ctx.Done():
+				soon.Stop()
+				return
+			case <-soon.C():
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C():
+		}
+	}
+}
+
+// errBehind means that old versions cannot be deleted yet. Deleting them needs the timestamps of their revisions, which
+// may be missing after a crash until the raft log is replayed.
+var errBehind = errors.New("history: cannot delete old versions until the member has replayed its raft log")
+
+// behindRetryDelay is how long Run waits to retry after Trim has returned [errBehind].
+const behindRetryDelay = 100 * time.Millisecond
+
+// tryTrim calls Trim. It returns false if the caller must retry because the member has yet to replay its raft log.
+func (st *Store) tryTrim(ctx context.Context) bool {
+	err := st.Trim(ctx)
+	if errors.Is(err, errBehind) {
+		return false
+	}
+	if err != nil && ctx.Err() == nil && st.Err() == nil {
+		st.cfg.Logger.Warn("cannot delete the oldest versions from the history", "error", err)
+	}
+	return true
+}
+
+// MakeRoom deletes the oldest versions if the history exceeds its size limit. It is called between the steps of a
+// scrub, so the history never grows far beyond the limit.
+func (st *Store) MakeRoom(ctx context.Context) {
+	if !st.grown.Swap(false) {
+		return
+	}
+	if used, err := st.DiskUsage(); err == nil && int64(used) > st.MaxBytes() && !st.tryTrim(ctx) {
+		st.grown.Store(true)
+	}
 }

@@ -110,3 +110,32 @@ func (st *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, res
 
 // Step is the resolution of UsageOverTime.
 const Step = slotSpan
+
+// forgetUsage deletes the size statistics of the ten-minute period s, up to revision rev. The match function selects
+// the affected resources.
+func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
+	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
+	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
+	if err != nil {
+		return err
+	}
+	for ok := it.First(); ok && err == nil; ok = it.Next() {
+		var of usageKey
+		if of, _, err = splitUsage(it.Key(), it.Value()); err != nil {
+			break
+		}
+		_, to, _, _ := engine.SplitVersion(it.Key())
+		name := of.resource
+		class, own := st.classes.byName[name]
+		if name == "" {
+			class, own = st.classes.byName[Other]
+		}
+		if !own {
+			class = 0
+		}
+		if match(class) && to <= rev {
+			err = batch.Delete(it.Key(), nil)
+		}
+	}
+	return errors.Join(err, it.Error(), it.Close())
+}

@@ -1,0 +1,38 @@
+package history
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// DiskUsage estimates the size of the versions on disk.
+func (st *Store) DiskUsage() (n uint64, err error) {
+	err = st.do(func() (err error) {
+		n, err = st.diskUsage()
+		return err
+	})
+	return n, err
+}
+
+func (st *Store) diskUsage() (uint64, error) {
+	return st.db.EstimateDiskUsage(engine.AppendPrefix([]byte{tableVersions}), engine.AppendPrefix([]byte{tableVersions + 1}))
+}
+
+var errNoSpace = fmt.Errorf("history: less than %d MiB of disk space is free", leastSpace>>20)
+
+// checkSpace returns an error if the disk is nearly full or the database has failed.
+func (st *Store) checkSpace() error {
+	if !st.hasSpace(0) {
+		return errors.Join(errNoSpace, st.Err())
+	}
+	return st.Err()
+}
+
+// hasSpace reports whether the given number of bytes fits on the disk, with a reserve of leastSpace left over. If the
+// free space is unknown, it assumes that there is enough.
+func (st *Store) hasSpace(bytes uint64) bool {
+	left, _, known, err := engine.SpaceLeft(st.cfg.FS, st.cfg.Dir)
+	return err != nil || !known || left >= leastSpace+bytes
+}

@@ -1,0 +1,166 @@
+package history
+
+import (
+	"encoding/binary"
+	"fmt"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
+)
+
+// tableForgotten records how far back the history reaches. It has one row for each resource with its own limits, and
+// one row for all other keys. A row holds the time before which versions may be missing, or 0 if none are missing. If
+// the history is turned off, that time is in the far future.
+//
+// A resource keeps its row when it returns to the default limits, because its deleted versions remain missing.
+
+// readForgotten loads st.forgotten from tableForgotten.
+func (st *Store) readForgotten() error {
+	return each(st.db, tableForgotten, func(key, row []byte) error {
+		if len(row) != 8 {
+			return fmt.Errorf("%w: malformed row with key %x and value %x", errBadCoverage, key, row)
+		}
+		var t time.Time
+		if ms := binary.BigEndian.Uint64(row); ms > 0 {
+			t = time.UnixMilli(int64(ms))
+		}
+		st.forgotten[string(key[1:len(key)-1])] = t
+		return nil
+	})
+}
+
+func setForgotten(batch *engine.Batch, class string, t time.Time) error {
+	var ms uint64
+	if !t.IsZero() {
+		ms = uint64(t.UnixMilli())
+	}
+	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
+}
+
+// updateForgotten updates the start time of each resource's history after a configuration change. For example, if the
+// history has just been turned on for pods, their start time becomes the current time.
+func (st *Store) updateForgotten() error {
+	now := st.cfg.Clock.Now()
+	after := map[string]time.Time{}
+	keeps := func(class string, does bool) {
+		t, known := st.forgotten[class]
+		if !known {
+			// This resource is new in the configuration, so it inherits the default start time, which is stored under
+			// "".
+			t = st.forgotten[""]
+		}
+		if !does {
+			t = Latest
+		} else if t.After(now) {
+			t = now
+		}
+		after[class] = t
+	}
+	for class := range st.forgotten {
+		keeps(class, st.cfg.Limits.keeps())
+	}
+	for _, c := range st.classes.all {
+		keeps(c.name, c.keeps())
+	}
+	batch := st.db.NewBatch()
+	defer func() { _ = batch.Close() }()
+	for class, t := range after {
+		if err := setForgotten(batch, class, t); err != nil {
+			return err
+		}
+	}
+	st.forgotten = after
+	return batch.Commit(engine.Sync)
+}
+
+// noteMissing does the bookkeeping before versions are deleted from the ten-minute period s. It records that the
+// history is incomplete before the time "until". It also drops the period's size statistics up to revision rev.
+//
+// Both steps affect a [class] of keys only if match(class) is true.
+//
+// REQUIRES: st.writeMu is held.
+func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
+	batch := st.db.NewBatch()
+	defer func() { _ = batch.Close() }()
+	noted := map[string]time.Time{}
+	st.mu.Lock()
+	for name, t := range st.forgotten {
+		// If a resource has been removed from the configuration, byName yields 0, the index of the default retention
+		// limits.
+		if match(st.classes.byName[name]) && t.Before(until) {
+			noted[name] = until
+		}
+	}
+	st.mu.Unlock()
+	for name, t := range noted {
+		if err := setForgotten(batch, name, t); err != nil {
+			return err
+		}
+	}
+	if err := st.forgetUsage(batch, s, match, rev); err != nil {
+		return err
+	}
+	if err := batch.Commit(engine.Sync); err != nil {
+		return err
+	}
+	st.mu.Lock()
+	for name, t := range noted {
+		st.forgotten[name] = t
+	}
+	st.mu.Unlock()
+	st.Slots.Add(1)
+	return nil
+}
+
+// Since returns how far back in time the history of span reaches. It returns the zero time if no old versions have been
+// deleted yet. ok is false if the history is turned off for some keys in span.
+func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
+	now := st.cfg.Clock.Now()
+	later := func(forgotten time.Time, l Limits) {
+		if forgotten.IsZero() {
+			return
+		}
+		// The history begins at the time up to which it was trimmed, or at the retention cutoff if that is later.
+		for _, t := range []time.Time{forgotten, now.Add(-l.Retention)} {
+			if t.After(since) {
+				since = t
+			}
+		}
+	}
+	ok = true
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for _, i := range st.classes.inSpan(span) {
+		c := st.classes.all[i]
+		if !c.keeps() {
+			ok = false
+			continue
+		}
+		later(st.forgotten[c.name], c.Limits)
+	}
+	// An earlier configuration may have given a resource stricter limits. The versions deleted back then are gone, so
+	// take those deletions into account.
+	for name, t := range st.forgotten {
+		if _, own := st.classes.byName[name]; !own && name != "" && st.cfg.Limits.keeps() && st.classes.touches(name, span) {
+			later(t, st.cfg.Limits)
+		}
+	}
+	return since, ok
+}
+
+// Horizon returns how far back in time the history of key reaches. If the history is turned off for key, it returns
+// [Latest], a time in the far future.
+func (st *Store) Horizon(key []byte) time.Time {
+	c := st.classes.all[st.classes.ranges[st.classes.rangeOf(key)].class]
+	if !c.keeps() {
+		return Latest
+	}
+	horizon := st.cfg.Clock.Now().Add(-c.Retention)
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if forgotten := st.forgotten[c.name]; forgotten.After(horizon) {
+		return forgotten
+	}
+	return horizon
+}

@@ -1,0 +1,86 @@
+package history
+
+import (
+	"encoding/binary"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// slotSpan is the length of a [slot]. It is part of the file format.
+const slotSpan = 10 * time.Minute
+
+// slot is the number of a ten-minute period, counted from the Unix epoch. The history groups its rows by these periods.
+type slot uint32
+
+func slotOf(t time.Time) slot { return slot(max(t.UnixMilli(), 0) / slotSpan.Milliseconds()) }
+
+// begin returns the time at which the ten-minute period s starts.
+func (s slot) begin() time.Time { return time.UnixMilli(int64(s) * slotSpan.Milliseconds()) }
+
+// slotPrefixLen is the length of a row key's prefix: one byte for the table, and four for the [slot].
+const slotPrefixLen = 5
+
+func (s slot) table(dst []byte, table byte) []byte {
+	return binary.BigEndian.AppendUint32(append(dst, table), uint32(s))
+}
+
+// bounds returns the range of engine keys that holds the versions of the ten-minute period s.
+func (s slot) bounds() (lower, upper []byte) {
+	return engine.AppendPrefix(s.table(nil, tableVersions)), engine.AppendPrefix((s + 1).table(nil, tableVersions))
+}
+
+// versionsKey returns the position in Pebble at which the versions of key begin, within the ten-minute period s.
+func (s slot) versionsKey(dst, key []byte) []byte {
+	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
+}
+
+// refreshSlots reloads st.present, the cached list of ten-minute periods that contain versions.
+func (st *Store) refreshSlots() error {
+	slots, err := st.slots()
+	if err != nil {
+		return err
+	}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.present = slots
+	return nil
+}
+
+// slots returns the ten-minute periods that contain at least one version, oldest first.
+func (st *Store) slots() (all []slot, err error) {
+	it, err := st.db.NewIter(&engine.IterOptions{
+		LowerBound: engine.AppendPrefix([]byte{tableVersions}), UpperBound: engine.AppendPrefix([]byte{tableVersions + 1}),
+	})
+	if err != nil {
+		return nil, err
+	}
+	for ok := it.First(); ok; {
+		s := slot(binary.BigEndian.Uint32(it.Key()[1:]))
+		all = append(all, s)
+		ok = it.SeekGE(engine.AppendPrefix((s + 1).table(nil, tableVersions)))
+	}
+	return all, errors.Join(it.Error(), it.Close())
+}
+
+// rangeBounds returns the Pebble bounds of one key range within the ten-minute period s. The last argument is the index
+// of the key range.
+func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
+	lower = s.versionsKey(nil, []byte(st.classes.ranges[at].start))
+	if at+1 < len(st.classes.ranges) {
+		return lower, s.versionsKey(nil, []byte(st.classes.ranges[at+1].start))
+	}
+	_, upper = s.bounds()
+	return lower, upper
+}
+
+// addSlots adds newSlots to st.present. Call it before ingesting versions into them.
+func (st *Store) addSlots(newSlots []slot) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	all := append(slices.Clone(st.present), newSlots...)
+	slices.Sort(all)
+	st.present = slices.Compact(all)
+}
