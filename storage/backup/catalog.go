@@ -18,6 +18,16 @@ type Point struct {
 	Time     time.Time `json:"time"`
 }
 
+// Compare orders points by revision, and then by time. A restore applies backups and segments in this order.
+func (p Point) Compare(other Point) int {
+	return cmp.Or(cmp.Compare(p.Revision, other.Revision), p.Time.Compare(other.Time))
+}
+
+// String describes the point in messages.
+func (p Point) String() string {
+	return fmt.Sprintf("revision %d (%s)", p.Revision, p.Time.UTC().Format(time.RFC3339))
+}
+
 // Catalog lists the content of a repository.
 type Catalog struct {
 	// IDs lists all backups, oldest first.

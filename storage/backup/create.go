@@ -3,12 +3,9 @@ package backup
 import (
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"hash"
 	"io"
-	"io/fs"
 	mathrand "math/rand/v2"
 	"slices"
 	"strings"
@@ -83,34 +80,6 @@ func (c *Creation) generationOf(f File) string {
 // Close unlocks the repository.
 func (c *Creation) Close() error { return c.lock.Close() }
 
-// Newest returns the newest backup whose manifest is intact, or nil. It returns an error if an S3 bucket lists a
-// manifest but then answers "not found" for it.
-func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
-	ids, err := r.IDs(ctx)
-	for _, id := range slices.Backward(ids) {
-		// Skip a damaged manifest. In a local directory, also skip a manifest that has vanished since the listing.
-		//
-		// In a bucket, a vanished manifest is an error, because falling back is unsafe. The next backup reuses the
-		// files of the backup that we return, and a concurrent Prune may be deleting the older backups.
-		if m, err := r.Manifest(ctx, id); !isDamage(err) && (!errors.Is(err, fs.ErrNotExist) || r.store.LocksExpire()) {
-			return m, err
-		}
-	}
-	return nil, err
-}
-
-func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) {
-	sizes := map[string]int64{}
-	err := r.store.List(ctx, filesName, func(name string, size int64) error {
-		sizes[name] = size
-		return nil
-	})
-	if err != nil {
-		return nil, r.readError(err)
-	}
-	return sizes, nil
-}
-
 // has reports whether the repository contains f with the expected size. A file of the wrong size counts as missing, so
 // that the new backup replaces the damaged copy.
 func (c *Creation) has(f File) bool {
@@ -168,27 +137,6 @@ func (c *Creation) Write(ctx context.Context, f File, content io.Reader) error {
 	c.next.Files = append(c.next.Files, f)
 	return nil
 }
-
-// summedWriter writes to an upload, and tracks the size and checksum of the data.
-type summedWriter struct {
-	r    *Repository
-	to   Upload
-	hash hash.Hash
-	size int64
-}
-
-func (r *Repository) summed(to Upload) *summedWriter {
-	return &summedWriter{r: r, to: to, hash: sha256.New()}
-}
-
-func (w *summedWriter) Write(p []byte) (int, error) {
-	w.hash.Write(p)
-	w.size += int64(len(p))
-	n, err := w.to.Write(p)
-	return n, w.r.writeError(err)
-}
-
-func (w *summedWriter) sum() Sum { return Sum(w.hash.Sum(nil)) }
 
 // maxIncrements limits the number of incremental backups on top of one full backup.
 const maxIncrements = 500

@@ -22,21 +22,27 @@
 //
 // # Files
 //
-//	repository.go           opening of a repository, and access to its objects
-//	store.go, directory.go  the Store interface, and its implementation in a directory
-//	encryption.go           encryption of objects, using the library filippo.io/age
-//	manifest.go             the manifest, which describes a backup and its files
-//	create.go               creation of full and incremental backups
-//	changes*.go             format, writer and reader of change sets
-//	segment.go              names, compression and storage of segments
-//	mark.go                 marks, which tell apart equal revision numbers of different lines
+//	repository.go      opening, creating and locking a repository; listing and fetching its manifests
+//	objects.go         reading and writing one object; the errors for damaged and unreadable objects
+//	store.go           the interfaces Store, Upload and Lock
+//	directory.go       the Store in a directory, with its file locks
+//	encryption.go      keys, and encryption of objects with the library filippo.io/age
+//	compression.go     storing and reading a change set with zstd
+//	manifest.go        Manifest, File and Sum: their encoding and validation
+//	create.go          Creation: adding one full or incremental backup
+//	changes.go         the format of change sets, and their writer
+//	changes_reader.go  the reader of change sets
+//	segment.go         naming, listing, adding and reading segments; a line's name and newest revision (Tip)
+//	mark.go            marks, which tell apart equal revision numbers of different lines
 //
-//	catalog.go              a repository's lines, with their restorable spans and holes
-//	plan.go                 choice of the backup and segments for a moment
-//	restore*.go             restore of a checkpoint, later changes and leases
-//	scratch.go              temporary restores, for reading a backup
-//	verify.go               verification of backups and segments by trial restores
-//	retention.go, prune.go  choice of backups to keep, and removal of the rest
+//	catalog.go         Catalog, Line, Span, Hole and Point: what a repository can restore
+//	plan.go            choice of the backup and segments for an ID, a revision or a time
+//	restore.go         copying a checkpoint's files, and applying the later changes
+//	restore_leases.go  tracking of leases during a restore
+//	scratch.go         Restored: a temporary restore, for reading a backup's keys and hash
+//	verify.go          verification of backups and segments by trial restores
+//	retention.go       the age of backups, and the choice of those to keep
+//	prune.go           removal of the other backups, and of unneeded files and segments
 //
 // # Layout
 //

@@ -306,13 +306,3 @@ func notCovered(lines []*Line, at Point) error {
 	}
 	return fmt.Errorf("%s; see \"pebbledash backup list\"", text)
 }
-
-// Compare orders points by revision, and then by time. A restore applies backups and segments in this order.
-func (p Point) Compare(other Point) int {
-	return cmp.Or(cmp.Compare(p.Revision, other.Revision), p.Time.Compare(other.Time))
-}
-
-// String describes the point in messages.
-func (p Point) String() string {
-	return fmt.Sprintf("revision %d (%s)", p.Revision, p.Time.UTC().Format(time.RFC3339))
-}

@@ -115,17 +115,6 @@ func (r *Repository) IsEncrypted() bool { return r.key != nil }
 // plain returns a copy of r that does not encrypt or decrypt.
 func (r *Repository) plain() *Repository { return &Repository{store: r.store, clock: r.clock} }
 
-func (r *Repository) readError(err error) error {
-	return fmt.Errorf("cannot read repository %s: %w", r, err)
-}
-
-func (r *Repository) writeError(err error) error {
-	if err == nil {
-		return nil
-	}
-	return fmt.Errorf("cannot write to repository %s: %w", r, err)
-}
-
 // readLabel reads the REPOSITORY file. It fails if the repository has an unsupported format or needs a different
 // encryption key.
 func (r *Repository) readLabel(ctx context.Context) error {
@@ -240,96 +229,7 @@ func (r *Repository) Lock(ctx context.Context, use LockPurpose) (Lock, error) {
 	return lock, nil
 }
 
-func (r *Repository) nameOf(object string) string {
-	return strings.TrimSuffix(r.String(), "/") + "/" + object
-}
-
 func manifestName(id string) string { return path.Join(backupsName, id+manifestSuffix) }
-
-// get calls fn with the decrypted content of an object.
-func (r *Repository) get(ctx context.Context, name string, fn func(io.Reader) error) error {
-	in, err := r.store.Get(ctx, name)
-	if errors.Is(err, fs.ErrNotExist) {
-		return err
-	} else if err != nil {
-		return unreadableError{err}
-	}
-	defer func() { _ = in.Close() }()
-	stored := &errorRecordingReader{Reader: in}
-	plain, err := r.key.decrypt(stored)
-	if err == nil {
-		err = fn(plain)
-	}
-	switch {
-	case err == nil:
-		return nil
-	case stored.err != nil:
-		return unreadableError{fmt.Errorf("cannot read %s: %w", r.nameOf(name), stored.err)}
-	case plain == nil:
-		return damagedError{fmt.Errorf("%s is damaged, or encrypted with another key: %w", r.nameOf(name), err)}
-	}
-	return err
-}
-
-// errorRecordingReader remembers a read error from the store. Decryption and decompression would otherwise make that
-// error look like damaged data.
-type errorRecordingReader struct {
-	io.Reader
-	err error
-}
-
-func (r *errorRecordingReader) Read(p []byte) (int, error) {
-	n, err := r.Reader.Read(p)
-	if err != nil && err != io.EOF { // Do not use errors.Is: only an unwrapped io.EOF marks the object's end.
-		r.err = err
-	}
-	return n, err
-}
-
-// damagedError means that an object was read, but its content is invalid. Reading it again does not help.
-type damagedError struct{ error }
-
-func (e damagedError) Unwrap() error { return e.error }
-
-func isDamage(err error) bool { return errors.As(err, new(damagedError)) }
-
-// unreadableError means that the store failed to deliver an object. The object may be intact.
-type unreadableError struct{ error }
-
-func (e unreadableError) Unwrap() error { return e.error }
-
-func (r *Repository) put(ctx context.Context, name string) (Upload, error) {
-	u, err := r.store.Put(ctx, name)
-	if err != nil {
-		return nil, err
-	}
-	return r.key.encrypt(u)
-}
-
-func (r *Repository) read(ctx context.Context, name string, limit int64) (content []byte, err error) {
-	err = r.get(ctx, name, func(in io.Reader) error {
-		if content, err = io.ReadAll(io.LimitReader(in, limit+1)); int64(len(content)) > limit {
-			err = fmt.Errorf("the file is longer than %d bytes", limit)
-		}
-		if err != nil {
-			return damagedError{fmt.Errorf("%s is damaged: %w", r.nameOf(name), err)}
-		}
-		return nil
-	})
-	return content, err
-}
-
-func (r *Repository) write(ctx context.Context, name string, content []byte) error {
-	u, err := r.put(ctx, name)
-	if err != nil {
-		return err
-	}
-	defer u.Abort()
-	if _, err := u.Write(content); err != nil {
-		return err
-	}
-	return u.Commit()
-}
 
 // IDs returns the IDs of the backups, the oldest first.
 func (r *Repository) IDs(ctx context.Context) (ids []string, err error) {
@@ -364,4 +264,32 @@ func (r *Repository) Manifest(ctx context.Context, id string) (*Manifest, error)
 		return nil, damagedError{fmt.Errorf("the manifest of backup %s is damaged (%s): %w", id, r.nameOf(manifestName(id)), err)}
 	}
 	return m, nil
+}
+
+// Newest returns the newest backup whose manifest is intact, or nil. It returns an error if an S3 bucket lists a
+// manifest but then answers "not found" for it.
+func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
+	ids, err := r.IDs(ctx)
+	for _, id := range slices.Backward(ids) {
+		// Skip a damaged manifest. In a local directory, also skip a manifest that has vanished since the listing.
+		//
+		// In a bucket, a vanished manifest is an error, because falling back is unsafe. The next backup reuses the
+		// files of the backup that we return, and a concurrent Prune may be deleting the older backups.
+		if m, err := r.Manifest(ctx, id); !isDamage(err) && (!errors.Is(err, fs.ErrNotExist) || r.store.LocksExpire()) {
+			return m, err
+		}
+	}
+	return nil, err
+}
+
+func (r *Repository) storedFiles(ctx context.Context) (map[string]int64, error) {
+	sizes := map[string]int64{}
+	err := r.store.List(ctx, filesName, func(name string, size int64) error {
+		sizes[name] = size
+		return nil
+	})
+	if err != nil {
+		return nil, r.readError(err)
+	}
+	return sizes, nil
 }

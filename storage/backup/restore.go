@@ -1,15 +1,12 @@
 package backup
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -252,42 +249,4 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	rs.leases.apply(changes.State.Leases, head.AllLeases)
 	rs.position, rs.state, rs.Compacted = head.To, &changes.State, max(rs.Compacted, head.Compacted)
 	return rs.replay.Compact(ctx, rs.Compacted)
-}
-
-const (
-	// readAhead is how many [Segment] files a restore reads concurrently. Each read from a bucket takes tens of
-	// milliseconds.
-	readAhead = 16
-	// readAheadBytes is the size of the largest [Segment] that a restore reads in advance.
-	readAheadBytes = 2 << 20
-)
-
-// eachSegment calls fn for each [Segment], in order.
-func (r *Repository) eachSegment(ctx context.Context, segments []Segment, fn func(int, *ChangesReader) error) error {
-	for first := 0; first < len(segments); first += readAhead {
-		some := segments[first:min(first+readAhead, len(segments))]
-		contents := make([][]byte, len(some))
-		var reads errgroup.Group
-		for i, s := range some {
-			if s.Size <= readAheadBytes {
-				reads.Go(func() (err error) {
-					contents[i], err = r.read(ctx, s.object(), readAheadBytes)
-					return err
-				})
-			}
-		}
-		err := errors.Join(reads.Wait(), ctx.Err())
-		for i := 0; i < len(some) && err == nil; i++ {
-			use := func(changes *ChangesReader) error { return fn(first+i, changes) }
-			if contents[i] == nil {
-				err = r.readSegment(ctx, some[i], use)
-			} else {
-				err = r.decodeSegment(some[i], bytes.NewReader(contents[i]), use)
-			}
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }

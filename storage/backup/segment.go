@@ -1,10 +1,12 @@
 package backup
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"io"
 	"path"
@@ -12,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/klauspost/compress/zstd"
+	"golang.org/x/sync/errgroup"
 )
 
 // Segment is a file of changes that "backup follow" has stored between backups. It holds every change in its revision
@@ -118,62 +120,6 @@ func (h ChangesHead) OrderedAfter(previous Point) ChangesHead {
 	return h
 }
 
-// compressionWindow bounds the memory for compressing and decompressing a change set.
-const compressionWindow = 4 << 20
-
-// putChanges compresses a change set, and stores it.
-func (r *Repository) putChanges(ctx context.Context, name string, changes io.Reader) (*summedWriter, error) {
-	u, err := r.put(ctx, name)
-	if err != nil {
-		return nil, r.writeError(err)
-	}
-	defer u.Abort()
-	w := r.summed(u)
-	z, ok := r.encoders.Get().(*zstd.Encoder)
-	if !ok {
-		if z, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(compressionWindow)); err != nil {
-			return nil, err
-		}
-	}
-	defer func() {
-		z.Reset(nil)
-		r.encoders.Put(z)
-	}()
-	z.Reset(w)
-	if _, err := io.Copy(z, changes); err != nil {
-		return nil, err
-	}
-	if err := z.Close(); err != nil {
-		return nil, err
-	}
-	return w, r.writeError(u.Commit())
-}
-
-// decodeChanges decompresses a stored change set, and passes it to fn.
-func (r *Repository) decodeChanges(name string, stored io.Reader, fn func(*ChangesReader) error) (err error) {
-	z, ok := r.decoders.Get().(*zstd.Decoder)
-	if !ok {
-		if z, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(compressionWindow)); err != nil {
-			return err
-		}
-	}
-	defer func() {
-		_ = z.Reset(nil)
-		r.decoders.Put(z)
-	}()
-	var changes *ChangesReader
-	if err = z.Reset(stored); err == nil {
-		changes, err = NewChangesReader(z)
-	}
-	if err != nil {
-		return damagedError{fmt.Errorf("%s is damaged: %w", r.nameOf(name), err)}
-	}
-	if err := fn(changes); err != nil {
-		return fmt.Errorf("%s: %w", r.nameOf(name), err)
-	}
-	return nil
-}
-
 func (r *Repository) readSegment(ctx context.Context, s Segment, fn func(*ChangesReader) error) error {
 	return r.get(ctx, s.object(), func(in io.Reader) error { return r.decodeSegment(s, in, fn) })
 }
@@ -187,4 +133,42 @@ func (r *Repository) decodeSegment(s Segment, stored io.Reader, fn func(*Changes
 		}
 		return fn(changes)
 	})
+}
+
+const (
+	// readAhead is how many [Segment] files a restore reads concurrently. Each read from a bucket takes tens of
+	// milliseconds.
+	readAhead = 16
+	// readAheadBytes is the size of the largest [Segment] that a restore reads in advance.
+	readAheadBytes = 2 << 20
+)
+
+// eachSegment calls fn for each [Segment], in order.
+func (r *Repository) eachSegment(ctx context.Context, segments []Segment, fn func(int, *ChangesReader) error) error {
+	for first := 0; first < len(segments); first += readAhead {
+		some := segments[first:min(first+readAhead, len(segments))]
+		contents := make([][]byte, len(some))
+		var reads errgroup.Group
+		for i, s := range some {
+			if s.Size <= readAheadBytes {
+				reads.Go(func() (err error) {
+					contents[i], err = r.read(ctx, s.object(), readAheadBytes)
+					return err
+				})
+			}
+		}
+		err := errors.Join(reads.Wait(), ctx.Err())
+		for i := 0; i < len(some) && err == nil; i++ {
+			use := func(changes *ChangesReader) error { return fn(first+i, changes) }
+			if contents[i] == nil {
+				err = r.readSegment(ctx, some[i], use)
+			} else {
+				err = r.decodeSegment(some[i], bytes.NewReader(contents[i]), use)
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
