@@ -5,6 +5,15 @@
 // ListBucket, AbortMultipartUpload and, optionally, ListBucketMultipartUploads. Reads and lists must reflect completed
 // writes, as they do in Amazon S3.
 //
+// # Files
+//
+//	bucket.go       Bucket: configuration, time limits, List, Remove and Clean
+//	download.go     Get, which resumes an interrupted download
+//	upload.go       Put, in one request or in parts
+//	lock.go         locks, which are objects that expire unless they are renewed
+//	credentials.go  the search for credentials in the environment, files and IAM roles
+//	answers.go      an HTTP transport that detects failures behind status 200
+//
 // # Invariants
 //
 //  1. Large objects are uploaded in parts, with one part in memory at a time. S3 verifies the MD5 of each part.
