@@ -7,6 +7,15 @@
 // The other members copy requests from that outbox (follow.go). The oldest requests are trimmed when they expire, or
 // when the log outgrows its size limit.
 //
+// # Files
+//
+//	log.go      Log: Open, Close, Add with its queue and writer, and Find
+//	request.go  Request and Verb
+//	keys.go     the tables' keys, and the encoding of a request as a row
+//	follow.go   serving this member's outbox, and copying from those of the others
+//	trim.go     deletion of old requests and outbox entries
+//	metrics.go  the metrics
+//
 // # Layout
 //
 // The first byte of a key selects one of four tables. Numbers take 8 bytes, and every key ends with an extra zero byte.

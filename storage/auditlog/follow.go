@@ -8,8 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"time"
-
-	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 const (
@@ -106,19 +104,6 @@ func (l *Log) follow(ctx context.Context, member uint64) error {
 		l.maybeTrim(ctx)
 	}
 	return nil
-}
-
-// readNumber returns the 8 bytes that are stored under key, or zeros if there are none.
-func (l *Log) readNumber(key []byte) ([]byte, error) {
-	number := make([]byte, 8)
-	value, closer, err := l.db.Get(key)
-	if err == nil {
-		copy(number, value)
-		err = closer.Close()
-	} else if errors.Is(err, engine.ErrNotFound) {
-		err = nil
-	}
-	return number, err
 }
 
 // decodeAnswer decodes an answer of [Log.Outbox]. It skips requests older than Config.Horizon.

@@ -1,0 +1,72 @@
+package auditlog
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// The first byte of a key selects one of these tables; see doc.go.
+const (
+	tableCursors  = 'c'
+	tableFloor    = 'f'
+	tableOutbox   = 'o'
+	tableRequests = 'r'
+)
+
+// durationClasses divides requests into fast ones (up to 2 seconds) and slow ones (up to 2 minutes). Each class is
+// stored separately, sorted by end time.
+//
+// This speeds up the search for requests that were running at time T. Most requests are fast, so their scan can stop at
+// T + 2 seconds.
+var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
+
+// row is an encoded request.
+type row struct {
+	key, value []byte
+}
+
+var errNoObject = errors.New("auditlog: the audit event's key does not belong to a Kubernetes resource")
+
+func newRow(prefix route.Prefix, r *Request) (row, error) {
+	resource := prefix.ResourcePath([]byte(r.Key))
+	if resource == nil {
+		return row{}, errNoObject
+	}
+	value, err := json.Marshal(r)
+	if err != nil {
+		return row{}, err
+	}
+	class := 0
+	if r.End-r.Start > durationClasses[0].Milliseconds() {
+		class = 1
+	}
+	sum := sha256.Sum256(value)
+	key := append(requestKey(resource, minuteOf(r.End), r.Key[len(resource):], class, r.End), sum[:8]...)
+	return row{key: engine.AppendPrefix(key), value: value}, nil
+}
+
+func minuteOf(millis int64) int64 { return max(millis, 0) / time.Minute.Milliseconds() }
+
+// minuteKey returns the Pebble key prefix for one resource and one minute. Requests are filed by their end time.
+func minuteKey(resource []byte, minute int64) []byte {
+	return binary.BigEndian.AppendUint64(append(append([]byte{tableRequests}, resource...), 0), uint64(minute))
+}
+
+func requestKey(resource []byte, minute int64, name string, class int, end int64) []byte {
+	return binary.BigEndian.AppendUint64(append(append(minuteKey(resource, minute), name...), 0, byte(class)), uint64(max(end, 0)))
+}
+
+// numberKey returns the key of row n in a table that is keyed by an integer: tableCursors, tableFloor or tableOutbox.
+func numberKey(table byte, n uint64) []byte {
+	return engine.AppendPrefix(binary.BigEndian.AppendUint64([]byte{table}, n))
+}
+
+func tableBounds(table byte) *engine.IterOptions {
+	return &engine.IterOptions{LowerBound: engine.AppendPrefix([]byte{table}), UpperBound: engine.AppendPrefix([]byte{table + 1})}
+}
