@@ -37,6 +37,9 @@ func (st *State) Disable() ([]Write, error) {
 	return []Write{row(metaKey, metaRow{Revision: st.revision + 1}), {Key: secretKey}}, nil
 }
 
+// SetSecret returns the write that sets the signing secret. secret must be a fresh random value.
+func (st *State) SetSecret(secret []byte) []Write { return []Write{{secretKey, secret}} }
+
 // AddUser adds a user with a password hash, or without a password.
 func (st *State) AddUser(name string, hash []byte, noPassword bool) ([]Write, error) {
 	switch {

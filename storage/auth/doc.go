@@ -8,6 +8,19 @@
 // user name and the auth revision at which the user was authenticated. It is derived from a token ([Tokens]) or from a
 // certificate.
 //
+// # Files
+//
+//	state.go          State, User and Role: the table's rows, Load, and lookups
+//	change.go         the methods that validate a change and return the rows to write
+//	check.go          Identity, the checks of a caller's access, and the password hash for a login
+//	permission.go     Permission, and sets of key ranges
+//	etcd.go           conversion to and from the buckets of etcd's snapshot files
+//	token.go          the Tokens interface, and the choice of an implementation by --auth-token
+//	simple_tokens.go  --auth-token=simple: format, signing and verification
+//	jwt.go            --auth-token=jwt: keys, signing and verification
+//	token_cache.go    the cache of verified tokens, for both kinds
+//	errors.go         the errors
+//
 // # Invariants
 //
 //  1. Every change of users, roles, permissions and passwords raises the auth revision by one. As in

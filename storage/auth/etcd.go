@@ -103,12 +103,3 @@ func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 	}
 	return writes, nil
 }
-
-// IsSecret reports whether the named row of the auth table holds the secret that is used to sign tokens.
-func IsSecret(row string) bool { return row == secretKey }
-
-// NeedsSecret reports whether authentication is on without a signing secret, as after a restore.
-func (st *State) NeedsSecret() bool { return st.enabled && st.secret == "" }
-
-// SetSecret returns the write that sets the signing secret. secret must be a fresh random value.
-func (st *State) SetSecret(secret []byte) []Write { return []Write{{secretKey, secret}} }

@@ -7,7 +7,6 @@ import (
 	"crypto/rsa"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/golang-jwt/jwt/v5"
@@ -15,60 +14,6 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
-
-// TokenConfig selects the kind of tokens.
-type TokenConfig struct {
-	// Spec is etcd's --auth-token: empty, "simple", or "jwt" followed by comma-separated options
-	// (sign-method, pub-key, priv-key, ttl).
-	Spec string
-	// SimpleTTL is how long an unused simple token stays valid. If it is not positive,
-	// DefaultTokenTTL applies.
-	SimpleTTL time.Duration
-	// ReadFile reads the files given in the pub-key and priv-key options.
-	ReadFile func(name string) ([]byte, error)
-	// Clock decides when JSON web tokens expire.
-	Clock clock.Clock
-}
-
-// TokensFactory returns the token issuer for the member with the given ID.
-type TokensFactory func(member uint64, cluster Members) Tokens
-
-// NewTokensFactory returns the TokensFactory for a configuration.
-func NewTokensFactory(c TokenConfig) (TokensFactory, error) {
-	kind, options, err := ParseTokenSpec(c.Spec)
-	if err != nil {
-		return nil, err
-	}
-	switch kind {
-	case "simple":
-		return func(member uint64, cluster Members) Tokens { return newSimpleTokens(member, c.SimpleTTL, cluster) }, nil
-	case "jwt":
-		t, err := newJWTs(&c, options)
-		return func(uint64, Members) Tokens { return t }, err
-	}
-	return func(uint64, Members) Tokens { return noTokens{} }, nil
-}
-
-// ParseTokenSpec splits a TokenConfig.Spec into its kind and options. As in etcd, unknown options
-// are not an error.
-func ParseTokenSpec(spec string) (kind string, options map[string]string, err error) {
-	kind, rest, more := strings.Cut(spec, ",")
-	options = map[string]string{}
-	for more {
-		var pair string
-		pair, rest, more = strings.Cut(rest, ",")
-		name, value, ok := strings.Cut(pair, "=")
-		if _, twice := options[name]; !ok || twice || strings.Contains(value, "=") {
-			return "", nil, fmt.Errorf("%w: %q", errOptions, pair)
-		}
-		options[name] = value
-	}
-	switch kind {
-	case "simple", "jwt", "":
-		return kind, options, nil
-	}
-	return "", nil, fmt.Errorf("%w: unknown kind of token %q", errOptions, kind)
-}
 
 // jwts issues and verifies JSON web tokens. A token holds the user's name and the auth revision at login.
 //

@@ -187,3 +187,9 @@ func DenyAll(version int64) *State {
 
 // DeniesAll reports whether st comes from [DenyAll], and so stands in for an unreadable auth table.
 func (st *State) DeniesAll() bool { return st.deniesAll }
+
+// IsSecret reports whether the named row of the auth table holds the secret that is used to sign tokens.
+func IsSecret(row string) bool { return row == secretKey }
+
+// NeedsSecret reports whether authentication is on without a signing secret, as after a restore.
+func (st *State) NeedsSecret() bool { return st.enabled && st.secret == "" }
