@@ -2,6 +2,15 @@
 // at a revision, and all versions of a key. It also checks the directory for damage. The commands
 // "verify", "dump", "history" and "groups" use this package.
 //
+// # Files
+//
+//	dir.go            Dir: opening and closing; the member's identity, and the list of members
+//	group.go          Group: the summary of a group's state and log; incomplete multi-group changes
+//	keys.go           the keys at a revision (Keys), and the versions of one key (History)
+//	versionwindow.go  sorts versions for History, in bounded memory
+//	logs.go           opens the raft logs, which are in files or in a database
+//	verify.go         the checks for damage, and the advice to the operator
+//
 // # Invariants
 //
 //  1. Nothing in the directory changes, except the times of the empty lock files. The databases are

@@ -1,8 +1,6 @@
 package inspect
 
 import (
-	"fmt"
-
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -63,8 +61,4 @@ func (r logRows) check() error { return engine.CheckLevels(r.db) }
 
 func (r logRows) reportUnknownGroups(known map[mvcc.GroupID]bool, report func(Damage)) error {
 	return reportUnknownRows(r.db, "the logs have", known, report)
-}
-
-func unknownGroup(what string, g mvcc.GroupID) Damage {
-	return Damage{"", fmt.Sprintf("%s of group %d, but the cluster has no such group", what, g)}
 }

@@ -181,3 +181,15 @@ func reportUnknownRows(db *engine.DB, prefix string, knownIDs map[mvcc.GroupID]b
 	}
 	return it.Error()
 }
+
+// advice tells the operator what to do about damage.
+const advice = "do not start a member from this directory. If the other members are healthy, replace this member with " +
+	"a new, empty one (etcdctl member remove, then member add). Otherwise, restore a snapshot (pebbledash snapshot " +
+	"restore)"
+
+// Advice returns the remedy for a damaged data directory.
+func Advice() string { return advice }
+
+func unknownGroup(what string, g mvcc.GroupID) Damage {
+	return Damage{"", fmt.Sprintf("%s of group %d, but the cluster has no such group", what, g)}
+}
