@@ -3,14 +3,16 @@
 // bugs.
 //
 //	model.go     the reference: every change ever made, in one slice
-//	generate.go  random requests on a few keys, aimed at edge cases
-//	history.go   one caller: compares every response with the model's
-//	replay.go    concurrent callers: orders their calls, then compares
-//	same.go      compares a store's whole content with the model
-//	collect.go   joins the chunks of a streamed read
 //	gap.go       models the gaps that failures leave in the revisions
 //	hash.go      the model's HashKV
-//	format.go    formats requests and responses as text
+//	generate.go  random requests on a few keys, aimed at edge cases
+//	history.go   one caller: compares every response of a Target with the model's, and keeps a Tally
+//	recorder.go  concurrent callers: records each Call
+//	replay.go    orders the recorded calls, then compares them with the model
+//	bounds.go    the lowest and the highest revision at which a recorded call could have run
+//	same.go      compares a store's whole content with the model
+//	collect.go   joins the chunks of a streamed read
+//	format.go    formats requests, responses and events as text
 //
 // The tests here run a member through crashes and disk faults. They use the same seeds in every
 // run, or new ones with PEBBLEDASH_SEED=new. A failure prints the command that repeats it. The

@@ -575,3 +575,42 @@ func (m *Model) Previous(key []byte, revision int64) *mvccpb.KeyValue {
 	}
 	return m.at(string(key), revision-1)
 }
+
+// mark returns a function that rolls the model back to the state that it had when mark was called.
+func (m *Model) mark() (back func()) {
+	n, revision, compacted, leases := len(m.history), m.revision, m.compacted, maps.Clone(m.leases)
+	return func() {
+		m.undo(n)
+		m.revision, m.compacted, m.leases = revision, compacted, leases
+	}
+}
+
+// Adopt copies state from the target into the model: the compacted revision, and each lease for which isUncertain
+// returns true. Use it when a request got no response, because only the target knows whether the request took effect.
+func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
+	if m.compacted = target.Compacted(); m.compacted == 0 {
+		m.compacted = -1
+	}
+	if !slices.Contains(m.compactions, m.compacted) {
+		m.compactions = append(m.compactions, m.compacted)
+	}
+	ids, err := target.Leases()
+	if err != nil {
+		return err
+	}
+	for id := range m.leases {
+		if isUncertain(id) && !slices.Contains(ids, id) {
+			delete(m.leases, id)
+		}
+	}
+	for _, id := range ids {
+		// Overwrite the model's TTL with the store's, because unanswered calls may have revoked the lease and granted
+		// it again with a different TTL.
+		if isUncertain(id) {
+			if m.leases[id], _, err = target.Lease(id); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

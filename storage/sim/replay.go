@@ -1,71 +1,15 @@
 package sim
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"math"
 	"slices"
-	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
-
-// A Call is a request and its response in a test with concurrent callers.
-type Call struct {
-	// Worker identifies the concurrent caller that made the call. The calls of one worker do not overlap.
-	Worker int
-	Op     evaluate.Op
-	Result evaluate.Result
-	// Err is an error that etcd's API defines (see Semantic), or nil.
-	Err error
-	// Unknown is set if the call failed, but might have taken effect. Its worker makes no further calls.
-	Unknown bool
-	// Begin and End are the Recorder's logical times before and after the call.
-	Begin, End int64
-}
-
-func (c *Call) String() string {
-	s := fmt.Sprintf("worker %d, %d to %d: %s\n\t-> ", c.Worker, c.Begin, c.End, FormatOp(c.Op))
-	if c.Unknown {
-		return s + "unknown"
-	}
-	return s + FormatResult(c.Op, c.Result, c.Err)
-}
-
-// Recorder records calls. Different workers may use it concurrently.
-type Recorder struct {
-	clock atomic.Int64
-	calls [][]*Call
-}
-
-// NewRecorder returns a Recorder for workers 0 to n-1.
-func NewRecorder(n int) *Recorder { return &Recorder{calls: make([][]*Call, n)} }
-
-// Now advances the logical clock and returns its time.
-func (r *Recorder) Now() int64 { return r.clock.Add(1) }
-
-// Do calls fn(op) and records the call.
-func (r *Recorder) Do(worker int, op evaluate.Op, fn func(evaluate.Op) (evaluate.Result, error)) *Call {
-	c := &Call{Worker: worker, Op: op, Begin: r.Now()}
-	c.Result, c.Err = fn(op)
-	if c.Err != nil {
-		if e := Semantic(c.Err); e != nil {
-			c.Err = e
-		} else {
-			c.Unknown = true
-		}
-	}
-	c.End = r.Now()
-	r.calls[worker] = append(r.calls[worker], c)
-	return c
-}
-
-// Calls returns all calls, grouped by worker. Each worker's calls are in order.
-// REQUIRES: recording has ended.
-func (r *Recorder) Calls() []*Call { return slices.Concat(r.calls...) }
 
 // A Replay checks a recording of concurrent calls. It runs them on the model in revision order, and compares the
 // responses. A failed call has no revision, so the replay tries each possible revision until the model gives the same
@@ -388,98 +332,4 @@ func (r *Replay) rest() error {
 		}
 	}
 	return nil
-}
-
-// mark returns a function that rolls the model back to the state that it had when mark was called.
-func (m *Model) mark() (back func()) {
-	n, revision, compacted, leases := len(m.history), m.revision, m.compacted, maps.Clone(m.leases)
-	return func() {
-		m.undo(n)
-		m.revision, m.compacted, m.leases = revision, compacted, leases
-	}
-}
-
-// Adopt copies state from the target into the model: the compacted revision, and each lease for which isUncertain
-// returns true. Use it when a request got no response, because only the target knows whether the request took effect.
-func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
-	if m.compacted = target.Compacted(); m.compacted == 0 {
-		m.compacted = -1
-	}
-	if !slices.Contains(m.compactions, m.compacted) {
-		m.compactions = append(m.compactions, m.compacted)
-	}
-	ids, err := target.Leases()
-	if err != nil {
-		return err
-	}
-	for id := range m.leases {
-		if isUncertain(id) && !slices.Contains(ids, id) {
-			delete(m.leases, id)
-		}
-	}
-	for _, id := range ids {
-		// Overwrite the model's TTL with the store's, because unanswered calls may have revoked the lease and granted
-		// it again with a different TTL.
-		if isUncertain(id) {
-			if m.leases[id], _, err = target.Lease(id); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// bounds computes the lowest and the highest revision at which a call could have taken effect.
-type bounds struct {
-	// byEnd has one element per call, sorted by end time. Each element holds the highest revision that any call had
-	// returned by then.
-	byEnd []bound
-	// byBegin has one element per call, sorted by start time. Each element holds the highest revision returned by that
-	// call or by any call that started earlier. An unanswered call counts as math.MaxInt64.
-	byBegin []bound
-}
-
-type bound struct {
-	moment, revision int64
-	call             *Call
-}
-
-func newBounds(calls []*Call) bounds {
-	var b bounds
-	for _, c := range calls {
-		revision := c.Result.Revision
-		if c.Unknown {
-			revision = 0
-		}
-		b.byEnd = append(b.byEnd, bound{c.End, revision, c})
-		if c.Unknown {
-			revision = math.MaxInt64
-		}
-		b.byBegin = append(b.byBegin, bound{c.Begin, revision, c})
-	}
-	for _, bs := range [][]bound{b.byEnd, b.byBegin} {
-		slices.SortFunc(bs, func(x, y bound) int { return cmp.Compare(x.moment, y.moment) })
-		for i := 1; i < len(bs); i++ {
-			if last := bs[i-1]; last.revision > bs[i].revision {
-				bs[i].revision, bs[i].call = last.revision, last.call
-			}
-		}
-	}
-	return b
-}
-
-// revisionRange returns the lowest and the highest revision at which c could have run.
-func (b bounds) revisionRange(c *Call) (low, high int64) {
-	return before(b.byEnd, c.Begin).revision, before(b.byBegin, c.End).revision
-}
-
-// newestBefore returns the call with the highest revision among those that ended before c began.
-func (b bounds) newestBefore(c *Call) *Call { return before(b.byEnd, c.Begin).call }
-
-func before(bs []bound, moment int64) bound {
-	i, _ := slices.BinarySearchFunc(bs, moment, func(b bound, m int64) int { return cmp.Compare(b.moment, m) })
-	if i == 0 {
-		return bound{}
-	}
-	return bs[i-1]
 }
