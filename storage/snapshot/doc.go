@@ -4,6 +4,16 @@
 // A file is a bbolt database (storage/bolt), followed by the SHA-256 of all bytes before it. NB: in most other
 // packages, "snapshot" means a raft snapshot.
 //
+// # Files
+//
+//	format.go       the names of buckets and rows, and the types and encodings of the rows
+//	write.go        Writer: plans and writes a file
+//	read.go         File: opens a file, verifies its SHA-256 or its pages, and reads its buckets
+//	hash.go         checksums of a file's data: HashKV and Fingerprint
+//	status.go       the result of "snapshot status"
+//	packed.go       unpacks a zip or gzip file
+//	readahead_*.go  asks the kernel to read ahead
+//
 // # The buckets
 //
 // The buckets are those of etcd 3.7 (server/storage/schema, server/storage/mvcc):

@@ -175,3 +175,27 @@ func decodeLease(b []byte) (l Lease, err error) {
 	}
 	return l, nil
 }
+
+// Tables holds the rows of etcd's small buckets, by bucket and key:
+//
+//	alarm       etcdserverpb.AlarmMember -> (empty)
+//	auth        authEnabled -> 1 byte; authRevision -> 8 bytes
+//	authUsers   name -> authpb.User
+//	authRoles   name -> authpb.Role
+type Tables map[string]map[string][]byte
+
+// Member describes a cluster member in etcd's format. Its JSON is part of the file format.
+type Member struct {
+	ID         uint64   `json:"id"`
+	PeerURLs   []string `json:"peerURLs"`
+	IsLearner  bool     `json:"isLearner,omitempty"`
+	Name       string   `json:"name,omitempty"`
+	ClientURLs []string `json:"clientURLs,omitempty"`
+}
+
+// confState is raft's configuration in etcd's JSON.
+type confState struct {
+	Voters    []uint64 `json:"voters,omitempty"`
+	Learners  []uint64 `json:"learners,omitempty"`
+	AutoLeave bool     `json:"auto_leave"`
+}

@@ -7,7 +7,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"os"
 	"runtime/debug"
@@ -200,23 +199,6 @@ func (f *File) Tables() (Tables, error) {
 		}
 	}
 	return tables, nil
-}
-
-// Fingerprint returns a checksum of the keys, leases, users and alarms. The checksum does not depend on the page
-// layout, or on which member wrote the file.
-func (f *File) Fingerprint(ctx context.Context) (sum uint32, err error) {
-	// Do not change the algorithm: members that run different releases compare their fingerprints.
-	table := crc32.MakeTable(crc32.Castagnoli)
-	for _, bucket := range []string{bucketKey, bucketLease, bucketAlarm, bucketAuth, bucketAuthRoles, bucketAuthUsers} {
-		err := f.each(ctx, bucket, func(key, value []byte) error {
-			sum = crc32.Update(crc32.Update(sum, table, key), table, value)
-			return nil
-		})
-		if err != nil {
-			return 0, err
-		}
-	}
-	return sum, nil
 }
 
 func rowOf(tx *bbolt.Tx, bucket, row string) []byte {
