@@ -3,6 +3,17 @@
 // schedule and also stores the changes between them. The server's side is in gateway/backup.go and
 // gateway/backup_changes.go.
 //
+// # Files
+//
+//	create.go    Run: chooses the member, the kind of backup and its line; takes an incremental backup
+//	full.go      takes a full backup: asks for a checkpoint, and receives its files
+//	changes.go   the Changes RPC: reads a change set, or confirms a mark
+//	hash.go      asks a member for its HashKV
+//	stall.go     time limits for a silent member
+//	follower.go  Follower: resumes, takes the scheduled backups, and prunes
+//	segments.go  segmenter: the Follower's loop that stores a segment every few seconds
+//	metrics.go   the Follower's metrics
+//
 // # Invariants
 //
 //  1. Backups are grouped into lines. A line is one unbroken sequence of a cluster's revisions. A backup joins a line

@@ -73,17 +73,6 @@ func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
 	return err == nil
 }
 
-// askHash asks the member for its HashKV at the backup's revision, so that the restored data can be verified later. It
-// returns nil if no suitable hash is available.
-func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
-	// Discard a hash that predates the backup's last compaction, because it covers versions that the backup lacks. Like
-	// etcd, the member returns such a hash if it was compacted at exactly head.Revision.
-	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
-		return &hash
-	}
-	return nil
-}
-
 // receiver receives the files of a checkpoint.
 type receiver struct {
 	stream   backuppb.Backup_CreateClient

@@ -7,6 +7,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
+	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
@@ -33,4 +34,15 @@ func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.
 	r, err := pb.NewMaintenanceClient(conn).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
 	// Map -1, which HashKV reports before the first compaction, to 0.
 	return backup.Hash{Sum: r.GetHash(), Compacted: max(r.GetCompactRevision(), 0)}, err
+}
+
+// askHash asks the member for its HashKV at the backup's revision, so that the restored data can be verified later. It
+// returns nil if no suitable hash is available.
+func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
+	// Discard a hash that predates the backup's last compaction, because it covers versions that the backup lacks. Like
+	// etcd, the member returns such a hash if it was compacted at exactly head.Revision.
+	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
+		return &hash
+	}
+	return nil
 }
