@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -244,4 +245,25 @@ func (c *cluster) compacted(ctx context.Context, revision int64) (int64, error) 
 
 func isCompacted(err error) bool {
 	return status.Code(err) == codes.OutOfRange && status.Convert(err).Message() == rpctypes.ErrorDesc(rpctypes.ErrGRPCCompacted)
+}
+
+// keysPerPage is how many keys of the destination are listed at once.
+const keysPerPage = 1000
+
+// keys lists all keys of the cluster, each with its mod revision.
+func (c *cluster) keys(ctx context.Context) (map[string]int64, error) {
+	keys := map[string]int64{}
+	for from := []byte{0}; ; {
+		r, err := c.kv.Range(ctx, &pb.RangeRequest{Key: from, RangeEnd: []byte{0}, KeysOnly: true, Limit: keysPerPage})
+		if err != nil {
+			return nil, err
+		}
+		for _, kv := range r.Kvs {
+			keys[string(kv.Key)] = kv.ModRevision
+		}
+		if !r.More || len(r.Kvs) == 0 {
+			return keys, nil
+		}
+		from = slices.Concat(r.Kvs[len(r.Kvs)-1].Key, []byte{0})
+	}
 }

@@ -23,15 +23,20 @@
 //
 // # Files
 //
-//	mirror.go       Run: configuration, retries, and the main loop
-//	cluster.go      the connection to the source or the destination
+//	mirror.go       Run and Config; the mirror, and how it begins or resumes a migration
+//	retry.go        one attempt, the loop of attempts, and which errors are transient
+//	follow.go       the main loop, which mirrors watched changes, leases and compactions
+//	progress.go     phases and progress reports
+//	cluster.go      the connection to the source or the destination, and simple calls on it
 //	spool.go        the watch of the source, and its queue on disk
-//	snapshot.go     download and replay of the source's snapshot
+//	snapshot.go     download and replay of the source's snapshot; the lock on the work directory
 //	batch.go        batches of revisions and leases for the destination
 //	gap.go          reconstruction of deletions lost to the source's compaction
-//	finish.go       Finish, Status, Abort, and copying users and roles
+//	finish.go       Finish: the steps that end a migration
+//	users.go        reading the source's users and roles
 //	compare.go      comparison of both clusters' hashes and leases
-//	write_guard.go  detection of late client writes at the source
+//	write_guard.go  detection and counting of late client writes at the source
+//	status.go       Status and Abort, which ask the first member of the destination that answers
 //	space.go        the check for free space at the destination
 //
 // In the destination, gateway/migration.go accepts or refuses each batch, and storage/evaluate evaluates it as a

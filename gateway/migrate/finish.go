@@ -6,13 +6,10 @@ import (
 	"errors"
 	"fmt"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
-	"github.com/pebbledash/pebbledash/storage/auth"
-	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
 // ErrSourceWritten means that a client may have written to the source while the clusters were being compared.
@@ -106,16 +103,6 @@ func checkSource(ctx context.Context, cfg Config, revision int64, check func(con
 	return failed
 }
 
-// countLost returns the number of revisions that clients wrote to the source after the given revision.
-func (m *mirror) countLost(ctx context.Context, revision int64) (int64, error) {
-	w, err := m.writesAfter(ctx, revision)
-	if errors.Is(err, errLeftBehind) {
-		// The revisions to examine have been compacted. Assume that all of them were client writes.
-		return w.head - revision, nil
-	}
-	return w.count, err
-}
-
 func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResult, err error) {
 	if err := noSpaceError(m.noRoom); err != nil {
 		return done, err
@@ -193,95 +180,4 @@ func (m *mirror) end(ctx context.Context, guard *writeGuard, users []*migrationp
 		}
 		revision = now.Revision
 	}
-}
-
-// users holds the source's users and roles in the destination's format.
-type users struct {
-	rows     []*migrationpb.Row
-	revision uint64
-}
-
-// authRevision returns the source's auth revision, or 0 if it does not report one.
-func (m *mirror) authRevision(ctx context.Context) (uint64, error) {
-	st, err := m.src.auth.AuthStatus(ctx, &pb.AuthStatusRequest{})
-	if status.Code(err) == codes.Unimplemented { // etcd before 3.5 has no AuthStatus.
-		return 0, nil
-	}
-	return st.GetAuthRevision(), err
-}
-
-// users reads the source's users from a snapshot, because that is the only way to get their password hashes.
-func (m *mirror) users(ctx context.Context) (u users, err error) {
-	if u.revision, err = m.authRevision(ctx); err != nil {
-		return u, fmt.Errorf("source: %w", err)
-	}
-	have, err := m.src.auth.UserList(ctx, &pb.AuthUserListRequest{})
-	if err != nil {
-		return u, fmt.Errorf("source: %w", err)
-	}
-	roles, err := m.src.auth.RoleList(ctx, &pb.AuthRoleListRequest{})
-	if err != nil {
-		return u, fmt.Errorf("source: %w", err)
-	}
-	if len(have.Users)+len(roles.Roles) == 0 {
-		return u, nil
-	}
-	tables, err := readSnapshot(ctx, m, (*snapshot.File).Tables)
-	if err != nil {
-		return u, err
-	}
-	writes, err := auth.FromBuckets(tables)
-	for _, w := range writes {
-		u.rows = append(u.rows, &migrationpb.Row{Key: w.Key, Value: w.Value})
-	}
-	return u, err
-}
-
-// Status returns the progress of the migration at the destination. It fails with the gRPC code Unimplemented if the
-// server is not Pebbledash.
-func Status(ctx context.Context, to Endpoint) (*migrationpb.StatusResponse, error) {
-	c, st, err := firstAnswering(ctx, to)
-	if err == nil {
-		c.close()
-	}
-	return st, err
-}
-
-// Abort abandons a migration. It returns the same errors as Status. It also returns FailedPrecondition if no
-// migration is running.
-func Abort(ctx context.Context, to Endpoint) error {
-	c, _, err := firstAnswering(ctx, to)
-	if err != nil {
-		return err
-	}
-	defer c.close()
-	_, err = c.migration.Abort(ctx, &migrationpb.AbortRequest{})
-	return err
-}
-
-// firstAnswering connects to the first member that reports its status.
-func firstAnswering(ctx context.Context, e Endpoint) (*cluster, *migrationpb.StatusResponse, error) {
-	for n := range len(e.URLs) - 1 {
-		bounded, cancel := context.WithTimeout(ctx, memberTimeout)
-		c, st, err := askStatus(bounded, e, n)
-		cancel()
-		if err == nil || !isTransient(err) {
-			return c, st, err
-		}
-	}
-	return askStatus(ctx, e, len(e.URLs)-1)
-}
-
-// askStatus connects to the nth member, and returns the connection and the member's status.
-func askStatus(ctx context.Context, e Endpoint, n int) (*cluster, *migrationpb.StatusResponse, error) {
-	c, err := connect(ctx, e, n)
-	if err != nil {
-		return nil, nil, err
-	}
-	st, err := c.migration.Status(ctx, &migrationpb.StatusRequest{})
-	if err != nil {
-		c.close()
-		return nil, nil, err
-	}
-	return c, st, nil
 }

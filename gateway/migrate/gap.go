@@ -6,19 +6,14 @@ import (
 	"slices"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-const (
-	// keysPerPage is how many keys of the destination are listed at once.
-	keysPerPage = 1000
-	// minDeletions is the lower bound for gap.perRevision, the number of keys to delete in each revision.
-	minDeletions = 1000
-)
+// minDeletions is the lower bound for gap.perRevision, the number of keys to delete in each revision.
+const minDeletions = 1000
 
 // A gap is a range of revisions that the source compacted before the destination received them.
 //
@@ -149,22 +144,4 @@ func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 		g.toDelete = g.toDelete[n:]
 	}
 	return nil
-}
-
-// keys lists all keys of the cluster, each with its mod revision.
-func (c *cluster) keys(ctx context.Context) (map[string]int64, error) {
-	keys := map[string]int64{}
-	for from := []byte{0}; ; {
-		r, err := c.kv.Range(ctx, &pb.RangeRequest{Key: from, RangeEnd: []byte{0}, KeysOnly: true, Limit: keysPerPage})
-		if err != nil {
-			return nil, err
-		}
-		for _, kv := range r.Kvs {
-			keys[string(kv.Key)] = kv.ModRevision
-		}
-		if !r.More || len(r.Kvs) == 0 {
-			return keys, nil
-		}
-		from = slices.Concat(r.Kvs[len(r.Kvs)-1].Key, []byte{0})
-	}
 }

@@ -128,3 +128,13 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 	}
 	return leaseEnded[id], nil
 }
+
+// countLost returns the number of revisions that clients wrote to the source after the given revision.
+func (m *mirror) countLost(ctx context.Context, revision int64) (int64, error) {
+	w, err := m.writesAfter(ctx, revision)
+	if errors.Is(err, errLeftBehind) {
+		// The revisions to examine have been compacted. Assume that all of them were client writes.
+		return w.head - revision, nil
+	}
+	return w.count, err
+}

@@ -1,0 +1,183 @@
+package migrate
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+)
+
+const (
+	// pollInterval is the time between two polls of the source's revision.
+	pollInterval = time.Second
+	// pollsPerCheck is the number of polls between two checks of the source's leases and compactions.
+	pollsPerCheck = 5
+)
+
+// follow mirrors the watched changes until the destination reaches the given revision. Pass 0 to follow indefinitely.
+func (m *mirror) follow(ctx context.Context, until int64) error {
+	ticker := m.cfg.Clock.NewTicker(pollInterval)
+	defer ticker.Stop()
+	for looks := 0; ; {
+		if err := m.mirrorWatched(ctx); err != nil {
+			return err
+		}
+		if until > 0 && m.batch.lastAcked >= until {
+			return nil
+		}
+		m.report(m.phase())
+		select {
+		case <-m.spool.news:
+			continue
+		case <-ticker.C():
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		head, err := m.src.head(ctx)
+		if err != nil {
+			return fmt.Errorf("source: %w", err)
+		}
+		m.head = head.Revision
+		if m.src.runsPebbledash && m.head > m.batch.lastAcked {
+			// Pebbledash may skip revisions. Only a progress notification shows that the watch has passed them.
+			err := m.watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}})
+			if err != nil {
+				return err
+			}
+		}
+		if looks++; looks%pollsPerCheck == 0 {
+			if err := m.followLeasesAndCompactions(ctx); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// errSkipped means that etcd's watch has omitted revisions. Releases of etcd before 3.5.16 may do so during a
+// compaction (etcd issues 17529 and 18089).
+const errSkipped = transientError("the source's watch has skipped revisions")
+
+// mirrorWatched sends the changes that are queued on disk (see [spool]) to the destination.
+func (m *mirror) mirrorWatched(ctx context.Context) error {
+	for {
+		r, came, err := m.spool.take()
+		if err != nil {
+			return err
+		}
+		if r == nil {
+			began := m.cfg.Clock.Now()
+			err := m.batch.drain(ctx)
+			m.refreshHeadIfOld(began)
+			return err
+		}
+		for _, e := range r.Events {
+			if !m.src.runsPebbledash && e.Kv.ModRevision > max(m.batch.lastAdded, m.batch.lastAcked)+1 {
+				return errSkipped
+			}
+			if e.Kv.ModRevision == m.revision {
+				m.sub++
+			} else {
+				m.revision, m.sub = e.Kv.ModRevision, 0
+			}
+			if err := m.batch.add(ctx, m.revision, m.sub, e.Kv, e.Type == mvccpb.Event_DELETE, came); err != nil {
+				return err
+			}
+		}
+		// A response without events is a progress notification. Use it to advance the revision if the source is
+		// Pebbledash. Ignore etcd's notifications, because they can overtake events (etcd issue 15220).
+		if at := r.Header.GetRevision(); m.src.runsPebbledash && len(r.Events) == 0 &&
+			at > max(m.batch.lastAdded, m.batch.lastAcked) {
+			if err := m.batch.startRevision(ctx, at); err != nil {
+				return err
+			}
+		}
+		m.refreshHeadIfOld(came)
+		m.report(m.phase())
+	}
+}
+
+// refreshHeadIfOld updates m.head, the source's latest revision, from the queued watch responses. Progress reports need
+// this when the queue is long, because the source is not polled then.
+func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
+	if m.cfg.Clock.Since(queuedAt) > pollInterval {
+		m.head = max(m.head, m.spool.newestRevision())
+	}
+}
+
+// followLeasesAndCompactions mirrors leases and compactions, which produce no watch events.
+func (m *mirror) followLeasesAndCompactions(ctx context.Context) error {
+	st, err := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
+	if err != nil {
+		return fmt.Errorf("destination: %w", err)
+	}
+	if err := m.checkNotFinished(ctx, st); err != nil {
+		return err
+	}
+	if !st.On {
+		return errAborted
+	}
+	if st.NoRoom != "" || m.noRoom != "" {
+		m.noRoom = checkSpace(ctx, m.cfg.To)
+	}
+	compacted, err := m.src.compacted(ctx, m.compacted)
+	if err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
+	m.compacted = max(m.compacted, compacted)
+	m.forwardCompaction()
+	if err := m.followLeases(ctx, false); err != nil {
+		return err
+	}
+	return m.batch.drain(ctx)
+}
+
+// forwardCompaction queues the source's latest compaction for the destination. It does nothing until all changes up to
+// the compacted revision are queued.
+func (m *mirror) forwardCompaction() {
+	if m.compacted > m.sentCompacted && m.compacted <= m.batch.lastAdded {
+		m.batch.next.CompactRevision, m.sentCompacted = m.compacted, m.compacted
+	}
+}
+
+// followLeases grants and revokes leases at the destination to match the source. If refreshTTLs is set, it also copies
+// the TTLs of leases that both clusters have.
+func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
+	there, err := m.dst.leases(ctx)
+	if err != nil {
+		return fmt.Errorf("destination: %w", err)
+	}
+	want, err := m.src.leases(ctx)
+	if err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
+	for id := range want {
+		// Normally, skip leases that the destination already has. With refreshTTLs, copy them anyway, in case a lease
+		// was revoked and then granted again with a different TTL.
+		if there[id] && !refreshTTLs {
+			continue
+		}
+		ttl, err := m.src.ttl(ctx, id)
+		if err != nil {
+			return fmt.Errorf("source: %w", err)
+		}
+		if ttl > 0 {
+			m.batch.grant(id, ttl)
+		}
+		if err := m.batch.flushLeases(ctx); err != nil {
+			return err
+		}
+	}
+	for id := range there {
+		if !want[id] {
+			m.batch.revoke(id)
+		}
+		if err := m.batch.flushLeases(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,43 @@
+package migrate
+
+import (
+	"time"
+)
+
+// Phase is a stage of a migration.
+type Phase string
+
+// The phases, in order.
+const (
+	Fetching  Phase = "fetching the snapshot"
+	Replaying Phase = "replaying the snapshot"
+	CatchUp   Phase = "catching up"
+	InStep    Phase = "in step"
+)
+
+// Progress describes the state of a migration.
+type Progress struct {
+	Phase Phase
+	// Revision is the destination's revision. Source is the source's revision. Each is 0 if unknown.
+	Revision, Source int64
+	// Bytes is how much of the snapshot has been downloaded.
+	Bytes int64
+	// Of is the snapshot's total size in bytes.
+	Of int64
+	// Lag is the latest measured delay from receiving a change to getting the destination's acknowledgment.
+	Lag time.Duration
+	// NoRoom holds a warning if the destination is low on space, and is "" otherwise. [Finish] fails while there is
+	// such a warning.
+	NoRoom string
+}
+
+func (m *mirror) phase() Phase {
+	if m.batch.lastAcked >= m.head {
+		return InStep
+	}
+	return CatchUp
+}
+
+func (m *mirror) report(phase Phase) {
+	m.cfg.Report(Progress{Phase: phase, Revision: m.batch.lastAcked, Source: m.head, Lag: m.lag, NoRoom: m.noRoom})
+}

@@ -1,0 +1,102 @@
+package migrate
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+)
+
+// retryInterval is the pause after a failed attempt.
+const retryInterval = time.Second
+
+// withRetries calls fn with a mirror that has caught up with the source. After a transient error it retries with a new
+// mirror.
+func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirror) error) error {
+	var err error
+	for n := 0; ; n++ {
+		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
+		// The destination may suddenly require a login, because the migration copies the source's auth settings at the
+		// end. If so, retry, because a new attempt logs in.
+		needsLogin := cfg.To.User != "" && err != nil &&
+			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
+		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
+			return err
+		}
+		cfg.Retrying(err)
+		timer := cfg.Clock.NewTimer(retryInterval)
+		select {
+		case <-timer.C():
+		case <-ctx.Done():
+			timer.Stop()
+			return err
+		}
+	}
+}
+
+// A transientError is an error after which the migration makes another attempt.
+type transientError string
+
+func (e transientError) Error() string { return string(e) }
+
+// isTransient reports whether a retry may succeed after err.
+func isTransient(err error) bool {
+	if errors.Is(err, io.EOF) || errors.As(err, new(transientError)) {
+		return true
+	}
+	s, ok := status.FromError(err)
+	if !ok {
+		return false
+	}
+	switch s.Code() {
+	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Aborted, codes.Unauthenticated,
+		codes.NotFound, codes.Internal:
+		// NotFound means that a lease is missing at the destination. A retry grants the lease again.
+		return true
+	default:
+		return false
+	}
+}
+
+// destinationOf chooses the destination URL for attempt n, so that retries cover every combination of source and
+// destination. Use the result modulo the number of destination URLs.
+func destinationOf(n, sources int) int { return n%sources + n/sources }
+
+func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {
+	m, ctx, err := openSource(ctx, cfg, n)
+	if err != nil {
+		return err
+	}
+	defer m.close()
+	if m.dst, err = connect(ctx, cfg.To, destinationOf(n, len(cfg.From.URLs))); err != nil {
+		return fmt.Errorf("destination: %w", err)
+	}
+	m.dst.runsPebbledash, m.needsSnapshot = true, needsSnapshot
+	if m.spool, err = newSpool(cfg.WorkDir); err != nil {
+		return err
+	}
+	if err = m.prepare(ctx); err == nil {
+		err = fn(ctx, m)
+	}
+	if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max") {
+		return fmt.Errorf("%w; raise --max-request-bytes at the destination to the highest value ever used at the source", err)
+	}
+	if status.Code(err) == codes.FailedPrecondition {
+		// The destination may have refused the changes because the migration is already finished. Check its status.
+		st, failed := m.dst.migration.Status(ctx, &migrationpb.StatusRequest{})
+		if failed != nil {
+			return fmt.Errorf("destination: %w", failed)
+		}
+		return cmp.Or(m.checkNotFinished(ctx, st), err)
+	}
+	return err
+}

@@ -1,0 +1,56 @@
+package migrate
+
+import (
+	"context"
+	"fmt"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/pebbledash/pebbledash/gateway/migrationpb"
+	"github.com/pebbledash/pebbledash/storage/auth"
+	"github.com/pebbledash/pebbledash/storage/snapshot"
+)
+
+// users holds the source's users and roles in the destination's format.
+type users struct {
+	rows     []*migrationpb.Row
+	revision uint64
+}
+
+// authRevision returns the source's auth revision, or 0 if it does not report one.
+func (m *mirror) authRevision(ctx context.Context) (uint64, error) {
+	st, err := m.src.auth.AuthStatus(ctx, &pb.AuthStatusRequest{})
+	if status.Code(err) == codes.Unimplemented { // etcd before 3.5 has no AuthStatus.
+		return 0, nil
+	}
+	return st.GetAuthRevision(), err
+}
+
+// users reads the source's users from a snapshot, because that is the only way to get their password hashes.
+func (m *mirror) users(ctx context.Context) (u users, err error) {
+	if u.revision, err = m.authRevision(ctx); err != nil {
+		return u, fmt.Errorf("source: %w", err)
+	}
+	have, err := m.src.auth.UserList(ctx, &pb.AuthUserListRequest{})
+	if err != nil {
+		return u, fmt.Errorf("source: %w", err)
+	}
+	roles, err := m.src.auth.RoleList(ctx, &pb.AuthRoleListRequest{})
+	if err != nil {
+		return u, fmt.Errorf("source: %w", err)
+	}
+	if len(have.Users)+len(roles.Roles) == 0 {
+		return u, nil
+	}
+	tables, err := readSnapshot(ctx, m, (*snapshot.File).Tables)
+	if err != nil {
+		return u, err
+	}
+	writes, err := auth.FromBuckets(tables)
+	for _, w := range writes {
+		u.rows = append(u.rows, &migrationpb.Row{Key: w.Key, Value: w.Value})
+	}
+	return u, err
+}
