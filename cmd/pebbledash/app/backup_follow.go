@@ -15,7 +15,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/gateway/backupclient"
-	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
@@ -75,20 +74,6 @@ List all members in --endpoints. If authentication is enabled, only root may run
 		return nil
 	}
 	return cmd
-}
-
-// configLoader returns a function that builds the client configuration. That function reloads the certificates on every
-// call. The password is read only once.
-func (f *clientFlags) configLoader(cmd *cobra.Command, environ []string) (func() (dial.Config, error), error) {
-	if err := f.fromEnv(cmd.Flags(), environ); err != nil {
-		return nil, err
-	}
-	first, err := f.config(cmd.ErrOrStderr())
-	return func() (_ dial.Config, err error) {
-		cfg := first
-		cfg.TLS, err = f.tls()
-		return cfg, err
-	}, err
 }
 
 func followerServer(follower *backupclient.Follower, metrics prometheus.Gatherer) *http.Server {

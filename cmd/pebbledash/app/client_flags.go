@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	"golang.org/x/term"
 
@@ -116,4 +117,18 @@ func (f *clientFlags) tls() (*tls.Config, error) {
 		cfg.Certificates = []tls.Certificate{pair}
 	}
 	return cfg, nil
+}
+
+// configLoader returns a function that builds the client configuration. That function reloads the certificates on every
+// call. The password is read only once.
+func (f *clientFlags) configLoader(cmd *cobra.Command, environ []string) (func() (dial.Config, error), error) {
+	if err := f.fromEnv(cmd.Flags(), environ); err != nil {
+		return nil, err
+	}
+	first, err := f.config(cmd.ErrOrStderr())
+	return func() (_ dial.Config, err error) {
+		cfg := first
+		cfg.TLS, err = f.tls()
+		return cfg, err
+	}, err
 }

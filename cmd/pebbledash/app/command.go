@@ -237,11 +237,3 @@ func terminalWidth() int {
 	}
 	return width
 }
-
-// noArguments refuses all arguments.
-func noArguments(cmd *cobra.Command, args []string) error {
-	if len(args) > 0 {
-		return usageError{fmt.Errorf("%s takes no arguments, but got %q", cmd.CommandPath(), args[0])}
-	}
-	return nil
-}

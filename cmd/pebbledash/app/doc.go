@@ -6,28 +6,71 @@
 //
 // # Files
 //
-//	command.go, signal.go                                  the root command, exit codes, and signals
-//	server.go, discover.go, umask.go, systemd.go           start and stop: data directory, discovery, systemd
-//	listen.go, tls.go                                      the server's sockets and certificates
-//	member_server.go                                       the wiring of member, watch cache and gateway
-//	audit.go, checkup.go, sweep.go                         audit log, checkup monitor, and cleanup of idle resources
-//	logger.go, journal.go, klog.go                         log formats, log outputs, and the logs of libraries
-//	metrics.go, tracing.go                                 process metrics and the trace exporter
-//	runtime_limits.go, gcpace.go, heap.go, code_pages*.go  tuning of GOMAXPROCS, garbage collection and memory use
+//	command.go                 Main, the root command, and exit codes
+//	signal.go                  the signals that stop the process
+//	server.go                  Run: the order of startup and shutdown
+//	discover.go                discovery of a new cluster's members
+//	datadir.go                 the data directory: checks before the first start, and advice after errors
+//	umask.go                   the permissions of new files
+//	systemd.go                 notifications to the service manager
+//	listen.go                  the server's sockets
+//	tls.go                     the server's certificates
+//	member_server.go           the wiring of member, watch cache, gateway, operators' API and auto-compaction
+//	corruption.go              the comparison with the other members' data at startup
+//	audit.go                   the audit log and its webhook
+//	checkup.go                 the checkup monitor
+//	sweep.go                   periodic cleanup of idle resources
 //
-//	snapshot.go, skipexisting.go                           the "snapshot" commands, and the flags of all restores
-//	backup*.go                                             the "backup" commands
-//	migrate.go                                             the "migrate" commands
-//	inspect*.go                                            offline commands: "dump", "groups", "history", "verify"
-//	history_reader.go, history_exists.go                   selection and reading of objects in the history
-//	history_kube.go                                        history reads through kube-apiserver
-//	history_changes.go, history_diff_manifests.go          "history" subcommands: versions, changes, diff, manifests
-//	history_apply.go, history_plan.go                      the "history apply" command
-//	find.go                                                the "find" command
-//	version.go, manual.go, proxy_stubs.go                  "version", "man", "completion", and stubs for etcd's proxies
+//	logger.go                  log files, and the JSON and text formats
+//	journal.go                 logging to systemd's journal
+//	klog.go                    the logs of Kubernetes' libraries and of gRPC
+//	metrics.go                 metrics of the process, of certificates, and of operators' connections
+//	tracing.go                 the trace exporter and its configuration file
+//	runtime_limits.go          GOMAXPROCS, the runtime's monitor thread, and the cgroup's memory limit
+//	gcpace.go                  the pace of garbage collections
+//	heap.go                    the return of unused heap when the process is idle
+//	code_pages*.go             the release of the executable's pages from memory
 //
-//	client_flags.go                                        etcdctl's flags for endpoints and credentials
-//	pager.go, progress.go, kubeyaml.go                     terminal output: pager, colours, progress bars, YAML
+//	snapshot.go                "snapshot status" and "snapshot restore"
+//	backup.go                  "backup" and "backup keygen"
+//	backup_create.go           "backup create"
+//	backup_follow.go           "backup follow", and its HTTP server
+//	backup_list.go             "backup list", and the reports of backups
+//	backup_prune.go            "backup prune", and the --keep flags
+//	backup_restore.go          "backup restore"
+//	backup_verify.go           "backup verify", and scratch directories
+//	migrate.go                 the "migrate" commands, with their flags and progress
+//	inspect.go                 the common part of the commands that read a stopped member's data directory
+//	inspect_dump.go            "dump"
+//	inspect_groups.go          "groups"
+//	inspect_history.go         "history" itself, which prints a key's versions from a data directory
+//	inspect_verify.go          "verify"
+//	find.go                    "find", at a member or through kube-apiserver
+//	version.go                 "version", and the version of the build
+//	manual.go                  "man" and "completion"
+//	proxy_stubs.go             stubs for etcd's "gateway" and "grpc-proxy"
+//
+//	history_versions.go        "history versions"
+//	history_changes.go         "history changes", and the table rows that "history versions" also prints
+//	history_diff_manifests.go  "history diff" and "history manifests"
+//	history_apply.go           "history apply": shows the plan, asks for confirmation, and carries it out
+//	history_plan.go            the plan of "history apply", made from the changes in the history
+//	history_flags.go           historyFlags: turns flags and arguments into targets, a selector and a reader
+//	history_target.go          target: a range of keys to read
+//	history_reader.go          historyReader: reads versions, and looks up custom resources
+//	history_kube.go            the kubeconfig flags, and history reads through kube-apiserver
+//	history_exists.go          errors for resources, namespaces and objects that are not in the history
+//
+//	subcommand.go              the common part of all subcommands: help, checks of arguments, and --write-out
+//	client_flags.go            etcdctl's flags for endpoints and credentials
+//	repository_flags.go        the flags that locate and open a backup repository
+//	restore_flags.go           the flags of both restore commands that describe the new member
+//	skipexisting.go            --skip-existing of both restore commands, and its staging directory
+//	pager.go                   buffered output, the pager, and colours
+//	progress.go                progress lines and bars
+//	table.go                   tables, with or without borders
+//	format.go                  keys, values, sizes, times and lease IDs as text, and keys as JSON
+//	kubeyaml.go                stored values as YAML
 //
 // gateway/objects makes the diffs and manifests that the commands print. Package undo plans and carries out the changes
 // of "history apply". gateway/historyclient parses moments, including those of "backup restore".

@@ -3,16 +3,12 @@ package app
 import (
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"go.etcd.io/etcd/api/v3/mvccpb"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
@@ -51,80 +47,7 @@ func (wide wideTable) row(r *historyclient.Record, coloured bool, cells ...any) 
 	return append(cells, formatSummary(r, coloured))
 }
 
-// newHistoryVersions returns the "history versions" command.
-func newHistoryVersions(environ []string) *cobra.Command {
-	cmd := newSubcommand("versions OBJECT", "List the versions of an object: when, by whom, and what changed")
-	cmd.Long = `Lists the versions of an object, including compacted versions.
-
-    pebbledash history versions deployments/web -n shop
-    pebbledash history versions widgets.example.com/w -w yaml`
-	var f historyFlags
-	f.add(cmd, environ)
-	from := cmd.Flags().String("from", "", "Start of the time range: "+historyclient.MomentHelp+". Defaults to the beginning of the history.")
-	to := cmd.Flags().String("to", "", "End of the time range, in the same format as --from. Defaults to the current time.")
-	wide := wideFlag(cmd)
-	writeOut(cmd, []string{formatTable, formatJSON, formatYAML}, func(cmd *cobra.Command, args []string, format string) error {
-		targets, err := f.targets(args)
-		if err != nil {
-			return err
-		}
-		if len(targets) != 1 || targets[0].end != "" {
-			return usageError{errors.New("\"history versions\" takes one object, such as deployments/web, or one key; " +
-				"use \"history changes\" for several objects")}
-		}
-		hr, err := f.open(cmd, *from, *to, targets)
-		if err != nil {
-			return err
-		}
-		defer hr.close()
-		hr.withAuthors = true
-		return output(cmd, environ, func(out io.Writer) error {
-			found, coloured := false, isColoured(cmd.OutOrStdout(), environ)
-			var tabs *tableWriter
-			if format == formatTable {
-				tabs = newTableWriter(out)
-			}
-			before := historyclient.Describer{Plain: shortValue}
-			err := hr.versions(targets[0], func(v *historypb.Version) error {
-				if !found && tabs != nil {
-					tabs.row(wide.header("TIME", "REVISION")...)
-				}
-				found = true
-				if format == formatYAML {
-					return writeYAML(out, keyValue(v), false)
-				}
-				r := before.Describe(v)
-				if format == formatJSON {
-					return json.NewEncoder(out).Encode(r)
-				}
-				tabs.row(wide.row(r, coloured, formatTime(r.Millis), r.Revision)...)
-				return tabs.err
-			})
-			if err == nil && tabs != nil {
-				err = tabs.flush()
-			}
-			if err != nil {
-				return err
-			}
-			if note := hr.coverageNote(); note != "" {
-				fmt.Fprintln(cmd.ErrOrStderr(), "note: "+note)
-			}
-			if !found {
-				return fmt.Errorf("no versions found for %s", &targets[0])
-			}
-			return nil
-		})
-	})
-	return cmd
-}
-
 func shortValue(_, value []byte) string { return shorten(value) }
-
-func keyValue(v *historypb.Version) *mvccpb.KeyValue {
-	return &mvccpb.KeyValue{
-		Key: v.Key, Value: v.Value, ModRevision: v.Revision, CreateRevision: v.CreateRevision, Version: v.Version, Lease: v.Lease,
-	}
-}
 
 // newHistoryChanges returns the "history changes" command.
 func newHistoryChanges(environ []string) *cobra.Command {
@@ -200,13 +123,6 @@ name them.`
 		})
 	})
 	return cmd
-}
-
-// matches reports whether the labels of any of the versions match the selector.
-func matches(selector labels.Selector, versions ...*unstructured.Unstructured) bool {
-	return selector.Empty() || slices.ContainsFunc(versions, func(obj *unstructured.Unstructured) bool {
-		return obj != nil && selector.Matches(labels.Set(obj.GetLabels()))
-	})
 }
 
 func writeRecords(out io.Writer, format, root string, all []*historyclient.Record, wide wideTable, coloured bool) error {

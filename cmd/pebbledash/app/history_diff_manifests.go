@@ -287,15 +287,6 @@ func (t *target) shouldPrint(obj *unstructured.Unstructured) bool {
 	return t.specificity() == undo.ByName || !objects.IsAutoCreated(obj) && !objects.HasCompleted(obj) && (!omit || t.specificity() == undo.ByResource)
 }
 
-// noMatchError returns the error to show when the command's arguments matched no objects.
-func (hr *historyReader) noMatchError(targets []target) error {
-	var names []string
-	for i := range targets {
-		names = append(names, targets[i].String())
-	}
-	return fmt.Errorf("found no match for %s at revision %d", strings.Join(names, " or "), hr.head.From)
-}
-
 func writeManifests(out io.Writer, all []*unstructured.Unstructured) error {
 	for _, obj := range all {
 		text, err := terminal.YAML(objects.Manifest(obj).Object)

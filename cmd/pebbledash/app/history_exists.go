@@ -6,9 +6,6 @@ import (
 	"io"
 	"strings"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -98,16 +95,11 @@ func (hr *historyReader) checkExists(t target, notFoundErr error) error {
 	return fmt.Errorf("%w%s", notFoundErr, hint)
 }
 
-// memberError wraps an error from the History service. Its message omits gRPC's "rpc error" prefix.
-type memberError struct{ error }
-
-func (e memberError) Unwrap() error { return e.error }
-
-func (e memberError) Error() string {
-	s := status.Convert(e.error)
-	if s.Code() == codes.OutOfRange && strings.Contains(s.Message(), "future revision") {
-		return "the store has not reached that revision (a number without a unit is read as a revision; for a time, " +
-			"add a unit, as in 10m for ten minutes ago)"
+// noMatchError returns the error to show when the command's arguments matched no objects.
+func (hr *historyReader) noMatchError(targets []target) error {
+	var names []string
+	for i := range targets {
+		names = append(names, targets[i].String())
 	}
-	return strings.TrimPrefix(s.Message(), "pebbledash: ")
+	return fmt.Errorf("found no match for %s at revision %d", strings.Join(names, " or "), hr.head.From)
 }

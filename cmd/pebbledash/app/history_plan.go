@@ -132,16 +132,6 @@ func (u *undoRun) checkCluster(prefix route.Prefix) error {
 	return err
 }
 
-func (t *target) specificity() undo.Specificity {
-	switch {
-	case t.end == "":
-		return undo.ByName
-	case t.resource != "":
-		return undo.ByResource
-	}
-	return undo.ByScope
-}
-
 func refOf(prefix route.Prefix, key string) undo.Ref {
 	t := objectKeyTarget(prefix, key)
 	return undo.Ref{Resource: schema.ParseGroupResource(t.resource), Namespace: t.kubeNamespace, Name: cmp.Or(t.object, key)}

@@ -2,17 +2,13 @@ package app
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/inspect"
@@ -22,14 +18,6 @@ import (
 func newInspectCommands(environ []string) []*cobra.Command {
 	return []*cobra.Command{newVerify(), newDump(), newHistory(environ), newGroups()}
 }
-
-// The values of --write-out.
-const (
-	formatSimple = "simple"
-	formatJSON   = "json"
-	formatTable  = "table"
-	formatYAML   = "yaml"
-)
 
 // newDataDirCommand returns a command that opens a data directory and calls fn with a buffered writer.
 func newDataDirCommand(
@@ -99,81 +87,4 @@ func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 		"acknowledged writes; to apply them, start the member while its cluster has a quorum, and stop it again\n",
 		strings.Join(behind, ", "))
 	return err
-}
-
-// tableWriter writes tables, and keeps a bounded number of rows in memory.
-type tableWriter struct {
-	*tabwriter.Writer
-	out  io.Writer
-	rows int
-	err  error
-}
-
-// tableRows is the number of rows that a tableWriter buffers and aligns together.
-const tableRows = 1000
-
-func newTableWriter(out io.Writer) *tableWriter {
-	return &tableWriter{Writer: tabwriter.NewWriter(out, 0, 8, 2, ' ', 0), out: out}
-}
-
-func (t *tableWriter) row(cells ...any) {
-	if t.rows++; t.rows%tableRows == 0 && t.err == nil {
-		t.err = t.Flush()
-	}
-	for i, c := range cells {
-		sep := "\t"
-		if i == len(cells)-1 {
-			sep = "\n"
-		}
-		if t.err == nil {
-			_, t.err = fmt.Fprint(t.Writer, c, sep)
-		}
-	}
-}
-
-// section ends the current table with an empty line. The rows that follow get their own column widths.
-func (t *tableWriter) section() {
-	if t.err == nil {
-		t.err = t.Flush()
-	}
-	if t.err == nil {
-		_, t.err = fmt.Fprintln(t.out)
-	}
-}
-
-func (t *tableWriter) flush() error {
-	if t.err != nil {
-		return t.err
-	}
-	return t.Flush()
-}
-
-// printable escapes a key or a value for display on one line of a terminal.
-func printable(b []byte) string { return terminal.EscapeLine(string(b)) }
-
-// keyJSON is a key in etcdctl's JSON format. Byte slices are encoded in base64.
-type keyJSON struct {
-	Key            []byte `json:"key"`
-	CreateRevision int64  `json:"create_revision,omitempty"`
-	ModRevision    int64  `json:"mod_revision"`
-	Version        int64  `json:"version,omitempty"`
-	Value          []byte `json:"value,omitempty"`
-	Lease          int64  `json:"lease,omitempty"`
-	// Deleted marks a tombstone. This field is an addition to etcdctl's JSON format.
-	Deleted bool `json:"deleted,omitempty"`
-}
-
-func writeJSON(out io.Writer, kv *mvccpb.KeyValue) error {
-	return json.NewEncoder(out).Encode(keyJSON{
-		Key: kv.Key, CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision, Version: kv.Version,
-		Value: kv.Value, Lease: kv.Lease, Deleted: kv.Version == 0,
-	})
-}
-
-// formatLease formats a lease ID as etcdctl does.
-func formatLease(id int64) string {
-	if id == 0 {
-		return "-"
-	}
-	return strconv.FormatUint(uint64(id), 16)
 }

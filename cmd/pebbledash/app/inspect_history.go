@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -99,14 +98,4 @@ func (w *versionWriter) flush() error {
 		return w.tabs.flush()
 	}
 	return nil
-}
-
-// shorten truncates a value so that it fits on one line.
-func shorten(b []byte) string {
-	const most = 60
-	s := printable(b[:min(len(b), 4*most)])
-	if n := utf8.RuneCountInString(s); n > most || len(b) > 4*most {
-		return string([]rune(s)[:min(n, most)]) + "…"
-	}
-	return s
 }

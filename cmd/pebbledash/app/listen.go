@@ -118,3 +118,33 @@ func closeAll(ls []Listener) error {
 	}
 	return errors.Join(errs...)
 }
+
+// listen opens every socket. On error some sockets may remain open, and the caller must close them.
+func (e *Env) listen(cs *certificates) error {
+	clientTLS, peerTLS := cs.clients.Server(), cs.members.Server()
+	e.PeerDialTLS = cs.members.ClientConfig
+	var err error
+	if e.ClientListeners, err = listen(e.Config.ListenClientURLs, clientTLS); err != nil {
+		return err
+	}
+	if e.GroupListeners, err = listenForGroups(e.Config.GroupListenClientURLs, clientTLS); err != nil {
+		return err
+	}
+	if e.MetricsListeners, err = listen(e.Config.ListenMetricsURLs, clientTLS); err != nil {
+		return err
+	}
+	if e.OperatorListeners, err = listen(e.Config.ListenOperatorsURLs, cs.clients.ServerRequestingCert()); err != nil {
+		return err
+	}
+	e.VerifyClient = cs.clients.Verify
+	e.PeerListeners, err = listen(e.Config.ListenPeerURLs, peerTLS)
+	return err
+}
+
+func netListeners(ls []Listener) []net.Listener {
+	var out []net.Listener
+	for _, l := range ls {
+		out = append(out, l)
+	}
+	return out
+}

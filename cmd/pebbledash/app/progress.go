@@ -167,3 +167,31 @@ func (p *progress) end() {
 	}
 	p.line.end()
 }
+
+// objectBar is a progress bar that counts objects.
+type objectBar struct{ *liveLine }
+
+func newObjectBar(out io.Writer) objectBar {
+	b := objectBar{newLiveLine(out)}
+	b.shown = time.Now()
+	return b
+}
+
+// set shows the progress of a stage. total is 0 if it is unknown.
+func (b objectBar) set(stage string, done, total int) {
+	switch now := time.Now(); {
+	case !b.due(now) && (b.drawn || !b.terminal):
+	case total == 0:
+		b.show(now, -1, fmt.Sprintf("%s: %d objects", stage, done))
+	default:
+		b.show(now, float64(done)/float64(total), fmt.Sprintf("%s: %d of %d objects", stage, done, total))
+	}
+}
+
+// erase clears the bar so that other output can use its line.
+func (b objectBar) erase() {
+	if b.drawn {
+		fmt.Fprint(terminal.Raw(b.out), "\r\x1b[K")
+		b.drawn = false
+	}
+}

@@ -1,19 +1,15 @@
 package app
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"log/slog"
 	"net"
 	"net/http"
 	"os"
-	"path/filepath"
-	"syscall"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -25,9 +21,6 @@ import (
 
 // stopGrace is how long a shutdown waits for requests. Like etcd, the process should exit within 1.5 s of SIGTERM.
 const stopGrace = time.Second
-
-// resolveTimeout bounds the DNS lookups of a new cluster's members, as in etcd.
-const resolveTimeout = 30 * time.Second
 
 // Env holds what the server needs to run, such as its configuration and listeners. [Run] closes any listeners that the
 // server leaves open.
@@ -139,25 +132,6 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	return withRemedy(r.serve(ctx, env, srv), cfg.DataDir)
 }
 
-// withRemedy adds advice for the operator if err comes from the data directory's file system.
-func withRemedy(err error, dir string) error {
-	var denied *fs.PathError
-	switch {
-	case errors.Is(err, syscall.ENOSPC):
-		return fmt.Errorf("the file system of --data-dir=%s is full; free some space and restart: %w", dir, err)
-	case errors.Is(err, fs.ErrPermission) && errors.As(err, &denied) && (isBelow(dir, denied.Path) || isBelow(denied.Path, dir)):
-		return fmt.Errorf("OS user %d has no permission to use --data-dir=%s; "+
-			"make that user the directory's owner, or choose another directory: %w", os.Geteuid(), dir, err)
-	}
-	return err
-}
-
-// isBelow reports whether path is dir or is inside it.
-func isBelow(dir, path string) bool {
-	rel, err := filepath.Rel(dir, path)
-	return err == nil && filepath.IsLocal(rel)
-}
-
 // unlessStopped returns err, or nil if ctx was canceled during startup.
 func unlessStopped(ctx context.Context, logger *slog.Logger, err error) error {
 	if ctx.Err() == nil {
@@ -165,20 +139,6 @@ func unlessStopped(ctx context.Context, logger *slog.Logger, err error) error {
 	}
 	logger.Warn("stopped before startup was complete", "error", err)
 	return nil
-}
-
-// startCertReload starts reloading certificates whenever their files change, until stop is called.
-func startCertReload(cs *certificates) (stop func()) {
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		cs.run(ctx)
-	}()
-	return func() {
-		cancel()
-		<-done
-	}
 }
 
 // newEnv creates the metrics registry and opens the listeners. It does not open the store.
@@ -243,54 +203,4 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 		failure = nil // err already wraps failure.
 	}
 	return errors.Join(failure, err)
-}
-
-func (r *runner) notify(logger *slog.Logger, state string) {
-	if err := notifySystemd(r.notifySocket, state); err != nil {
-		logger.Warn("cannot notify the service manager", "state", state, "error", err)
-	}
-}
-
-// prepareDataDir creates the data directory, accessible only to its owner.
-// For a new member, it first checks the bootstrap flags.
-func prepareDataDir(ctx context.Context, cfg *options.CompletedConfig, logger *slog.Logger) error {
-	old, err := member.HoldsMember(cfg.DataDir)
-	if err != nil {
-		return fmt.Errorf("--data-dir: %w", err)
-	}
-	if !old {
-		if err := checkFirstStart(ctx, cfg); err != nil {
-			return err
-		}
-		if cfg.NewCluster && !cfg.ForceNewCluster {
-			dir, _ := filepath.Abs(cfg.DataDir)
-			logger.Warn("found no member data: starting a new, empty store; if you expected data, stop and check --data-dir",
-				"data_dir", cmp.Or(dir, cfg.DataDir))
-		}
-	}
-	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
-		return fmt.Errorf("cannot create --data-dir: %w", err)
-	}
-	return nil
-}
-
-// checkFirstStart runs the checks that etcd runs only for a member without data.
-func checkFirstStart(ctx context.Context, cfg *options.CompletedConfig) error {
-	initial, err := member.ParseInitialCluster(cfg.InitialCluster, cfg.InitialClusterToken)
-	if err != nil {
-		return err
-	}
-	if !cfg.NewCluster {
-		if len(initial.Members) == 1 {
-			return fmt.Errorf("cannot join a cluster (--initial-cluster-state=existing): data directory %s contains no member data, and --initial-cluster names only this member; add the existing members to --initial-cluster",
-				cfg.DataDir)
-		}
-		return nil
-	}
-	if cfg.Discovery.Used() {
-		return nil // Discovery has already found this member by its peer URLs.
-	}
-	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
-	defer cancel()
-	return initial.CheckAdvertised(ctx, cfg.Name, options.Strings(cfg.AdvertisePeerURLs), member.ResolveTCP)
 }

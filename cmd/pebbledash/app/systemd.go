@@ -2,6 +2,7 @@ package app
 
 import (
 	"fmt"
+	"log/slog"
 	"net"
 )
 
@@ -21,4 +22,10 @@ func notifySystemd(socket, state string) error {
 		return fmt.Errorf("cannot notify the service manager: %w", err)
 	}
 	return nil
+}
+
+func (r *runner) notify(logger *slog.Logger, state string) {
+	if err := notifySystemd(r.notifySocket, state); err != nil {
+		logger.Warn("cannot notify the service manager", "state", state, "error", err)
+	}
 }

@@ -78,24 +78,16 @@ func (cs *certificates) run(ctx context.Context) {
 	both.Wait()
 }
 
-// listen opens every socket. On error some sockets may remain open, and the caller must close them.
-func (e *Env) listen(cs *certificates) error {
-	clientTLS, peerTLS := cs.clients.Server(), cs.members.Server()
-	e.PeerDialTLS = cs.members.ClientConfig
-	var err error
-	if e.ClientListeners, err = listen(e.Config.ListenClientURLs, clientTLS); err != nil {
-		return err
+// startCertReload starts reloading certificates whenever their files change, until stop is called.
+func startCertReload(cs *certificates) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		cs.run(ctx)
+	}()
+	return func() {
+		cancel()
+		<-done
 	}
-	if e.GroupListeners, err = listenForGroups(e.Config.GroupListenClientURLs, clientTLS); err != nil {
-		return err
-	}
-	if e.MetricsListeners, err = listen(e.Config.ListenMetricsURLs, clientTLS); err != nil {
-		return err
-	}
-	if e.OperatorListeners, err = listen(e.Config.ListenOperatorsURLs, cs.clients.ServerRequestingCert()); err != nil {
-		return err
-	}
-	e.VerifyClient = cs.clients.Verify
-	e.PeerListeners, err = listen(e.Config.ListenPeerURLs, peerTLS)
-	return err
 }

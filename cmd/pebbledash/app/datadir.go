@@ -1,0 +1,83 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// resolveTimeout bounds the DNS lookups of a new cluster's members, as in etcd.
+const resolveTimeout = 30 * time.Second
+
+// prepareDataDir creates the data directory, accessible only to its owner.
+// For a new member, it first checks the bootstrap flags.
+func prepareDataDir(ctx context.Context, cfg *options.CompletedConfig, logger *slog.Logger) error {
+	old, err := member.HoldsMember(cfg.DataDir)
+	if err != nil {
+		return fmt.Errorf("--data-dir: %w", err)
+	}
+	if !old {
+		if err := checkFirstStart(ctx, cfg); err != nil {
+			return err
+		}
+		if cfg.NewCluster && !cfg.ForceNewCluster {
+			dir, _ := filepath.Abs(cfg.DataDir)
+			logger.Warn("found no member data: starting a new, empty store; if you expected data, stop and check --data-dir",
+				"data_dir", cmp.Or(dir, cfg.DataDir))
+		}
+	}
+	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
+		return fmt.Errorf("cannot create --data-dir: %w", err)
+	}
+	return nil
+}
+
+// checkFirstStart runs the checks that etcd runs only for a member without data.
+func checkFirstStart(ctx context.Context, cfg *options.CompletedConfig) error {
+	initial, err := member.ParseInitialCluster(cfg.InitialCluster, cfg.InitialClusterToken)
+	if err != nil {
+		return err
+	}
+	if !cfg.NewCluster {
+		if len(initial.Members) == 1 {
+			return fmt.Errorf("cannot join a cluster (--initial-cluster-state=existing): data directory %s contains no member data, and --initial-cluster names only this member; add the existing members to --initial-cluster",
+				cfg.DataDir)
+		}
+		return nil
+	}
+	if cfg.Discovery.Used() {
+		return nil // Discovery has already found this member by its peer URLs.
+	}
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
+	defer cancel()
+	return initial.CheckAdvertised(ctx, cfg.Name, options.Strings(cfg.AdvertisePeerURLs), member.ResolveTCP)
+}
+
+// withRemedy adds advice for the operator if err comes from the data directory's file system.
+func withRemedy(err error, dir string) error {
+	var denied *fs.PathError
+	switch {
+	case errors.Is(err, syscall.ENOSPC):
+		return fmt.Errorf("the file system of --data-dir=%s is full; free some space and restart: %w", dir, err)
+	case errors.Is(err, fs.ErrPermission) && errors.As(err, &denied) && (isBelow(dir, denied.Path) || isBelow(denied.Path, dir)):
+		return fmt.Errorf("OS user %d has no permission to use --data-dir=%s; "+
+			"make that user the directory's owner, or choose another directory: %w", os.Geteuid(), dir, err)
+	}
+	return err
+}
+
+// isBelow reports whether path is dir or is inside it.
+func isBelow(dir, path string) bool {
+	rel, err := filepath.Rel(dir, path)
+	return err == nil && filepath.IsLocal(rel)
+}

@@ -1,0 +1,298 @@
+package app
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"google.golang.org/grpc"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/gateway/historyclient"
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// historyFlags are the flags of the commands that read the history.
+type historyFlags struct {
+	client        clientFlags
+	kube          kubeFlags
+	set           *pflag.FlagSet
+	environ       []string
+	etcdPrefix    string
+	namespace     string
+	allNamespaces bool
+	consistency   string
+}
+
+func (f *historyFlags) add(cmd *cobra.Command, environ []string) {
+	fs := cmd.Flags()
+	f.environ, f.set = environ, fs
+	fs.StringVarP(&f.namespace, "namespace", "n", "", "Namespace of the objects. Defaults to \"default\" if you name "+
+		"objects or resources as arguments.")
+	fs.StringVar(&f.etcdPrefix, "etcd-prefix", "/registry", "kube-apiserver's --etcd-prefix.")
+	fs.StringVar(&f.consistency, "consistency", "l", "Read consistency: l (linearizable) or s (serializable). "+
+		"Serializable reads use the member's local state, and work without a quorum.")
+	f.client.add(fs)
+	f.kube.add(fs)
+}
+
+// PluginEnv is set in the environment when the program runs as a kubectl plugin.
+const PluginEnv = "PEBBLEDASH_KUBECTL_PLUGIN=1"
+
+// usesAPIServer reports whether the command reads the history through kube-apiserver.
+func (f *historyFlags) usesAPIServer() bool {
+	isSet := func(e string) bool { return strings.HasPrefix(e, clientEnv+"ENDPOINTS=") && !strings.HasSuffix(e, "=") }
+	if f.set.Changed("endpoints") || slices.ContainsFunc(f.environ, isSet) {
+		return false
+	}
+	return f.kube.kubeconfig != "" || f.kube.context != "" || slices.Contains(f.environ, PluginEnv)
+}
+
+// targets converts a command's arguments into the key ranges to read. An argument is an etcd key, or a name as in
+// kubectl, such as "pods" or "pods/web". Without arguments, targets selects everything in the namespaces that
+// --namespace or --all-namespaces specify.
+func (f *historyFlags) targets(args []string) (all []target, err error) {
+	prefix, err := route.ParsePrefix(f.etcdPrefix)
+	if err != nil {
+		return nil, usageError{err}
+	}
+	if strings.Contains(f.namespace, "/") || f.namespace != "" && f.allNamespaces {
+		return nil, usageError{errors.New("--namespace must not contain a slash or be combined with --all-namespaces")}
+	}
+	if f.consistency != "l" && f.consistency != "s" {
+		return nil, usageError{fmt.Errorf("--consistency must be \"l\" (linearizable) or \"s\" (serializable), not %q", f.consistency)}
+	}
+	if len(args) == 0 {
+		if f.namespace == "" && !f.allNamespaces {
+			return nil, usageError{errors.New("specify a resource or an object (such as deployments/web), " +
+				"or set --namespace or --all-namespaces")}
+		}
+		t := prefixTarget(strings.TrimSuffix(string(prefix), "/") + "/")
+		t.namespace, t.kubeNamespace, t.explicit = f.namespace, f.namespace, false
+		return []target{t}, nil
+	}
+	if f.namespace == "" && !f.allNamespaces && f.usesAPIServer() {
+		if f.namespace, err = f.kube.namespace(); err != nil {
+			return nil, err
+		}
+	}
+	if slices.Contains(args, "") { // An unset shell variable yields "", which must not select everything.
+		return nil, usageError{errors.New("a resource or object name must not be empty")}
+	}
+	for i, arg := range args {
+		if strings.HasPrefix(arg, "/") {
+			if strings.HasSuffix(arg, "/") {
+				all = append(all, prefixTarget(arg))
+			} else {
+				all = append(all, objectKeyTarget(prefix, arg))
+			}
+			continue
+		}
+		resources, name, isObject := strings.Cut(arg, "/")
+		if isObject && (strings.HasSuffix(arg, "/") || strings.Contains(arg, "//")) {
+			return nil, usageError{fmt.Errorf("%q is not an object: use a name such as deployments/web, or a key that "+
+				"begins with a slash", arg)}
+		}
+		if strings.Contains(name, "/") { // arg is resource/namespace/name, as printed by "history changes".
+			all = append(all, objectKeyTarget(prefix, keyOf(prefix, arg)))
+			continue
+		}
+		if !isObject && i == 0 {
+			names, err := namesOf(args)
+			if err != nil {
+				return nil, err
+			}
+			if len(names) > 0 { // The arguments are a resource followed by names, as in "deployment web".
+				return f.objects(prefix, resources, names)
+			}
+		}
+		some, err := f.objects(prefix, resources, []string{name})
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, some...)
+	}
+	return all, nil
+}
+
+// namesOf returns the object names in kubectl-style arguments: "pods a b" gives a and b. It rejects ambiguous arguments
+// such as "deployment ingress", where the name is also a built-in resource type.
+func namesOf(args []string) ([]string, error) {
+	resource, names := args[0], args[1:]
+	if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/,") }) {
+		return nil, nil
+	}
+	for _, name := range names {
+		// "deployment ingress" may mean the deployment called ingress, or all deployments and all ingresses.
+		if path, err := route.PathOf(objects.Resource(name)); err == nil && objects.IsBuiltin(path) {
+			return nil, usageError{fmt.Errorf("%q could be an object name or a resource type: use %s/%s to select the "+
+				"object, or %s,%s to select both resource types",
+				name, resource, name, resource, name)}
+		}
+	}
+	return names, nil
+}
+
+// objects returns a key range for each combination of resource and name. An empty name selects all objects of the
+// resource.
+func (f *historyFlags) objects(prefix route.Prefix, resources string, names []string) (all []target, err error) {
+	for resource := range strings.SplitSeq(resources, ",") {
+		path, err := route.PathOf(objects.Resource(resource))
+		if err != nil {
+			return nil, usageError{err}
+		}
+		for _, name := range names {
+			t := f.target(prefix.Join(path), objects.ScopeOf(path), name)
+			t.isCustom = !objects.IsBuiltin(path) || !strings.Contains(resource, ".") && objects.IsExperimental(path)
+			if err := f.checkNamed(objects.ScopeOf(path), name); err != nil && !t.isCustom {
+				return nil, err
+			}
+			t.setResource(resource)
+			all = append(all, t)
+		}
+	}
+	return all, nil
+}
+
+// checkNamed returns an error if --all-namespaces is combined with the name of a namespaced object. kubectl
+// refuses this too.
+func (f *historyFlags) checkNamed(scope objects.Scope, name string) error {
+	if name != "" && f.allNamespaces && scope == objects.Namespaced {
+		return usageError{fmt.Errorf("cannot look up %q in all namespaces; set --namespace", name)}
+	}
+	return nil
+}
+
+func (f *historyFlags) selection(args []string, labelled string) ([]target, labels.Selector, error) {
+	targets, err := f.targets(args)
+	if err != nil {
+		return nil, nil, err
+	}
+	selector, err := parseSelector(labelled)
+	return targets, selector, err
+}
+
+// target returns the key range of the named object, or of all objects of the resource if name is "".
+func (f *historyFlags) target(path string, scope objects.Scope, name string) target {
+	in := func(namespace string) target {
+		key := path + "/"
+		if namespace != "" {
+			key += namespace + "/"
+		}
+		t := prefixTarget(key)
+		if name != "" {
+			t = keyTarget(key + name)
+		}
+		t.kubeNamespace, t.object = namespace, name
+		return t
+	}
+	namespace := f.namespace
+	if namespace == "" {
+		namespace = "default"
+	}
+	switch {
+	case scope == objects.ClusterWide, name == "" && f.allNamespaces:
+		return in("")
+	case scope == objects.Namespaced:
+		return in(namespace)
+	}
+	t, fallback := in(namespace), in("")
+	fallback.shallow = true
+	t.fallback = &fallback
+	return t
+}
+
+// open returns a reader for the history between the moments start and end. It resolves the custom resources in targets,
+// and fails on an unknown resource or namespace.
+func (f *historyFlags) open(cmd *cobra.Command, start, end string, targets []target) (*historyReader, error) {
+	hr, err := f.connect(cmd, start, end)
+	if err != nil {
+		return nil, err
+	}
+	for i := range targets {
+		if t := &targets[i]; t.isCustom {
+			if err := hr.resolveCustomResource(f, t); err != nil {
+				hr.close()
+				return nil, err
+			}
+		}
+	}
+	prefix, err := route.ParsePrefix(f.etcdPrefix)
+	if err == nil {
+		err = hr.checkNames(prefix, targets)
+	}
+	if err != nil {
+		hr.close()
+		return nil, err
+	}
+	return hr, nil
+}
+
+func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyReader, error) {
+	hr := &historyReader{serializable: f.consistency == "s"}
+	now := time.Now()
+	for _, m := range []struct {
+		text string
+		to   **historypb.Moment
+	}{{from, &hr.from}, {to, &hr.to}} {
+		var err error
+		if *m.to, err = historyclient.ParseMoment(m.text, now); err != nil {
+			return nil, usageError{err}
+		}
+	}
+	if f.usesAPIServer() {
+		prefix, err := route.ParsePrefix(f.etcdPrefix)
+		if err != nil {
+			return nil, usageError{err}
+		}
+		config, err := f.kube.config(cmd.ErrOrStderr())
+		if err != nil {
+			return nil, err
+		}
+		hr.ctx = cmd.Context()
+		hr.kube, err = newKubeHistory(config, prefix)
+		return hr, err
+	}
+	if err := f.client.fromEnv(cmd.Flags(), f.environ); err != nil {
+		return nil, err
+	}
+	cfg, err := f.client.config(cmd.ErrOrStderr())
+	if err != nil {
+		return nil, err
+	}
+	cfg.AllowNoQuorum = hr.serializable
+	hr.conn, err = dial.First(cmd.Context(), cfg, func(ctx context.Context, conn *grpc.ClientConn) error {
+		hr.ctx = ctx
+		return dial.CheckNotCorrupt(ctx, cfg, conn)
+	})
+	return hr, err
+}
+
+// selectorFlag adds --selector.
+func selectorFlag(cmd *cobra.Command) *string {
+	return cmd.Flags().StringP("selector", "l", "", "Label selector, as in kubectl.")
+}
+
+func parseSelector(text string) (labels.Selector, error) {
+	s, err := labels.Parse(text)
+	if err != nil {
+		return nil, usageError{fmt.Errorf("--selector: %w", err)}
+	}
+	return s, nil
+}
+
+// matches reports whether the labels of any of the versions match the selector.
+func matches(selector labels.Selector, versions ...*unstructured.Unstructured) bool {
+	return selector.Empty() || slices.ContainsFunc(versions, func(obj *unstructured.Unstructured) bool {
+		return obj != nil && selector.Matches(labels.Set(obj.GetLabels()))
+	})
+}

@@ -1,0 +1,100 @@
+package app
+
+import (
+	"strings"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/undo"
+	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/storage/route"
+)
+
+// target is a range of keys that a command reads.
+type target struct {
+	key, end string
+	// namespace, if set, narrows the range to one Kubernetes namespace: its contents and the Namespace object itself.
+	namespace string
+	// fallback, if not nil, is the key range to read instead if no versions are found in this one.
+	fallback *target
+	// isCustom is set if the resource may be a custom resource. Its name must then be looked up among the
+	// CustomResourceDefinitions.
+	isCustom bool
+	// hasCRD is set if a CRD defines the resource. If the user lacks permission to read CRDs, a name such as
+	// widgets.example.com is assumed to have a CRD.
+	hasCRD bool
+	// explicit is set if the user named a resource or a key, rather than whole namespaces.
+	explicit bool
+	// shallow limits the range to direct children: keys with no further slash after the prefix.
+	shallow bool
+
+	// resource, object and kubeNamespace select the versions to read through kube-apiserver. An empty field matches
+	// all.
+	resource, object, kubeNamespace string
+}
+
+func keyTarget(key string) target { return target{key: key, explicit: true} }
+
+func prefixTarget(path string) target {
+	return target{key: path, end: path[:len(path)-1] + "0", explicit: true}
+}
+
+// keyOf returns the key of an object. The object is written as resource/namespace/name, such as deployments/shop/web or
+// deploy/shop/web.
+func keyOf(prefix route.Prefix, object string) string {
+	key := prefix.Join(object)
+	if path, _ := prefix.ResourceOf([]byte(key)); !objects.IsBuiltin(string(path)) {
+		resource, name, _ := strings.Cut(object, "/")
+		if path, err := route.PathOf(objects.Resource(resource)); err == nil && objects.IsBuiltin(path) {
+			return prefix.Join(path + "/" + name)
+		}
+	}
+	return key
+}
+
+// objectKeyTarget returns a [target] for a single key, and fills in the resource, namespace and name from the key.
+func objectKeyTarget(prefix route.Prefix, key string) target {
+	t := keyTarget(key)
+	path := prefix.ResourcePath([]byte(key))
+	if path == nil {
+		return t
+	}
+	t.resource = prefix.ResourceName(string(path))
+	if group, resource, grouped := strings.Cut(t.resource, "/"); grouped {
+		t.resource = resource + "." + group
+	}
+	t.object = key[len(path):]
+	if namespace, name, ok := strings.Cut(t.object, "/"); ok {
+		t.kubeNamespace, t.object = namespace, name
+	}
+	return t
+}
+
+func (t *target) setResource(resource string) {
+	if t.resource = resource; t.fallback != nil {
+		t.fallback.resource = resource
+	}
+}
+
+// String returns a description for the user, such as "pods/web in namespace shop".
+func (t *target) String() string {
+	text := t.key
+	switch {
+	case t.resource != "":
+		text = strings.TrimSuffix(t.resource+"/"+t.object, "/")
+	case !t.explicit:
+		text = "object"
+	}
+	if t.kubeNamespace != "" {
+		text += " in namespace " + t.kubeNamespace
+	}
+	return printable([]byte(text))
+}
+
+func (t *target) specificity() undo.Specificity {
+	switch {
+	case t.end == "":
+		return undo.ByName
+	case t.resource != "":
+		return undo.ByResource
+	}
+	return undo.ByScope
+}

@@ -1,0 +1,139 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/pemfile"
+	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/backup/s3"
+)
+
+// repositoryFlags are the flags that locate a backup repository and give access to it.
+type repositoryFlags struct {
+	environ                           []string
+	location, keyFile                 string
+	s3Endpoint, s3Region, s3Authority string
+	s3PathStyle                       bool
+}
+
+func addRepositoryFlags(cmd *cobra.Command, environ []string) *repositoryFlags {
+	f, fs := &repositoryFlags{environ: environ}, cmd.Flags()
+	fs.StringVar(&f.location, "repository", "", "Directory, or s3://bucket/prefix. Required. [$PEBBLEDASH_REPOSITORY]")
+	fs.StringVar(&f.keyFile, "encryption-key-file", "", "File with the repository's encryption key, in the format of "+
+		"the age tool; see \"backup keygen\". [$PEBBLEDASH_ENCRYPTION_KEY_FILE]")
+	fs.StringVar(&f.s3Endpoint, "s3-endpoint", "", "URL of the S3 service, if it is not Amazon's. [$AWS_ENDPOINT_URL]")
+	fs.StringVar(&f.s3Region, "s3-region", "", "Region of the bucket. If empty, the region is detected automatically. [$AWS_REGION]")
+	fs.StringVar(&f.s3Authority, "s3-cacert", "", "File with the CA certificates used to verify the S3 service's "+
+		"certificate. [$AWS_CA_BUNDLE]")
+	fs.BoolVar(&f.s3PathStyle, "s3-path-style", false, "Always use path-style URLs, which have the bucket name in the "+
+		"path instead of the host name.")
+	return f
+}
+
+func (f *repositoryFlags) getenv(name string) string {
+	for _, e := range slices.Backward(f.environ) {
+		if value, ok := strings.CutPrefix(e, name+"="); ok {
+			return value
+		}
+	}
+	return ""
+}
+
+func (f *repositoryFlags) config() (cfg backup.Config, err error) {
+	if path := cmp.Or(f.keyFile, f.getenv("PEBBLEDASH_ENCRYPTION_KEY_FILE")); path != "" {
+		if cfg.Key, err = readBackupKey(path); err != nil {
+			return cfg, configError{fmt.Errorf("--encryption-key-file: %w", err)}
+		}
+	}
+	location := cmp.Or(f.location, f.getenv("PEBBLEDASH_REPOSITORY"))
+	switch {
+	case location == "":
+		return cfg, usageError{errors.New("no repository specified; set --repository")}
+	case strings.HasPrefix(location, s3.Scheme):
+		cfg.Store, err = f.bucket(location)
+		return cfg, err
+	case strings.Contains(location, "://"), strings.HasPrefix(location, "s3:"):
+		return cfg, usageError{errors.New("--repository must be a directory or s3://bucket/prefix")}
+	case f.s3Endpoint+f.s3Region+f.s3Authority != "" || f.s3PathStyle:
+		return cfg, usageError{errors.New("the --s3 flags need --repository=s3://bucket/prefix")}
+	}
+	cfg.Dir = location
+	return cfg, nil
+}
+
+func (f *repositoryFlags) bucket(location string) (_ *s3.Bucket, err error) {
+	cfg := s3.Config{
+		Location: location, PathStyle: f.s3PathStyle, Getenv: f.getenv, Clock: clock.Real{},
+		Endpoint: cmp.Or(f.s3Endpoint, f.getenv("AWS_ENDPOINT_URL_S3"), f.getenv("AWS_ENDPOINT_URL")),
+		Region:   cmp.Or(f.s3Region, f.getenv("AWS_REGION"), f.getenv("AWS_DEFAULT_REGION")),
+	}
+	path := f.s3Authority
+	if !strings.HasPrefix(cfg.Endpoint, "http://") {
+		path = cmp.Or(path, f.getenv("AWS_CA_BUNDLE"))
+	}
+	if path != "" {
+		if cfg.RootCAs, err = pemfile.Authorities(path); err != nil {
+			return nil, configError{fmt.Errorf("--s3-cacert: %w", err)}
+		}
+	}
+	bucket, err := s3.New(cfg)
+	if err != nil {
+		return nil, usageError{err}
+	}
+	return bucket, nil
+}
+
+func readBackupKey(path string) (*backup.Key, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = file.Close() }()
+	return backup.ParseKey(file)
+}
+
+// open opens the repository with the given function, which is backup.Open or backup.OpenOrCreate.
+func (f *repositoryFlags) open(ctx context.Context, open func(context.Context, backup.Config) (*backup.Repository, error)) (*backup.Repository, error) {
+	cfg, err := f.config()
+	if err != nil {
+		return nil, err
+	}
+	return open(ctx, cfg)
+}
+
+// A command that reads the repository waits up to readLockWait for a running "backup prune" to finish.
+const (
+	readLockWait  = time.Minute
+	readLockPause = 100 * time.Millisecond
+)
+
+// read calls fn with the repository and its [backup.Catalog].
+func (f *repositoryFlags) read(ctx context.Context, fn func(*backup.Repository, *backup.Catalog) error) error {
+	r, err := f.open(ctx, backup.Open)
+	if err != nil {
+		return err
+	}
+	lock, err := r.Lock(ctx, backup.ToRead)
+	for began := time.Now(); errors.Is(err, backup.ErrInUse) && time.Since(began) < readLockWait && ctx.Err() == nil; {
+		time.Sleep(readLockPause)
+		lock, err = r.Lock(ctx, backup.ToRead)
+	}
+	if err != nil {
+		return err
+	}
+	c, err := r.Catalog(ctx)
+	if err == nil {
+		err = fn(r, c)
+	}
+	return errors.Join(err, lock.Close())
+}

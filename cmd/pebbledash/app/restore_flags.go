@@ -1,0 +1,58 @@
+package app
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"github.com/pebbledash/pebbledash/storage/member"
+)
+
+// restoreFlags are the flags of "snapshot restore" and "backup restore" that describe the new
+// member.
+type restoreFlags struct {
+	dataDir, walDir, cluster, token, peerURLs, name string
+	resourceGroups, etcdPrefix                      string
+	markCompacted                                   bool
+	bump                                            uint64
+}
+
+func (f *restoreFlags) add(fs *pflag.FlagSet) {
+	fs.StringVar(&f.dataDir, "data-dir", "", "Data directory to create. It must be missing or empty. (default ${name}.etcd)")
+	fs.StringVar(&f.walDir, "wal-dir", "", "No effect: the raft log is always stored in --data-dir. If set, it must be "+
+		"a path inside --data-dir.")
+	fs.StringVar(&f.cluster, "initial-cluster", "default=http://localhost:2380", "Members of the new cluster, as name=url,name=url.")
+	fs.StringVar(&f.token, "initial-cluster-token", "etcd-cluster", "Name of the cluster; distinguishes clusters that were started with the same URLs.")
+	fs.StringVar(&f.peerURLs, "initial-advertise-peer-urls", "http://localhost:2380", "URLs at which other members reach this one.")
+	fs.StringVar(&f.name, "name", "default", "Name of this member.")
+	fs.Uint64Var(&f.bump, "bump-revision", 0, "Amount to add to the restored revision, so that clients never see the revision decrease.")
+	fs.BoolVar(&f.markCompacted, "mark-compacted", false, "Compact the history at the new revision. Must be set together with --bump-revision.")
+}
+
+// config returns the configuration that the flags describe. The caller sets the data to restore from.
+func (f *restoreFlags) config() (member.RestoreConfig, error) {
+	if (f.bump > 0) != f.markCompacted {
+		return member.RestoreConfig{}, usageError{errors.New("--bump-revision and --mark-compacted must be set together")}
+	}
+	if f.bump > math.MaxInt64/2 {
+		return member.RestoreConfig{}, usageError{errors.New("--bump-revision is too large")}
+	}
+	if f.dataDir == "" {
+		f.dataDir = f.name + ".etcd"
+	}
+	if f.walDir != "" {
+		if below, err := filepath.Rel(f.dataDir, f.walDir); err != nil || below == ".." || strings.HasPrefix(below, "../") {
+			return member.RestoreConfig{}, usageError{fmt.Errorf("--wal-dir=%s is not supported: the raft log is "+
+				"always stored in --data-dir", f.walDir)}
+		}
+	}
+	ver, _ := Version()
+	return member.RestoreConfig{
+		Dir: f.dataDir, Name: f.name, PeerURLs: strings.Split(f.peerURLs, ","),
+		InitialCluster: f.cluster, ClusterToken: f.token, BumpRevision: int64(f.bump), Version: ver,
+	}, nil
+}
