@@ -17,26 +17,34 @@
 //
 // # Files
 //
-//	options.go, config.go     the list of sections, and the finished configuration
-//	args.go, env.go, file.go  single-dash flags, ETCD_ variables, and the configuration file
-//	explain.go, suggest.go    error messages and suggestions for mistyped flags
-//	list.go, urls.go          flag types for lists and URLs
-//	resources.go              warnings about the names of resources in flags
+//	options.go     the list of sections, the secret flags, and the check of all listeners together
+//	config.go      the finished configuration
+//	args.go        long flags with a single dash
+//	env.go         ETCD_ variables
+//	file.go        the configuration file
+//	explain.go     error messages for flags that cannot be parsed
+//	suggest.go     the nearest match for a mistyped name
+//	list.go        the flag type for lists of strings
+//	urls.go        the flag type for URLs, and their socket addresses
+//	resources.go   warnings about the names of resources in flags
 //
-//	member.go                 the member's name, data directory, peer listeners and raft timing
-//	cluster.go, discovery.go  the initial cluster, membership rules, and discovery
-//	groups.go                 raft groups: their resources, listeners and quotas
-//	client.go, http.go        client listeners, gRPC settings, the JSON API and CORS
-//	limits.go                 limits on concurrent requests
-//	watchcache.go             the watch cache and its sizes
-//	storage.go                raft log length, quota, automatic compaction, and Pebble's memory
-//	history.go                retention and size of the history
-//	corruption.go             corruption checks and etcd's feature gates
-//	tls.go                    TLS for clients and peers
-//	auth.go                   authentication tokens and password hashing
-//	monitoring.go             metrics, profiles, the operators' API, console and audit webhook
-//	tracing.go, logging.go    traces, and the log's level, format and outputs
-//	noop.go                   etcd's flags without effect here, each with the reason
-//	obsolete.go               flags of older etcd versions, and their successors
-//	global.go                 --config-file, --version and --help
+//	member.go      the member's name, data directory, peer listeners and raft timing
+//	cluster.go     the initial cluster, advertised peer URLs, and membership rules
+//	discovery.go   discovery through DNS or a discovery service
+//	groups.go      raft groups: their resources, listen URLs, leaders and quotas
+//	client.go      client listeners, request sizes, keepalive and other gRPC settings
+//	http.go        the JSON API, CORS, and accepted host names
+//	limits.go      limits on concurrent requests
+//	watchcache.go  the watch cache and its sizes
+//	storage.go     raft log length, quota, automatic compaction, and Pebble's memory
+//	history.go     retention and size of the history
+//	corruption.go  corruption checks, and etcd's feature gates, including the source address for peers
+//	tls.go         SecurityOptions: TLS for clients and peers
+//	auth.go        authentication tokens and password hashing
+//	monitoring.go  metrics, profiles, the operators' API, console and audit webhook
+//	tracing.go     the collector and sampling rate of traces
+//	logging.go     the log's level, format, outputs and rotation
+//	noop.go        etcd's flags without effect here, each with the reason
+//	obsolete.go    flags of older etcd versions, and their successors
+//	global.go      the command's own flags: --config-file, --version and --help
 package options

@@ -218,11 +218,6 @@ func (r *fileReader) lookup(key string, s section) *pflag.Flag {
 	return flag
 }
 
-// isCommandFlag reports whether a flag is valid only on the command line.
-func isCommandFlag(name string) bool {
-	return name == ConfigFileFlag || name == "version" || name == "help"
-}
-
 // reportUnknown reports an error for a key that looks misspelt. Other unknown keys, which etcd ignores, get a warning.
 func (r *fileReader) reportUnknown(path, key string, n *yaml.Node, s section) {
 	known := slices.Collect(maps.Keys(s.sections))

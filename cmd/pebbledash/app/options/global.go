@@ -17,3 +17,8 @@ func (o *GlobalOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.Version, "version", o.Version, "Print the version and exit.")
 	fs.BoolVarP(&o.Help, "help", "h", o.Help, "Print this help and exit.")
 }
+
+// isCommandFlag reports whether a flag is valid only on the command line.
+func isCommandFlag(name string) bool {
+	return name == ConfigFileFlag || name == "version" || name == "help"
+}
