@@ -169,3 +169,5 @@ func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([
 	}
 	return entries, nil
 }
+
+func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(obj, p.Managers) }

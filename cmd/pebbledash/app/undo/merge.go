@@ -148,30 +148,3 @@ func itemsOf(list field, sampleItem fieldpath.PathElement) (items map[string]fie
 	}
 	return items, order, isA[[]any](list) && len(items) == len(values)
 }
-
-// overlay applies the difference between oldManifest and newManifest to obj. It does not touch the fields that appear
-// in neither manifest.
-func overlay(obj, oldManifest, newManifest map[string]any) {
-	for name, was := range oldManifest {
-		if _, stays := newManifest[name]; stays {
-			continue
-		}
-		below, isMap := obj[name].(map[string]any)
-		if was, ok := was.(map[string]any); ok && isMap {
-			overlay(below, was, nil)
-		}
-		if len(below) == 0 {
-			delete(obj, name)
-		}
-	}
-	for name, v := range newManifest {
-		was, existed := oldManifest[name]
-		below, isMap := obj[name].(map[string]any)
-		if fields, ok := v.(map[string]any); ok && isMap {
-			was, _ := was.(map[string]any)
-			overlay(below, was, fields)
-		} else if !existed || !reflect.DeepEqual(was, v) {
-			obj[name] = v
-		}
-	}
-}

@@ -55,11 +55,6 @@ func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) erro
 	return ctx.Err()
 }
 
-// writeSteps returns the steps that create or update an object.
-func (p *Plan) writeSteps() []*Step {
-	return slices.DeleteFunc(slices.Clone(p.Steps), func(s *Step) bool { return !s.Writes() })
-}
-
 // finish adds warnings about irreversible effects, skips the steps that proved unnecessary, and sorts the plan.
 func (p *Plan) finish() {
 	for _, s := range p.writeSteps() {
@@ -208,57 +203,4 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 		// required, so that this undo restores it.
 		s.onDemand = false
 	}
-}
-
-type scaleTarget struct{ namespace, kind, name string }
-
-func asTarget(obj *unstructured.Unstructured) scaleTarget {
-	return scaleTarget{obj.GetNamespace(), obj.GetKind(), obj.GetName()}
-}
-
-// findAutoscalers records which workloads have an autoscaler, either in the cluster or in the plan.
-func (p *Plan) findAutoscalers(ctx context.Context) error {
-	note := func(autoscaler *unstructured.Unstructured, isIdle bool) {
-		target := func(field string) string { return text(autoscaler, "spec", "scaleTargetRef", field) }
-		p.autoscaled[scaleTarget{autoscaler.GetNamespace(), target("kind"), target("name")}] = isIdle
-	}
-	for _, s := range p.writeSteps() {
-		if kindOf(s.old) == kindAutoscaler {
-			note(s.old, false)
-		}
-	}
-	listed := map[string]bool{}
-	for _, s := range p.writeSteps() {
-		if listed[s.Namespace] || nested(s.old, "spec", "replicas") == nil {
-			continue
-		}
-		listed[s.Namespace] = true
-		list, err := p.Client.Resource(autoscalers.WithVersion("v2")).Namespace(s.Namespace).List(ctx, metav1.ListOptions{})
-		if apierrors.IsForbidden(err) {
-			// Carry on without this namespace's autoscalers. isAutoscaled can still recognize most autoscaled workloads
-			// by their managedFields.
-			continue
-		}
-		if err != nil {
-			return fmt.Errorf("cannot list autoscalers: %w", err)
-		}
-		for i := range list.Items {
-			note(&list.Items[i], hasScaledToZero(&list.Items[i]))
-		}
-	}
-	return nil
-}
-
-// hasScaledToZero reports whether an autoscaler has itself stopped all pods of its target.
-func hasScaledToZero(autoscaler *unstructured.Unstructured) bool {
-	return slices.ContainsFunc(itemsAt(autoscaler, "status", "conditions"), func(c *unstructured.Unstructured) bool {
-		return text(c, "type") == "ScaledToZero" && text(c, "status") == "True"
-	})
-}
-
-// isAutoscaled reports whether a workload is an autoscaler's target, or was last scaled by a controller.
-func (p *Plan) isAutoscaled(obj *unstructured.Unstructured) bool {
-	scaled := slices.ContainsFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool { return e.Subresource == "scale" })
-	_, isTarget := p.autoscaled[asTarget(obj)]
-	return isTarget || scaled && p.owners(obj).field("spec", "replicas").onlyControllers()
 }

@@ -1,6 +1,8 @@
 package undo
 
 import (
+	"cmp"
+	"fmt"
 	"reflect"
 	"slices"
 	"strings"
@@ -220,4 +222,46 @@ func helmRelease(obj *unstructured.Unstructured) string {
 		return labels["name"] + " -n " + obj.GetNamespace()
 	}
 	return ""
+}
+
+// applyRules decides whether the object of s should be restored, and marks s as skipped if not. It skips objects that a
+// controller wrote, and objects that a [rule] excludes, such as Jobs. The user can override most of these decisions by
+// naming the object on the command line.
+//
+// current is nil for a deleted object.
+func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
+	r := ruleFor(s.old, current)
+	if r == nil && hasRun(s.newest) {
+		r = &runsOnce
+	}
+	switch {
+	case r == nil:
+	case s.specificity >= r.override:
+		s.Risk = cmp.Or(hazardOf(s.old, current), r).risk
+	case s.specificity == ByName:
+		s.skip(Refuse, r.reason)
+	case r != &made:
+		s.skip(Leave, r.advice())
+	default:
+		s.skip(Follow, r.reason)
+		if by := metav1.GetControllerOf(s.old); by != nil {
+			s.Reason = fmt.Sprintf("%s %s controls it", by.Kind, by.Name)
+		}
+	}
+	if !s.Writes() || s.specificity == ByName {
+		return
+	}
+	by, kind := p.owners(s.old), kindOf(s.old)
+	switch {
+	case by.isDeclared(s.old), current != nil && p.owners(current).hasPerson(), current != nil && by.hasPerson():
+	case kind == kindClaim && strings.HasPrefix(by.field("spec", "accessModes").names(false), "kube-controller-manager"): // A StatefulSet created the claim.
+	case kind == kindNamespace, kind == kindDefinition, kind == kindClaim:
+		s.onDemand = true
+	default:
+		s.skip(Leave, undeclaredReason(by))
+	}
+}
+
+func undeclaredReason(by owners) string {
+	return fmt.Sprintf("written by %s; to include this object, pass it as an argument or use --managers", by.names(false))
 }

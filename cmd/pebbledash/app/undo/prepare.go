@@ -1,0 +1,117 @@
+package undo
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+)
+
+// setDesiredManifest sets s.After and s.Reason. It returns the fields that will keep their current values.
+func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
+	was, is, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
+	s.After = was
+	// Keep the current values of controller-owned fields, unless the user asked for this object by name. For a Node,
+	// always keep them, because many controllers store state there.
+	if s.specificity != ByName || kindOf(was) == "Node" {
+		var m merger
+		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.newest)})
+		fields, _ := merged.value.(map[string]any)
+		s.After, kept = &unstructured.Unstructured{Object: fields}, m.keptFields
+	}
+	switch n := replicasOf(is); {
+	case (n > 0 || p.autoscaled[asTarget(s.newest)]) && n != replicasOf(s.After) && p.isAutoscaled(s.newest):
+		copyField(s.After, is, "spec", "replicas")
+		kept = append(kept, "spec.replicas (managed by an autoscaler)")
+	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
+		// The workload was scaled to 0, and no field manager shows who did it. Autoscalers rarely scale to 0, so treat
+		// this as a person's change and undo it.
+		copyField(s.After, was, "spec", "replicas")
+		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
+	}
+	if s.Resource == volumes && isRetained(is) && !isRetained(s.After) {
+		copyField(s.After, is, "spec", "persistentVolumeReclaimPolicy")
+		kept = append(kept, "the reclaim policy (the old one would erase the disk)")
+	}
+	switch {
+	case s.specificity == ByName:
+		s.Reason = "you named it"
+	case by.hasPerson():
+		s.Reason = "declared with " + by.names(true)
+	case s.Action == Update && p.owners(s.newest).hasPerson():
+		s.Reason = "edited with " + p.owners(s.newest).names(true)
+	case len(by) == 0:
+		s.Reason = "no controller has written it"
+	default:
+		s.Reason = "needed by objects that a user declared"
+	}
+	return kept
+}
+
+// prepareUpdate sets the manifests of a step that changes an existing object.
+func (p *Plan) prepareUpdate(s *Step) {
+	kept := p.setDesiredManifest(s)
+	s.Before = manifest(s.newest)
+	if kindOf(s.old) == kindClaim {
+		isGrowing, err := s.keepVolumeBinding()
+		if err != nil {
+			s.refuse(err)
+			return
+		}
+		if isGrowing {
+			kept = append(kept, "the size (its pending expansion can be reduced, but not cancelled)")
+		}
+	}
+	switch differs := !equal(s.Before, s.After); {
+	case differs && len(kept) > 0:
+		s.Reason += "; keeps " + summarize(kept)
+	case differs:
+	case len(kept) > 0:
+		s.skip(Leave, "it differs only in fields that are not restored: "+summarize(kept))
+	default:
+		s.Action = same
+	}
+	if s.Writes() && s.hasStuckRollout() {
+		s.Reason += "; afterwards you must delete its unready pods, because a StatefulSet does not replace them"
+	}
+}
+
+// hasStuckRollout reports whether s will leave a StatefulSet stuck. This happens if s changes the pod template while a
+// pod is unready, because the StatefulSet waits for that pod instead of replacing it.
+func (s *Step) hasStuckRollout() bool {
+	ready, _ := nested(s.newest, "status", "readyReplicas").(int64)
+	pods, _ := nested(s.newest, "status", "replicas").(int64)
+	return kindOf(s.newest) == kindStatefulSet && ready < pods && text(s.newest, "spec", "podManagementPolicy") != "Parallel" &&
+		!reflect.DeepEqual(nested(s.Before, "spec", "template"), nested(s.After, "spec", "template"))
+}
+
+// prepareCreation sets the manifest that recreates a deleted object.
+func (p *Plan) prepareCreation(s *Step) {
+	s.Action, s.Before = Create, nil
+	if kept := p.setDesiredManifest(s); len(kept) > 0 {
+		s.Reason += "; keeps " + summarize(kept)
+	}
+	by := p.owners(s.old)
+	forCreation(s.After, s.old, by)
+	if s.specificity != ByName && by.isDeclared(s.old) {
+		dropControllerAnnotations(s.After, slices.Concat(by, p.owners(s.newest)))
+	}
+	if s.Resource == volumes {
+		s.reserve(cmp.Or(claimOf(s.newest), claimOf(s.old)))
+	}
+	if len(s.old.GetOwnerReferences()) > 0 {
+		s.Reason += "; its owner references will not be restored"
+	}
+}
+
+// summarize joins the first three strings, and appends the number of strings that it left out.
+func summarize(all []string) string {
+	const few = 3
+	if len(all) > few {
+		return fmt.Sprintf("%s, and %d more", strings.Join(all[:few], ", "), len(all)-few)
+	}
+	return strings.Join(all, ", ")
+}
