@@ -21,7 +21,7 @@ const (
 	// FirstFormats is the initial level. It includes entry formats 1 and 2 (entry.go), and all entry kinds up to
 	// KindCompletion.
 	FirstFormats Formats = 1
-	// TokenKeyFormats gives each member its own key for signing auth tokens (storage/auth/token.go).
+	// TokenKeyFormats gives each member its own key for signing auth tokens (storage/auth/simple_tokens.go).
 	TokenKeyFormats Formats = 2
 	// PieceFormats allows a very large entry to be split into several raft entries (pieces.go).
 	PieceFormats Formats = 3

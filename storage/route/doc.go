@@ -42,7 +42,7 @@
 //	table.go      the Table: building it, and finding the owners of a key or a span
 //	parse.go      parsing --resource-groups into a Table, and checks of names
 //	text.go       the text form in which a Table is stored
-//	key.go        the Prefix (--etcd-prefix), and the resource that a key belongs to
+//	prefix.go     the Prefix (--etcd-prefix), and the resource that a key belongs to
 //	resource.go   the path for a resource's name (PathOf); lists of built-in and ephemeral resources
 //	resources.go  the numbering of a Table's resources, for metrics
 //	numbers.go    flags that give a number per resource, such as pods#5000
