@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"errors"
+	"io"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
@@ -140,6 +141,22 @@ func (m *Member) InFlightInCore() int64 { return m.backend.core.InFlight() }
 // RevokeExpired revokes leases as if they had just expired. The callback supplies their IDs.
 func (m *Member) RevokeExpired(ctx context.Context, choose func(context.Context) []int64) {
 	m.leaseKeeper.revokeExpired(ctx, choose)
+}
+
+// ReceiveLongAppend delivers an append from core's leader in the way that snapshots and long messages arrive.
+func (m *Member) ReceiveLongAppend(ctx context.Context, from, term uint64) error {
+	payload, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgApp.Enum(), From: &from, To: &m.id.MemberID, Term: &term})
+	if err != nil {
+		return err
+	}
+	header, sent := append([]byte{0, byte(mvcc.CoreGroup)}, payload...), false
+	return handler{m}.Snapshot(ctx, from, header, func() ([]byte, error) {
+		if sent {
+			return nil, io.EOF
+		}
+		sent = true
+		return payload, nil
+	})
 }
 
 // TermAfterHeartbeat delivers a heartbeat from core's leader, waits until core has handled it, and returns

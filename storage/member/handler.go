@@ -115,6 +115,10 @@ func (m *Member) serveAsSequencer(ctx context.Context, method byte, payload []by
 
 // Snapshot implements peer.Handler.
 func (h handler) Snapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
+	if h.m.amnesia.unconfirmed.Load() {
+		// This member may have lost its data. A snapshot would fill its raft log, and hide the loss at the next start.
+		return errors.New("member: the receiver is waiting for its peers to confirm that it is new")
+	}
 	return h.m.transport.receiveSnapshot(ctx, from, header, next)
 }
 

@@ -94,9 +94,11 @@ func TestUnconfirmedFounderIgnoresRaft(t *testing.T) {
 	c := newCluster(t, 0, nil)
 	founder, _ := c.add(false), c.add(false)
 	require.NoError(t, founder.open())
+	refusal := founder.ReceiveLongAppend(t.Context(), 1, 9)
 	term, err := founder.TermAfterHeartbeat(1, 9)
 	require.NoError(t, err)
 	require.Less(t, term, uint64(9))
+	require.ErrorContains(t, refusal, "confirm that it is new")
 }
 
 // An initial member of a cluster normally waits for its peers to confirm that it has never run before. ForceNewCluster
