@@ -61,14 +61,14 @@ func (be *backend) openDatabases() error {
 }
 
 // founders returns the IDs of a new cluster's initial voters, and the encoded Info of each.
-func (be *backend) founders() ([]uint64, map[uint64][]byte, error) {
+func (be *backend) founders() ([]uint64, map[uint64][]byte) {
 	var ids []uint64
 	rows := map[uint64][]byte{}
 	for _, v := range be.id.Voters {
 		ids = append(ids, v.ID)
 		rows[v.ID] = Info{ID: v.ID, Name: v.Name, PeerURLs: v.PeerURLs}.row()
 	}
-	return ids, rows, nil
+	return ids, rows
 }
 
 // flushState makes the state durable, so that the next start has little to replay. It gives up if the member fails.

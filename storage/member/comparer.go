@@ -206,7 +206,8 @@ func (cp *comparer) hashOf(ctx context.Context, id uint64, rev int64) (HashResul
 		return HashResult{}, err
 	}
 	var res HashResult
-	return res, json.Unmarshal(reply, &res)
+	err = json.Unmarshal(reply, &res)
+	return res, err
 }
 
 // serveHash answers another member's request for a checksum of our data.

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"log/slog"
@@ -136,42 +137,22 @@ func (c *Config) complete() {
 	if c.Routes == nil {
 		c.Routes = route.CoreOnly()
 	}
-	if c.TickInterval == 0 {
-		c.TickInterval = defaultTick
-	}
-	if c.ElectionTicks == 0 {
-		c.ElectionTicks = defaultElectionTicks
-	}
-	if c.SnapshotCount == 0 {
-		c.SnapshotCount = defaultSnapshotCount
-	}
-	if c.CatchUpEntries == 0 {
-		c.CatchUpEntries = defaultCatchUp
-	}
-	if c.Formats == 0 {
-		c.Formats = group.NewestFormats
-	}
-	if c.MaxMessageBytes == 0 {
-		c.MaxMessageBytes = peer.MaxPayloadBytes
-	}
-	if c.MaxAnswerBytes == 0 {
-		c.MaxAnswerBytes = peer.MaxPayloadBytes
-	}
-	if c.HeldLogBytes == 0 {
-		c.HeldLogBytes = defaultHeldLogBytes
-	}
+	c.TickInterval = cmp.Or(c.TickInterval, defaultTick)
+	c.ElectionTicks = cmp.Or(c.ElectionTicks, defaultElectionTicks)
+	c.SnapshotCount = cmp.Or(c.SnapshotCount, defaultSnapshotCount)
+	c.CatchUpEntries = cmp.Or(c.CatchUpEntries, defaultCatchUp)
+	c.Formats = cmp.Or(c.Formats, group.NewestFormats)
+	c.MaxMessageBytes = cmp.Or(c.MaxMessageBytes, peer.MaxPayloadBytes)
+	c.MaxAnswerBytes = cmp.Or(c.MaxAnswerBytes, peer.MaxPayloadBytes)
+	c.HeldLogBytes = cmp.Or(c.HeldLogBytes, defaultHeldLogBytes)
 	if c.Clock == nil {
 		c.Clock = clock.Real{}
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
-	if c.CacheBytes == 0 {
-		c.CacheBytes = DefaultCacheBytes
-	}
-	if c.MemTableBytes == 0 {
-		c.MemTableBytes = DefaultMemTableBytes
-	}
+	c.CacheBytes = cmp.Or(c.CacheBytes, DefaultCacheBytes)
+	c.MemTableBytes = cmp.Or(c.MemTableBytes, DefaultMemTableBytes)
 }
 
 func (c *Config) electionTimeout() time.Duration {

@@ -204,11 +204,7 @@ func (p *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 	wait += time.Duration(rank) * p.cfg.TickInterval
 	term := p.backend.core.Status().Term
 	for range p.cfg.ElectionTicks / 2 {
-		timer := p.cfg.Clock.NewTimer(wait)
-		select {
-		case <-timer.C():
-		case <-ctx.Done():
-			timer.Stop()
+		if p.await(ctx, nil, wait) != nil {
 			return
 		}
 		switch s := p.backend.core.Status(); {

@@ -74,9 +74,7 @@ func (m *Member) open(ctx context.Context) error {
 	if err := m.openLine(); err != nil {
 		return err
 	}
-	if err := m.openPeers(); err != nil {
-		return err
-	}
+	m.openPeers()
 	m.backend.writer = group.NewLogWriter(m.backend.logs, m.cfg.Clock, m.metrics.fsync)
 	if err := m.startGroups(); err != nil {
 		return err
@@ -87,12 +85,9 @@ func (m *Member) open(ctx context.Context) error {
 }
 
 // openReplicas opens every group's state and log, and bootstraps the groups that are new.
-func (m *Member) openReplicas(ctx context.Context) error {
+func (m *Member) openReplicas(ctx context.Context) (err error) {
 	stores := map[mvcc.GroupID]*mvcc.Store{}
-	voters, rows, err := m.backend.founders()
-	if err != nil {
-		return err
-	}
+	voters, rows := m.backend.founders()
 	for _, g := range m.backend.routes.Groups() {
 		r := &replica{id: g.ID, name: g.Name}
 		if r.store, err = mvcc.Open(m.backend.state, g.ID); err != nil {
@@ -214,7 +209,7 @@ func (m *Member) startGroups() error {
 }
 
 func (m *Member) startWorkers() {
-	// Do not use Member.run, which does nothing once the member has failed. The groups must be stopped even then.
+	// Do not use m.run, which does nothing once the member has failed. The groups must be stopped even then.
 	m.workers.Go(func() {
 		<-m.stopCtx.Done()
 		m.seq.local.End()
@@ -249,9 +244,9 @@ func (m *Member) startWorkers() {
 func (m *Member) minTTL() int64 { return lease.MinTTL(m.cfg.TickInterval, m.cfg.ElectionTicks) }
 
 // openPeers creates the transport to the other members, unless the member has no peer listeners.
-func (m *Member) openPeers() error {
+func (m *Member) openPeers() {
 	if len(m.cfg.PeerListeners) == 0 {
-		return nil
+		return
 	}
 	m.network.peers = peer.New(peer.Config{
 		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, HandleBatch: m.writes.serveBatch, Answered: m.writes.onAnswers,
@@ -261,5 +256,4 @@ func (m *Member) openPeers() error {
 		// Use the same limit as raft, where a follower waits up to two election timeouts to hear from its leader.
 		MaxSilence: 2 * m.cfg.electionTimeout(),
 	})
-	return nil
 }
