@@ -44,7 +44,8 @@ func deploymentPath(n int) string {
 	return fmt.Sprintf("/apis/apps/v1/namespaces/%s/deployments/d%d", namespace(n), n)
 }
 
-func (l *load) deployments() int { return max(1, l.pods/podsPerDeployment) }
+// deployments returns how many deployments hold l.pods. The last one may start with fewer pods than the others.
+func (l *load) deployments() int { return (l.pods + podsPerDeployment - 1) / podsPerDeployment }
 
 // object is a Kubernetes object of any kind.
 type object map[string]any

@@ -199,3 +199,21 @@ func TestPlan(t *testing.T) {
 		require.ErrorContains(t, err, want)
 	}
 }
+
+func TestDeploymentsHoldAllPods(t *testing.T) {
+	for pods, want := range map[int]int{1: 1, 10: 1, 11: 2, 25: 3, 1000: 100} {
+		require.Equal(t, want, (&load{pods: pods}).deployments(), "%d pods", pods)
+	}
+}
+
+// The watchers still run when a turn notes its result, so the turn must sort a copy of their lags.
+func TestNoteCopiesLags(t *testing.T) {
+	watchers := &lagWatchers{lags: []time.Duration{2, 1}}
+	turn := &turn{
+		plan: &plan{}, cluster: &cluster{store: &store{dir: t.TempDir()}}, ledger: newLedger(),
+		load: &load{watch: newPodWatcher(), lag: watchers}, result: &result{},
+	}
+	require.NoError(t, turn.note(reading{}, reading{}))
+	require.Equal(t, []time.Duration{1, 2}, turn.result.lag)
+	require.Equal(t, []time.Duration{2, 1}, watchers.lags)
+}

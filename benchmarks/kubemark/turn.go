@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"slices"
 	"sync"
 	"time"
 
@@ -216,8 +215,7 @@ func (t *turn) note(before, after reading) error {
 	r.sli = delta(before.samples, after.samples, sliHistogram, requestOf)
 	r.storage = delta(before.samples, after.samples, storeHistogram, storageOf)
 	r.own, r.failures = t.ledger.latencies(), t.ledger.failures
-	r.startup, r.lag = t.load.watch.startups(), t.load.lag.lags
-	slices.Sort(r.lag)
+	r.startup, r.lag = t.load.watch.startups(), t.load.lag.sorted()
 	r.groups = map[string]float64{}
 	// Skip the rates if a maintenance operation ran (flag -during), because restarts reset the counters.
 	if t.plan.during == "" {

@@ -167,9 +167,15 @@ func (w *podWatcher) note(kind string, p pod, now time.Time) {
 // lagWatchers measures watch lag: the time from sending an update to receiving its event. Each watched object
 // contains its send time.
 type lagWatchers struct {
-	mu       sync.Mutex
-	lags     []time.Duration
-	reopened atomic.Int64
+	mu   sync.Mutex // guards the slice below
+	lags []time.Duration
+}
+
+// sorted returns the lags measured so far, sorted.
+func (w *lagWatchers) sorted() []time.Duration {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Sorted(slices.Values(w.lags))
 }
 
 // sentMark locates the timestamp that the benchmark writes into an object's JSON. The timestamp is in Unix nanoseconds.
@@ -179,7 +185,6 @@ const sentMark = `"sent":"`
 func (w *lagWatchers) run(ctx context.Context, c *client, path string) {
 	for first := true; ctx.Err() == nil; first = false {
 		if !first {
-			w.reopened.Add(1)
 			pause(ctx, 100*time.Millisecond)
 		}
 		opened := time.Now()
