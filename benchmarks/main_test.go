@@ -56,7 +56,7 @@ func TestParse(t *testing.T) {
 
 	for _, bad := range []string{
 		"overload -server=a=b -around=x", "quick -server=a=b -keys=5", "large -server=a=b -keys=0", "mix -server=a=b -nodes=1,x", "quick -server=a=b -fill=5", "backup -server=a=b -value=0", "snapshot -server=a=b -fill=5 -value=6", "large -server=a=b -scatter", "", "slow", "quick", "-server=a", "-server=a=", "-server=a=b x", "-server=a=b -turns=0", "-server=a=b -loads=x",
-		"quick -server=a=b -rounds=2", "compare -server=a=b -rounds=-1",
+		"quick -server=a=b -rounds=2", "compare -server=a=b -rounds=-1", "mix -server=a=b -pods-per-node=0", "mix -server=a=b -pods-per-node=-1",
 	} {
 		_, _, err := parse(strings.Fields(bad))
 		require.Error(t, err, bad)

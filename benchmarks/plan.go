@@ -216,6 +216,9 @@ func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 			return fmt.Errorf("-%s must be positive", f.name)
 		}
 	}
+	if defaults.podsPerNode > 0 && p.podsPerNode < 1 {
+		return errors.New("-pods-per-node must be positive")
+	}
 	if p.fill < p.value {
 		return errors.New("-fill must be at least as large as -value")
 	}
