@@ -201,10 +201,14 @@ func writeSection(out *strings.Builder, s section, files []*record.File) {
 	out.WriteString(`<p class="legend">`)
 	var peers []string
 	for _, c := range charts {
-		peers = append(peers, c.peers()...)
+		for _, p := range c.peers() {
+			if !slices.Contains(peers, p) {
+				peers = append(peers, p)
+			}
+		}
 	}
 	slices.SortStableFunc(peers, func(a, b string) int { return svg.Rank(a) - svg.Rank(b) })
-	for _, p := range slices.Compact(peers) {
+	for _, p := range peers {
 		fmt.Fprintf(out, `<span><i style="background:%s"></i>%s</span>`, svg.ColorOf(p), html.EscapeString(p))
 	}
 	out.WriteString("</p>\n<div class=\"charts\">\n")

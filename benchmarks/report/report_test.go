@@ -153,3 +153,13 @@ func TestPage(t *testing.T) {
 		checkDrawing(t, drawing)
 	}
 }
+
+func TestLegendNamesEachServerOnce(t *testing.T) {
+	f := &record.File{}
+	for _, peer := range []string{"old", "new", "etcd"} {
+		f.Rows = append(f.Rows, record.Row{Sheet: "put", Row: "1/1", Peer: peer, Values: record.Values{"a": {1}, "b": {2}}})
+	}
+	var out strings.Builder
+	writeSection(&out, section{sheets: []string{"put"}, metrics: []string{"a", "b"}}, []*record.File{f})
+	require.Equal(t, []string{"</i>etcd", "</i>old", "</i>new"}, regexp.MustCompile(`</i>\w+`).FindAllString(out.String(), -1))
+}
