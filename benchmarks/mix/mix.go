@@ -42,10 +42,10 @@ type run struct {
 	watchers  map[string]*watcher
 	recorders map[Kind]*openloop.Recorder
 
-	eventLease                     atomic.Int64
-	refused, unanswered, conflicts atomic.Int64
-	mu                             sync.Mutex // guards the field below
-	made                           []*object  // the pods created during the run and not yet deleted
+	eventLease          atomic.Int64
+	refused, unanswered atomic.Int64
+	mu                  sync.Mutex // guards the field below
+	made                []*object  // the pods created during the run and not yet deleted
 
 	cancel context.CancelCauseFunc
 }
@@ -97,8 +97,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		return nil, err
 	}
 	report := &Report{
-		Refused: int(r.refused.Load()), Unanswered: int(r.unanswered.Load()) + open,
-		Conflicts: int(r.conflicts.Load()), Missing: missing,
+		Refused: int(r.refused.Load()), Unanswered: int(r.unanswered.Load()) + open, Missing: missing,
 	}
 	for _, k := range rates(cfg.Nodes) {
 		report.Kinds = append(report.Kinds, KindReport{k.kind, r.recorders[k.kind].Latencies()})

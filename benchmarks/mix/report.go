@@ -13,8 +13,7 @@ type Report struct {
 	// Unanswered counts the requests that timed out.
 	Unanswered int
 	// Missing counts the watch events that did not arrive.
-	Missing   int
-	Conflicts int
+	Missing int
 }
 
 // KindReport holds the results of one kind of request.

@@ -102,7 +102,6 @@ func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time
 			r.watchers[one.name].wroteAt(o.mod, due)
 			return o.mod, nil
 		}
-		r.conflicts.Add(1)
 		kvs := t.Responses[0].GetResponseRange().GetKvs()
 		if len(kvs) != 1 {
 			return 0, fmt.Errorf("key %s does not exist", o.key)

@@ -2,6 +2,7 @@ package report
 
 import (
 	"math"
+	"slices"
 
 	"github.com/pebbledash/pebbledash/benchmarks/record"
 	"github.com/pebbledash/pebbledash/benchmarks/stats"
@@ -96,7 +97,7 @@ var Goals = []Goal{
 
 // measure returns the goal's values in f, one per repetition. It returns nil if f does not measure the goal.
 func (g Goal) measure(f *record.File) []float64 {
-	if !g.hasMode(f.Mode) {
+	if !slices.Contains(g.Modes, f.Mode) {
 		return nil
 	}
 	var mine, theirs []float64
@@ -113,15 +114,6 @@ func (g Goal) measure(f *record.File) []float64 {
 		return finite(mine)
 	}
 	return finite(stats.Ratios(mine, theirs))
-}
-
-func (g Goal) hasMode(mode string) bool {
-	for _, m := range g.Modes {
-		if m == mode {
-			return true
-		}
-	}
-	return false
 }
 
 func finite(xs []float64) []float64 {

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
@@ -44,17 +45,11 @@ func randomBytes() []byte {
 
 // together runs n goroutines, waits for all, and returns the first error.
 func together(n int, run func(n int) error) error {
-	errs := make(chan error, n)
+	var all errgroup.Group
 	for i := range n {
-		go func() { errs <- run(i) }()
+		all.Go(func() error { return run(i) })
 	}
-	var failed error
-	for range n {
-		if err := <-errs; err != nil && failed == nil {
-			failed = err // Later errors may result from the first.
-		}
-	}
-	return failed
+	return all.Wait()
 }
 
 // Result describes the operations that ended during the measurement.
