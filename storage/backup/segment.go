@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // Segment is a file of changes that "backup follow" has stored between backups. It holds every change in its revision
@@ -86,6 +88,10 @@ func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mar
 			break
 		}
 		err := r.readSegment(ctx, s, func(changes *ChangesReader) error {
+			// Read the whole segment, because its checksum is at the end.
+			if err := changes.Versions(func(*mvcc.Version, int64) error { return nil }); err != nil {
+				return damagedError{err}
+			}
 			tip = changes.Head.To
 			return nil
 		})

@@ -1,6 +1,7 @@
 package backup_test
 
 import (
+	"bytes"
 	"strings"
 	"testing"
 	"time"
@@ -35,4 +36,25 @@ func TestSegmentsAfterClockWentBack(t *testing.T) {
 		got = append(got, s.Size)
 	}
 	require.Equal(t, want, got)
+}
+
+// TestTipSkipsDamagedTail checks that Tip ignores a segment whose header is intact, but whose checksum is wrong.
+func TestTipSkipsDamagedTail(t *testing.T) {
+	cfg, line := backup.Config{Dir: "r", FS: engine.NewMem()}, backup.LineName("a")
+	addToLine(t, cfg, "a", 5, epoch)
+	addSegment(t, cfg, "a", 5, 7, second(1))
+
+	head := backup.ChangesHead{After: backup.Mark{Revision: 7}, To: backup.Mark{Revision: 9}, Time: second(2)}
+	var changes bytes.Buffer
+	w, err := backup.NewChangesWriter(&changes, head, new(backup.State), nil)
+	require.NoError(t, err)
+	require.NoError(t, w.Finish())
+	changes.Bytes()[changes.Len()-1] ^= 1
+	r := open(t, cfg)
+	_, err = r.AddSegment(t.Context(), line, head, &changes)
+	require.NoError(t, err)
+
+	tip, err := r.Tip(t.Context(), line, nil)
+	require.NoError(t, err)
+	require.Equal(t, head.After, tip)
 }
