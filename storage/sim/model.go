@@ -579,9 +579,10 @@ func (m *Model) Previous(key []byte, revision int64) *mvccpb.KeyValue {
 // mark returns a function that rolls the model back to the state that it had when mark was called.
 func (m *Model) mark() (back func()) {
 	n, revision, compacted, leases := len(m.history), m.revision, m.compacted, maps.Clone(m.leases)
+	compactions := m.compactions
 	return func() {
 		m.undo(n)
-		m.revision, m.compacted, m.leases = revision, compacted, leases
+		m.revision, m.compacted, m.compactions, m.leases = revision, compacted, compactions, leases
 	}
 }
 

@@ -72,3 +72,24 @@ func TestReplayUnansweredCompaction(t *testing.T) {
 	require.Error(t, run(1, 0), "the store has lost the compaction")
 	require.Error(t, run(4, 3), "the compaction began after the read")
 }
+
+// Replay rolls back a call whose answer differs from the model's. A rolled-back compaction must not affect which hashes
+// the model accepts.
+func TestReplayRollsBackCompaction(t *testing.T) {
+	store, m := overwritten(t), overwritten(t)
+	compact, put := &evaluate.Compact{Revision: 2}, &evaluate.Put{Key: []byte("k")}
+	require.Error(t, (&sim.Replay{Model: m, UpTo: 3, Calls: []*sim.Call{
+		{Op: compact, Err: mvcc.ErrCompacted, Begin: 1, End: 2},
+	}}).Run())
+	do := func(m *sim.Model, ops ...evaluate.Op) {
+		for _, op := range ops {
+			_, err := m.Do(op)
+			require.NoError(t, err)
+		}
+	}
+	do(store, compact, put)
+	do(m, put, &evaluate.Compact{Revision: 4})
+	hash, err := store.HashKV(4)
+	require.NoError(t, err)
+	require.False(t, m.IsHashKV(4, hash), "the model was never compacted at revision 2")
+}
