@@ -199,6 +199,7 @@ func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int6
 	if err != nil {
 		return err
 	}
+	// Save the callback's error, because Versions would report it as damage to the file.
 	var failed error
 	last, err := file.Versions(ctx, func(v *mvcc.Version) error {
 		if v.Rev.Main <= m.batch.lastAcked {

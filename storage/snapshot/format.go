@@ -25,7 +25,7 @@ const (
 	bucketMeta           = "meta"
 )
 
-// The keys of the rows in etcd's buckets "meta", "cluster" and "auth".
+// The keys of the rows in etcd's buckets "meta" and "cluster".
 const (
 	rowConfState        = "confState"
 	rowConsistentIndex  = "consistent_index"
@@ -34,7 +34,6 @@ const (
 	rowStorageVersion   = "storageVersion"
 	rowTerm             = "term"
 	rowClusterVersion   = "clusterVersion"
-	rowAuthEnabled      = "authEnabled"
 )
 
 const (

@@ -211,6 +211,8 @@ func rowOf(tx *bbolt.Tx, bucket, row string) []byte {
 
 // Versions calls fn for every version, in revision order. The Version is valid only during the call. Versions returns
 // the greatest revision in the file, even if that revision changed no key.
+//
+// NB: an error from fn is wrapped in [ErrDamaged].
 func (f *File) Versions(ctx context.Context, fn func(*mvcc.Version) error) (maxRevision int64, err error) {
 	var v mvcc.Version
 	err = f.each(ctx, bucketKey, func(key, value []byte) error {
@@ -227,6 +229,8 @@ func (f *File) Versions(ctx context.Context, fn func(*mvcc.Version) error) (maxR
 }
 
 // Leases calls fn for every lease, in the order of their ids.
+//
+// NB: an error from fn is wrapped in [ErrDamaged].
 func (f *File) Leases(ctx context.Context, fn func(Lease) error) error {
 	return f.each(ctx, bucketLease, func(key, value []byte) error {
 		l, err := decodeLease(value)
