@@ -166,3 +166,14 @@ func values(samples []sample, m *metric) []float64 {
 	}
 	return xs
 }
+
+// count formats n. It abbreviates a round number with the suffix k or M.
+func count(n int) string {
+	switch {
+	case n >= 1_000_000 && n%100_000 == 0:
+		return fmt.Sprintf("%gM", float64(n)/1_000_000)
+	case n >= 1000 && n%100 == 0:
+		return fmt.Sprintf("%gk", float64(n)/1000)
+	}
+	return fmt.Sprint(n)
+}

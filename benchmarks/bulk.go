@@ -4,12 +4,10 @@ package main
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -32,9 +30,7 @@ const (
 	bulkKeepAlive = 2 * time.Second
 	// bulkPoll is how often the benchmark checks whether the keys are deleted.
 	bulkPoll = 20 * time.Millisecond
-	// bystanderInterval is the pause between two puts of the [bystander], a client that writes an unrelated key.
-	bystanderInterval = 5 * time.Millisecond
-	// bystanderTime is how long the bystander writes before the deletion. It writes for the same time afterwards, when
+	// bystanderTime is how long the [bystander] writes before the deletion. It writes for the same time afterwards, when
 	// the server may be cleaning up in the background.
 	bystanderTime = 5 * time.Second
 	bulkTimeout   = time.Hour
@@ -334,87 +330,5 @@ func waitBulk(ctx context.Context, client pb.LeaseClient, n int, onFirstExpiry f
 		if err := openloop.Sleep(ctx, bulkPoll); err != nil {
 			return first, err
 		}
-	}
-}
-
-// bystander is a client that puts and watches an unrelated key during the deletion.
-type bystander struct {
-	stop context.CancelFunc
-	all  sync.WaitGroup
-	// longestPut is the duration of the slowest put since the last reset.
-	longestPut atomic.Int64
-	// longestGap is the longest time between two watch events since the last reset.
-	longestGap atomic.Int64
-	// timeouts counts the puts that were not answered in time.
-	timeouts       int
-	putErr, gotErr error
-}
-
-func startBystander(ctx context.Context, address string) (*bystander, error) {
-	conn, err := process.Dial(address)
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	b := &bystander{stop: cancel}
-	key := []byte("/registry/configmaps/default/beside")
-	stream, err := pb.NewWatchClient(conn).Watch(ctx)
-	if err == nil {
-		err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: key}}})
-	}
-	if err == nil {
-		_, err = stream.Recv()
-	}
-	if err != nil {
-		cancel()
-		return nil, errors.Join(err, conn.Close())
-	}
-	context.AfterFunc(ctx, func() { _ = conn.Close() })
-	b.all.Go(func() {
-		kv := pb.NewKVClient(conn)
-		for ctx.Err() == nil {
-			began := time.Now()
-			value := binary.BigEndian.AppendUint64(nil, uint64(began.UnixNano()))
-			if _, err := kv.Put(ctx, &pb.PutRequest{Key: key, Value: value}); isLate(err) && ctx.Err() == nil {
-				b.timeouts++
-			} else if err != nil && ctx.Err() == nil {
-				b.putErr = err
-				return
-			}
-			storeMax(&b.longestPut, time.Since(began))
-			_ = openloop.Sleep(ctx, bystanderInterval) // The loop condition notices if ctx is done.
-		}
-	})
-	b.all.Go(func() {
-		for last := time.Now(); ; last = time.Now() {
-			if _, err := stream.Recv(); err != nil {
-				if ctx.Err() == nil {
-					b.gotErr = err
-				}
-				return
-			}
-			storeMax(&b.longestGap, time.Since(last))
-		}
-	})
-	return b, nil
-}
-
-// end stops the client, and returns two durations: the longest put, and the longest gap between events.
-func (b *bystander) end() (puts, watches time.Duration, err error) {
-	b.stop()
-	b.all.Wait()
-	return time.Duration(b.longestPut.Load()), time.Duration(b.longestGap.Load()), errors.Join(b.putErr, b.gotErr)
-}
-
-// reset clears b.longestPut and b.longestGap. It returns the duration of the slowest put since the previous reset.
-func (b *bystander) reset() time.Duration {
-	b.longestGap.Store(0)
-	return time.Duration(b.longestPut.Swap(0))
-}
-
-// storeMax sets v to max(v, d). Only one goroutine may call it on a given v.
-func storeMax(v *atomic.Int64, d time.Duration) {
-	if int64(d) > v.Load() {
-		v.Store(int64(d))
 	}
 }

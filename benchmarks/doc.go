@@ -7,13 +7,14 @@
 //	main.go        the order of steps, and the saving of results
 //	plan.go        modes and flags
 //	turn.go        one run of a benchmark against one server; measures CPU and memory, and waits until it is idle
-//	book.go        tables: medians, spreads, ratios
+//	book.go        tables: medians, spreads, ratios, abbreviated numbers
 //	machine.go     the description of the machine, and a probe of the disk's latency
 //	profile.go     optional CPU profiles
 //	report.go      checks saved results against the goals, and plots them
 //
 //	apiserver.go   a real kube-apiserver that uses the store
-//	loads.go       puts, transactions and gets; cell, which measures one load on one server
+//	loads.go       puts, transactions and gets
+//	cell.go        measures one load on one server
 //	compare.go     puts, transactions and gets, on all servers at once
 //	overload.go    more requests than the store can serve
 //	fanout.go      one event to many watchers
@@ -25,7 +26,8 @@
 //	lists.go       unpaged, paged and streamed lists
 //	leases.go      leases granted and kept alive
 //	large.go       a large store: load, memory, disk, restart
-//	bulk.go        many keys deleted at once, and the pauses of other clients
+//	bulk.go        many keys deleted at once
+//	bystander.go   a client that measures its pauses during such a deletion
 //	compaction.go  write latency during a compaction, and write amplification
 //	failover.go    the next write after the leader's death
 //	mix.go         the requests of kube-apiserver, for a given number of nodes

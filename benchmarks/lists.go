@@ -45,17 +45,6 @@ type listSet struct{ keys, bytes int }
 
 func (s listSet) name() string { return fmt.Sprintf("%s × %d KiB", count(s.keys), s.bytes>>10) }
 
-// count formats n. It abbreviates a round number with the suffix k or M.
-func count(n int) string {
-	switch {
-	case n >= 1_000_000 && n%100_000 == 0:
-		return fmt.Sprintf("%gM", float64(n)/1_000_000)
-	case n >= 1000 && n%100 == 0:
-		return fmt.Sprintf("%gk", float64(n)/1000)
-	}
-	return fmt.Sprint(n)
-}
-
 func listSets(most int) []listSet {
 	sets := []listSet{{1000, 1 << 10}, {10_000, 1 << 10}, {100_000, 1 << 10}, {1000, 15 << 10}, {10_000, 15 << 10}}
 	return slices.DeleteFunc(sets, func(s listSet) bool { return s.keys > most })

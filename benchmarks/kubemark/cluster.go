@@ -6,8 +6,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -143,4 +145,23 @@ func (c *cluster) stop() error {
 		}
 	}
 	return errors.Join(append(errs, c.tidyNodes())...)
+}
+
+// waitAPI returns when kube-apiserver serves.
+func (c *cluster) waitAPI(ctx context.Context) error {
+	admin := newClient(c, newLedger())
+	return c.apiserver.wait(ctx, startTimeout, func(ctx context.Context) bool {
+		return admin.Status(ctx, "/readyz") == http.StatusOK
+	})
+}
+
+// waitNodes waits until the given number of nodes is ready, and reports progress.
+func (c *cluster) waitNodes(ctx context.Context, nodes int, tell func(ready int)) error {
+	admin := newClient(c, newLedger())
+	hollow := c.others[slices.IndexFunc(c.others, func(p *child) bool { return p.name == hollowNodes })]
+	return hollow.wait(ctx, startTimeout, func(ctx context.Context) bool {
+		ready, err := admin.readyNodes(ctx)
+		tell(ready)
+		return err == nil && ready == nodes && c.alive() == nil
+	})
 }

@@ -9,9 +9,10 @@
 //
 // # Files
 //
-//	main.go          flags, the network namespace, the order of turns, and the saving of reports
+//	main.go          the network namespace, the order of turns, and the saving of reports
+//	plan.go          flags and their checks
 //	turn.go          one run of the load on one store: its phases, its readings of counters, and its result
-//	cluster.go       start and stop of the control plane and the hollow nodes
+//	cluster.go       start and stop of the control plane and the hollow nodes; waits until they are ready
 //	node_cleanup.go  removal of the files that hollow nodes leave in /tmp
 //	store.go         the store's members and their resource usage
 //	child.go         child processes and their logs
@@ -20,7 +21,7 @@
 //	pace.go          repeats a call at an interval, and bounds the calls in flight
 //	client.go        the kube-apiserver client, which also reads its metrics
 //	call_stats.go    the ledger of the calls' latencies and failures
-//	operation.go     maintenance under load: restart, replacement, growth, restore; waits for kube-apiserver and nodes
+//	operation.go     maintenance under load: restart, replacement, growth, restore
 //	membership.go    commands for membership changes and snapshots
 //	watchers.go      measurement of pod startup time and watch lag
 //	series.go        measurements for each second of a run

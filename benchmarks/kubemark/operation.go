@@ -5,10 +5,8 @@ package main
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
 )
 
@@ -192,23 +190,4 @@ func restoreSnapshot(ctx context.Context, t *turn) error {
 		}},
 		plannedStep{"all nodes are ready", func() error { return t.cluster.waitNodes(ctx, t.plan.nodes, func(int) {}) }},
 	)
-}
-
-// waitAPI returns when kube-apiserver serves.
-func (c *cluster) waitAPI(ctx context.Context) error {
-	admin := newClient(c, newLedger())
-	return c.apiserver.wait(ctx, startTimeout, func(ctx context.Context) bool {
-		return admin.Status(ctx, "/readyz") == http.StatusOK
-	})
-}
-
-// waitNodes waits until the given number of nodes is ready, and reports progress.
-func (c *cluster) waitNodes(ctx context.Context, nodes int, tell func(ready int)) error {
-	admin := newClient(c, newLedger())
-	hollow := c.others[slices.IndexFunc(c.others, func(p *child) bool { return p.name == hollowNodes })]
-	return hollow.wait(ctx, startTimeout, func(ctx context.Context) bool {
-		ready, err := admin.readyNodes(ctx)
-		tell(ready)
-		return err == nil && ready == nodes && c.alive() == nil
-	})
 }
