@@ -187,11 +187,3 @@ func (b objectBar) set(stage string, done, total int) {
 		b.show(now, float64(done)/float64(total), fmt.Sprintf("%s: %d of %d objects", stage, done, total))
 	}
 }
-
-// erase clears the bar so that other output can use its line.
-func (b objectBar) erase() {
-	if b.drawn {
-		fmt.Fprint(terminal.Raw(b.out), "\r\x1b[K")
-		b.drawn = false
-	}
-}

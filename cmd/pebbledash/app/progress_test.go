@@ -46,3 +46,15 @@ func TestWrappedStatus(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "\rthis takes three rows\x1b[K"+"\r\x1b[2A\x1b[Jone row\x1b[K"+"\rdone\x1b[K\r\n", got)
 }
+
+func TestObjectBarErasesWrappedRows(t *testing.T) {
+	screen, terminal := openTerminal(t)
+	require.NoError(t, unix.IoctlSetWinsize(int(terminal.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Col: 10, Row: 24}))
+	bar := newObjectBar(terminal)
+	bar.set("reading", 7, 0)
+	bar.erase()
+	fmt.Fprintln(terminal, "result")
+	got, err := bufio.NewReader(screen).ReadString('\n')
+	require.NoError(t, err)
+	require.Equal(t, "\rreading: 7 objects\x1b[K"+"\r\x1b[1A\x1b[J\x1b[Kresult\r\n", got)
+}
