@@ -112,7 +112,7 @@ func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstruc
 		if string(oldest.GetValue()) == string(newest.GetValue()) {
 			return nil
 		}
-		_, err := fmt.Fprintf(d.out, "%s differs: %s\n", name, strings.TrimPrefix(noteBefore+", "+noteAfter, ", "))
+		_, err := fmt.Fprintf(d.out, "%s differs: %s\n", name, strings.Trim(noteBefore+", "+noteAfter, ", "))
 		return err
 	}
 	if before == nil && after == nil || !filter(before, after) {

@@ -238,6 +238,21 @@ func TestDiffOfUnknownKind(t *testing.T) {
 	require.Contains(t, diff(func(value []byte) []byte { return storedUnknown(t, value) }), "may differ")
 }
 
+// A diff gives one reason for each version that cannot be decoded.
+func TestDiffOfUndecodableVersions(t *testing.T) {
+	diff := func(before, after string) string {
+		var out strings.Builder
+		d := differ{reader: &historyReader{head: &historypb.Head{}}, out: &out}
+		require.NoError(t, d.show(&historypb.Version{Value: []byte(before)}, &historypb.Version{Key: []byte("c"), Value: []byte(after)}, nil))
+		return out.String()
+	}
+	const good = `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"c"}}`
+	_, reason := decodeVersion(&historypb.Version{Value: []byte("junk")})
+	require.Equal(t, "c differs: "+reason+"\n", diff(good, "junk"))
+	require.Equal(t, "c differs: "+reason+", "+reason+"\n", diff("junk", "junk2"))
+	require.Equal(t, "c differs: "+reason+"\n", diff("junk", good))
+}
+
 // A label selector cannot match encrypted objects, because their labels are unreadable. "history changes" must warn
 // that it has skipped these objects.
 func TestChangesOfEncryptedObjects(t *testing.T) {
