@@ -78,6 +78,11 @@ func withRemedy(err error, dir string) error {
 
 // isBelow reports whether path is dir or is inside it.
 func isBelow(dir, path string) bool {
+	// Rel fails if only one of the paths is absolute.
+	if filepath.IsAbs(dir) != filepath.IsAbs(path) {
+		dir, _ = filepath.Abs(dir) // If Abs fails, so does Rel.
+		path, _ = filepath.Abs(path)
+	}
 	rel, err := filepath.Rel(dir, path)
 	return err == nil && filepath.IsLocal(rel)
 }

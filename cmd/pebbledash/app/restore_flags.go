@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"path/filepath"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -44,11 +43,9 @@ func (f *restoreFlags) config() (member.RestoreConfig, error) {
 	if f.dataDir == "" {
 		f.dataDir = f.name + ".etcd"
 	}
-	if f.walDir != "" {
-		if below, err := filepath.Rel(f.dataDir, f.walDir); err != nil || below == ".." || strings.HasPrefix(below, "../") {
-			return member.RestoreConfig{}, usageError{fmt.Errorf("--wal-dir=%s is not supported: the raft log is "+
-				"always stored in --data-dir", f.walDir)}
-		}
+	if f.walDir != "" && !isBelow(f.dataDir, f.walDir) {
+		return member.RestoreConfig{}, usageError{fmt.Errorf("--wal-dir=%s is not supported: the raft log is "+
+			"always stored in --data-dir", f.walDir)}
 	}
 	ver, _ := Version()
 	return member.RestoreConfig{

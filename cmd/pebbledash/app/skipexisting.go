@@ -37,7 +37,7 @@ func addSkipExisting(cmd *cobra.Command) {
 			_, err := fmt.Fprintf(cmd.OutOrStdout(), "skipping the restore: %s already contains a member's data\n", dir)
 			return err
 		}
-		if below, err := filepath.Rel(dir, flags.Lookup("wal-dir").Value.String()); err == nil && filepath.IsLocal(below) {
+		if isBelow(dir, flags.Lookup("wal-dir").Value.String()) {
 			// Clear --wal-dir, because we are about to point --data-dir at a staging directory. The restore would then
 			// reject --wal-dir for being outside --data-dir. The flag has no other effect.
 			_ = flags.Set("wal-dir", "")

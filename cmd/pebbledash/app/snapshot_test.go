@@ -150,6 +150,24 @@ func TestRestoreSkipsExistingThroughLink(t *testing.T) {
 	}
 }
 
+// One of --data-dir and --wal-dir may be absolute while the other is relative.
+func TestRestoreWithMixedPaths(t *testing.T) {
+	path, dir := snapshotOf36(t), t.TempDir()
+	t.Chdir(dir)
+	for _, c := range []struct {
+		data, wal, skip string
+		want            int
+	}{
+		{"a", dir + "/a/wal", "false", 0},
+		{dir + "/b", "b/wal", "true", 0},
+		{"c", dir + "/wal", "false", exitUsage},
+		{dir + "/d", "wal", "true", exitUsage},
+	} {
+		code, _, stderr := runMain(t, nil, "snapshot", "restore", path, "--data-dir="+c.data, "--wal-dir="+c.wal, "--skip-existing="+c.skip)
+		require.Equal(t, c.want, code, "%v: %s", c, stderr)
+	}
+}
+
 // A restore that cannot use --data-dir must not change anything there.
 func TestRestoreLeavesOthersAlone(t *testing.T) {
 	path, dir := snapshotOf36(t), t.TempDir()
