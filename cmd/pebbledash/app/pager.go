@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"slices"
-	"strings"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -36,24 +35,17 @@ func screenOf(out io.Writer, environ []string) *screen {
 	if !isTerminal(out) {
 		return nil
 	}
-	env := func(name string) (string, bool) {
-		i := slices.IndexFunc(environ, func(e string) bool { return strings.HasPrefix(e, name+"=") })
-		if i < 0 {
-			return "", false
-		}
-		return environ[i][len(name)+1:], true
-	}
-	noColour, _ := env("NO_COLOR")
-	kind, _ := env("TERM")
+	noColour, _ := lookupEnv(environ, "NO_COLOR")
+	kind, _ := lookupEnv(environ, "TERM")
 	s := &screen{coloured: noColour == "" && kind != "dumb", environ: environ}
-	pager, given := env("PAGER")
+	pager, given := lookupEnv(environ, "PAGER")
 	if _, err := exec.LookPath("less"); !given && err == nil && kind != "dumb" {
 		pager = "less"
 	}
 	if pager != "cat" {
 		s.pager = pager
 	}
-	if _, given := env("LESS"); !given {
+	if _, given := lookupEnv(environ, "LESS"); !given {
 		// With FRX, the pager "less" shows colours, exits if the text fits the screen, and does not clear it.
 		s.environ = append(slices.Clone(environ), "LESS=FRX")
 	}

@@ -41,12 +41,18 @@ func addRepositoryFlags(cmd *cobra.Command, environ []string) *repositoryFlags {
 }
 
 func (f *repositoryFlags) getenv(name string) string {
-	for _, e := range slices.Backward(f.environ) {
+	value, _ := lookupEnv(f.environ, name)
+	return value
+}
+
+// lookupEnv is like os.LookupEnv, but reads environ.
+func lookupEnv(environ []string, name string) (string, bool) {
+	for _, e := range slices.Backward(environ) {
 		if value, ok := strings.CutPrefix(e, name+"="); ok {
-			return value
+			return value, true
 		}
 	}
-	return ""
+	return "", false
 }
 
 func (f *repositoryFlags) config() (cfg backup.Config, err error) {
