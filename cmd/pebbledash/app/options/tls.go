@@ -4,7 +4,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"math"
 	"net/url"
 	"slices"
 
@@ -249,7 +248,7 @@ func (o *sideOptions) warn(c *CompletedConfig, urls []url.URL) {
 	}
 }
 
-// tlsVersion parses the name of a TLS version. It returns 0 for an empty name.
+// tlsVersion parses the name of a TLS version. It returns 0 for an empty or unknown name.
 func tlsVersion(flag, name string) (uint16, error) {
 	if name == "" {
 		return 0, nil
@@ -259,7 +258,7 @@ func tlsVersion(flag, name string) (uint16, error) {
 			return v.version, nil
 		}
 	}
-	return math.MaxUint16, fmt.Errorf("--%s: unexpected TLS version %q (must be one of: TLS1.2, TLS1.3)", flag, name)
+	return 0, fmt.Errorf("--%s: unexpected TLS version %q (must be one of: TLS1.2, TLS1.3)", flag, name)
 }
 
 // cipherSuite returns the ID of the named cipher suite, or 0. Like etcd, it accepts Go's older names.
