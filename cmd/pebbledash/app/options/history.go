@@ -85,7 +85,7 @@ func (o *HistoryOptions) config() (*member.HistoryConfig, []error) {
 		Limits:    history.Limits{Retention: 24 * time.Hour, MaxBytes: defaultHistoryBytes},
 		Resources: map[string]history.Limits{},
 	}
-	// Ephemeral resources, such as events and leases, have no history unless a flag names them.
+	// Ephemeral resources, such as events and leases, have no history unless --history-retention names them.
 	retentions, sizes := map[string]time.Duration{}, map[string]int64{}
 	for _, name := range route.EphemeralResources() {
 		retentions[name] = 0
