@@ -250,14 +250,17 @@ func (m *serverMetrics) countVersion(version string, stream bool) {
 	}
 	known, ok := m.versions.Load(version)
 	if !ok {
-		if m.versionCount.Add(1) > maxClientVersions {
-			m.versionCount.Add(-1)
+		full := m.versionCount.Add(1) > maxClientVersions
+		if full {
 			version = "other"
 		}
-		known, _ = m.versions.LoadOrStore(version, &[2]prometheus.Counter{
+		known, ok = m.versions.LoadOrStore(version, &[2]prometheus.Counter{
 			m.clientRequests.WithLabelValues("unary", version),
 			m.clientRequests.WithLabelValues("stream", version),
 		})
+		if full || ok {
+			m.versionCount.Add(-1) // The version did not fit, or a concurrent call has added it.
+		}
 	}
 	counters := known.(*[2]prometheus.Counter)
 	if stream {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -354,6 +355,27 @@ func TestBadClientVersion(t *testing.T) {
 		}
 	}
 	t.Fatal("etcd_server_client_requests_total is missing")
+}
+
+// Two overlapping calls with the same new version count as one version toward maxClientVersions.
+func TestClientVersionIsCountedOnce(t *testing.T) {
+	var m serverMetrics
+	overlapped := false
+	// Prometheus calls this while the first call creates its counters, before that call has stored them.
+	secondCall := func(version string) string {
+		if !overlapped {
+			overlapped = true
+			m.countVersion(version, false)
+		}
+		return version
+	}
+	m.clientRequests = prometheus.V2.NewCounterVec(prometheus.CounterVecOpts{
+		CounterOpts:    prometheus.CounterOpts{Name: "requests_total"},
+		VariableLabels: prometheus.ConstrainedLabels{{Name: "type"}, {Name: "version", Constraint: secondCall}},
+	})
+	m.countVersion("3.7.0", false)
+	require.True(t, overlapped)
+	require.EqualValues(t, 1, m.versionCount.Load())
 }
 
 func TestStopWaitsForCallsAndEndsStreams(t *testing.T) {
