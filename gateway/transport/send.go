@@ -14,6 +14,8 @@ const (
 	// maxRounds keeps a goroutine from being tied up in a flush. After this many socket writes, a new goroutine takes
 	// over the writing.
 	maxRounds = 4
+	// maxParts limits the buffers in one socket write. It is Linux's IOV_MAX.
+	maxParts = 1024
 )
 
 // sender is the sending half of a connection. conn.mu guards all fields except sender.parts.

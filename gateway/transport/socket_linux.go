@@ -113,9 +113,6 @@ func (b backlog) bytes() (n int64) {
 	return n
 }
 
-// maxParts is the kernel's IOV_MAX.
-const maxParts = 1024
-
 // send writes parts to the socket. If mayBlock is false, send stops when the socket is full, and returns the unwritten
 // data.
 func (s *socket) send(parts [][]byte, mayBlock bool) (left [][]byte, err error) {
