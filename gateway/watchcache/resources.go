@@ -321,6 +321,9 @@ func (rs *resources) hit(r *resource) {
 // resource's objects.
 func (rs *resources) recordListMiss(r *resource) {
 	r.misses.Add(1)
+	if r.objects.isLoaded() {
+		return // The list's revision is too old or too new for the cache, so loading again would not help.
+	}
 	if r.missedLists.Add(1) < loadAfter || !r.loading.CompareAndSwap(false, true) {
 		return
 	}
