@@ -13,7 +13,7 @@ const leaderlessTimeouts = 3
 
 // leaderStreams tracks the streams that must end when the cluster has no leader.
 type leaderStreams struct {
-	// mu guards streams. No other lock is taken while it is held.
+	// mu guards streams. The locks of the streams' contexts may be taken while it is held.
 	mu      sync.Mutex
 	streams map[*serverStream]context.CancelCauseFunc
 }

@@ -51,7 +51,7 @@ type bulk struct {
 	// touched is set if the deleted keys overlapped a watched range. Hub.mu guards it.
 	touched bool
 
-	// mu guards the fields below. No other lock is taken while it is held.
+	// mu guards the fields below. resources.startMu and the store's locks may be taken while it is held.
 	mu sync.Mutex
 	// view keeps the delete's events readable in the store while they are not yet in memory.
 	view    *view

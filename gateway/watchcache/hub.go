@@ -143,7 +143,7 @@ type Hub struct {
 
 	counts
 
-	// bulksMu guards pendingBulks. No other lock is taken while it is held.
+	// bulksMu guards pendingBulks. bulk.mu and the store's locks may be taken while it is held.
 	bulksMu sync.Mutex
 	// pendingBulks is the queue of bulk deletes for resolveBulks.
 	pendingBulks []*bulk
