@@ -105,12 +105,3 @@ func membersOf(members []member.Info) []*pb.Member {
 	}
 	return answer
 }
-
-func find(members []member.Info, id uint64) *member.Info {
-	for i := range members {
-		if members[i].ID == id {
-			return &members[i]
-		}
-	}
-	return nil
-}

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"crypto/tls"
 	"log/slog"
 	"math"
@@ -155,27 +156,27 @@ const (
 )
 
 func (c Config) withDefaults() Config {
-	or(&c.Transport, TransportPebbledash)
-	or(&c.MaxRequestBytes, defaultMaxRequestBytes)
-	or(&c.MaxTxnOps, 128)
-	or(&c.StreamChunkBytes, streamChunkBytes)
-	or(&c.MaxConcurrentStreams, math.MaxUint32)
+	c.Transport = cmp.Or(c.Transport, TransportPebbledash)
+	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, defaultMaxRequestBytes)
+	c.MaxTxnOps = cmp.Or(c.MaxTxnOps, 128)
+	c.StreamChunkBytes = cmp.Or(c.StreamChunkBytes, streamChunkBytes)
+	c.MaxConcurrentStreams = cmp.Or(c.MaxConcurrentStreams, math.MaxUint32)
 	// Leave half of the file descriptors to the store, because the store stops if it cannot open a file.
-	or(&c.MaxConnections, min(1<<14, entrance.FileLimit()/2))
-	or(&c.MaxPendingConnections, 1<<10)
-	or(&c.HandshakeTimeout, 30*time.Second)
-	or(&c.KeepaliveMinTime, 5*time.Second)
-	or(&c.KeepaliveInterval, 2*time.Hour)
-	or(&c.KeepaliveTimeout, 20*time.Second)
-	or(&c.ElectionTimeout, time.Second)
-	or(&c.RequestTimeout, 5*time.Second+2*c.ElectionTimeout)
-	or(&c.SlowRequest, 300*time.Millisecond)
-	or(&c.WatchProgressInterval, 10*time.Minute)
-	or(&c.MaxWatchResponseBytes, math.MaxInt32)
-	or(&c.ServerVersion, "3.7.4")
-	or(&c.ClusterVersion, "3.7.0")
-	or(&c.StorageVersion, "3.7.0")
-	or(&c.QuotaBytes, DefaultQuotaBytes)
+	c.MaxConnections = cmp.Or(c.MaxConnections, min(1<<14, entrance.FileLimit()/2))
+	c.MaxPendingConnections = cmp.Or(c.MaxPendingConnections, 1<<10)
+	c.HandshakeTimeout = cmp.Or(c.HandshakeTimeout, 30*time.Second)
+	c.KeepaliveMinTime = cmp.Or(c.KeepaliveMinTime, 5*time.Second)
+	c.KeepaliveInterval = cmp.Or(c.KeepaliveInterval, 2*time.Hour)
+	c.KeepaliveTimeout = cmp.Or(c.KeepaliveTimeout, 20*time.Second)
+	c.ElectionTimeout = cmp.Or(c.ElectionTimeout, time.Second)
+	c.RequestTimeout = cmp.Or(c.RequestTimeout, 5*time.Second+2*c.ElectionTimeout)
+	c.SlowRequest = cmp.Or(c.SlowRequest, 300*time.Millisecond)
+	c.WatchProgressInterval = cmp.Or(c.WatchProgressInterval, 10*time.Minute)
+	c.MaxWatchResponseBytes = cmp.Or(c.MaxWatchResponseBytes, math.MaxInt32)
+	c.ServerVersion = cmp.Or(c.ServerVersion, "3.7.4")
+	c.ClusterVersion = cmp.Or(c.ClusterVersion, "3.7.0")
+	c.StorageVersion = cmp.Or(c.StorageVersion, "3.7.0")
+	c.QuotaBytes = cmp.Or(c.QuotaBytes, DefaultQuotaBytes)
 	if c.Routes == nil {
 		c.Routes = route.CoreOnly()
 	}
@@ -199,11 +200,4 @@ func (c Config) withDefaults() Config {
 		c.Clock = clock.Real{}
 	}
 	return c
-}
-
-func or[T comparable](field *T, value T) {
-	var zero T
-	if *field == zero {
-		*field = value
-	}
 }

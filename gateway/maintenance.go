@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/users"
+	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // maintenanceServer serves etcd's Maintenance service. Every user may ask for the status and list alarms. All
@@ -106,14 +108,14 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 	if leader != s.headers.memberID {
 		return nil, rpctypes.ErrGRPCNotLeader
 	}
-	target := find(s.store.Members(), r.TargetID)
+	isVoter := slices.ContainsFunc(s.store.Members(), func(m member.Info) bool { return m.ID == r.TargetID && !m.IsLearner })
 	switch {
-	case target == nil || target.IsLearner:
+	case !isVoter:
 		return nil, rpctypes.ErrGRPCBadLeaderTransferee
-	case target.ID == leader:
+	case r.TargetID == leader:
 		return &pb.MoveLeaderResponse{}, nil
 	}
-	if err := s.store.MoveLeader(ctx, target.ID); err != nil {
+	if err := s.store.MoveLeader(ctx, r.TargetID); err != nil {
 		return nil, toGRPC(err)
 	}
 	return &pb.MoveLeaderResponse{}, nil

@@ -148,35 +148,15 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 	// As in etcd, a missing or mistyped operand counts as 0 or empty.
 	switch c.Target {
 	case pb.Compare_VERSION:
-		u, _ := c.TargetUnion.(*pb.Compare_Version)
-		cmp.Target = evaluate.CompareVersion
-		if u != nil {
-			cmp.Number = u.Version
-		}
+		cmp.Target, cmp.Number = evaluate.CompareVersion, c.GetVersion()
 	case pb.Compare_CREATE:
-		u, _ := c.TargetUnion.(*pb.Compare_CreateRevision)
-		cmp.Target = evaluate.CompareCreate
-		if u != nil {
-			cmp.Number = u.CreateRevision
-		}
+		cmp.Target, cmp.Number = evaluate.CompareCreate, c.GetCreateRevision()
 	case pb.Compare_MOD:
-		u, _ := c.TargetUnion.(*pb.Compare_ModRevision)
-		cmp.Target = evaluate.CompareMod
-		if u != nil {
-			cmp.Number = u.ModRevision
-		}
+		cmp.Target, cmp.Number = evaluate.CompareMod, c.GetModRevision()
 	case pb.Compare_LEASE:
-		u, _ := c.TargetUnion.(*pb.Compare_Lease)
-		cmp.Target = evaluate.CompareLease
-		if u != nil {
-			cmp.Number = u.Lease
-		}
+		cmp.Target, cmp.Number = evaluate.CompareLease, c.GetLease()
 	case pb.Compare_VALUE:
-		u, _ := c.TargetUnion.(*pb.Compare_Value)
-		cmp.Target = evaluate.CompareValue
-		if u != nil {
-			cmp.Value = u.Value
-		}
+		cmp.Target, cmp.Value = evaluate.CompareValue, c.GetValue()
 	default:
 		// As in etcd, if Target is unknown, the two sides of the comparison count as equal.
 		if c.Result == pb.Compare_NOT_EQUAL || c.Result == pb.Compare_GREATER || c.Result == pb.Compare_LESS {

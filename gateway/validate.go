@@ -148,11 +148,7 @@ func checkTxnSize(r *pb.TxnRequest, limit int) error {
 	// Compute a cheap upper bound first. An operation takes less than 128 bytes besides its keys and values.
 	bound := 64
 	for _, c := range r.Compare {
-		v, _ := c.TargetUnion.(*pb.Compare_Value)
-		bound += 128 + len(c.Key) + len(c.RangeEnd)
-		if v != nil {
-			bound += len(v.Value)
-		}
+		bound += 128 + len(c.Key) + len(c.RangeEnd) + len(c.GetValue())
 	}
 	for _, branch := range [2][]*pb.RequestOp{r.Success, r.Failure} {
 		for _, op := range branch {
