@@ -90,13 +90,11 @@ func decompress(data []byte, by encoding.Compressor, maxSize int) ([]byte, error
 	return data, nil
 }
 
-// protobuf is the default codec.
-type protobuf struct{ encoding.CodecV2 }
-
+// defaultCodec returns gRPC's protobuf codec.
 func defaultCodec() encoding.CodecV2 {
 	c := encoding.GetCodecV2("proto")
 	if c == nil {
 		panic(fmt.Sprintf("transport: gRPC has no codec %q", "proto"))
 	}
-	return protobuf{c}
+	return c
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"math"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -63,7 +64,7 @@ type conn struct {
 	// heardClosing is set once the client has acknowledged the ping that starts a graceful close.
 	heardClosing bool
 
-	// mu guards the fields below, and some fields of each [Call]. No other lock is taken while it is held.
+	// mu guards the fields below, and some fields of each [Call]. callContext.ctxMu may be taken while it is held.
 	mu    sync.Mutex
 	calls map[uint32]*Call
 	// err is the reason why the connection ended, or nil while it is open.
@@ -268,11 +269,4 @@ func (r *recentStreams) add(id uint32) {
 	r.next++
 }
 
-func (r *recentStreams) has(id uint32) bool {
-	for _, other := range r.ids {
-		if other == id {
-			return true
-		}
-	}
-	return false
-}
+func (r *recentStreams) has(id uint32) bool { return slices.Contains(r.ids[:], id) }

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"io"
@@ -133,7 +134,7 @@ func (p *proxy) receive() {
 		case *http2.WindowUpdateFrame:
 			s.granted += int(f.Increment)
 		case *http2.RSTStreamFrame:
-			or(&s.end, f.ErrCode.String())
+			s.end = cmp.Or(s.end, f.ErrCode.String())
 		case *http2.MetaHeadersFrame:
 			for _, field := range f.Fields {
 				if field.Name == "grpc-status" {

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -75,12 +76,12 @@ type Config struct {
 }
 
 func (c Config) withDefaults() Config {
-	or(&c.HandshakeTimeout, 2*time.Minute)
-	or(&c.MaxMessageBytes, 4<<20)
-	or(&c.KeepaliveMinTime, 5*time.Minute)
-	or(&c.KeepaliveInterval, 2*time.Hour)
-	or(&c.KeepaliveTimeout, 20*time.Second)
-	or(&c.WriteTimeout, time.Minute)
+	c.HandshakeTimeout = cmp.Or(c.HandshakeTimeout, 2*time.Minute)
+	c.MaxMessageBytes = cmp.Or(c.MaxMessageBytes, 4<<20)
+	c.KeepaliveMinTime = cmp.Or(c.KeepaliveMinTime, 5*time.Minute)
+	c.KeepaliveInterval = cmp.Or(c.KeepaliveInterval, 2*time.Hour)
+	c.KeepaliveTimeout = cmp.Or(c.KeepaliveTimeout, 20*time.Second)
+	c.WriteTimeout = cmp.Or(c.WriteTimeout, time.Minute)
 	if c.Codec == nil {
 		c.Codec = defaultCodec()
 	}
@@ -91,13 +92,6 @@ func (c Config) withDefaults() Config {
 		c.MaxStreams = 0
 	}
 	return c
-}
-
-func or[T comparable](field *T, value T) {
-	var zero T
-	if *field == zero {
-		*field = value
-	}
 }
 
 // Server is a gRPC server. It implements the subset of grpc.Server's methods that services and programs
@@ -131,7 +125,7 @@ type Server struct {
 	stopOnce          sync.Once
 	begin             sync.Once
 
-	// mu guards the fields below. No other lock is taken while it is held.
+	// mu guards the fields below. Listeners are closed while it is held; no other lock of this package is taken.
 	mu        sync.Mutex
 	listeners map[net.Listener]struct{}
 	conns     map[*conn]struct{}
