@@ -43,7 +43,7 @@ func (h *Hub) preload() {
 	base := last
 	for ; size > budget && len(revisions) > 0; revisions = revisions[1:] {
 		base = revisions[0].revision
-		size -= sizeOf(revisions[0].events)
+		size -= int(bytesOf(revisions[0].events))
 	}
 	h.publishMu.Lock()
 	defer h.publishMu.Unlock()
@@ -72,12 +72,4 @@ func (h *Hub) readChanges(from, to int64, maxBytes int) (revisions []batch, size
 		return nil
 	})
 	return revisions, size, err
-}
-
-func sizeOf(events []*Event) int {
-	size := 0
-	for i := range events {
-		size += events[i].bytes
-	}
-	return size
 }

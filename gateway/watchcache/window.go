@@ -270,9 +270,7 @@ func (w *window) prepend(base, lastRevision int64, revisions []batch) (done bool
 		seg.n.Store(int32(n))
 		for _, b := range revisions[:n] {
 			seg.events += int64(len(b.events))
-			for i := range b.events {
-				seg.bytes += int64(b.events[i].bytes)
-			}
+			seg.bytes += bytesOf(b.events)
 		}
 		w.bytes.Add(seg.bytes)
 		w.events.Add(seg.events)
