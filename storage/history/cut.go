@@ -124,7 +124,7 @@ func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64) error {
 	var keys [][]byte
 	var newest replacedRow
-	deleteAll := func() error {
+	deleteAll := func(keys [][]byte) error {
 		return st.do(func() error {
 			batch := st.db.NewBatch()
 			defer func() { _ = batch.Close() }()
@@ -152,14 +152,14 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64)
 		if keys = append(keys, goes); len(keys) < rowsPerRead {
 			return nil
 		}
-		err := deleteAll()
+		err := deleteAll(keys)
 		keys = nil
 		return err
 	})
 	if err == nil && newest.key != nil {
 		keys = append(keys, newest.key)
 	}
-	return errors.Join(err, deleteAll())
+	return errors.Join(err, deleteAll(keys))
 }
 
 // replacedRow describes an old version of a key in the history.

@@ -1,6 +1,7 @@
 package history_test
 
 import (
+	"log/slog"
 	"os"
 	"path/filepath"
 	"testing"
@@ -54,4 +55,61 @@ func TestCorruptBlock(t *testing.T) {
 		table[0] ^= 0xff
 		return os.WriteFile(path, table, 0o600)
 	})
+}
+
+// withStrayRows returns a history with some versions, and an empty row for each of the given keys.
+func withStrayRows(t *testing.T, keys ...string) *history.Store {
+	t.Helper()
+	h := newTimeline(3)
+	m := newMember(t, h, nil)
+	for range 3 {
+		h.write(time.Minute, "/registry/pods/a")
+	}
+	h.compact(h.rev)
+	m.apply()
+	m.scrub(5, nil)
+	m.close()
+	db, err := engine.Open(engine.Config{
+		Dir: m.cfg.Dir, FS: m.fs, Log: true, Packed: true, CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
+		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
+	})
+	require.NoError(t, err)
+	for _, key := range keys {
+		require.NoError(t, db.Set(engine.AppendPrefix([]byte(key)), nil, engine.Sync))
+	}
+	require.NoError(t, db.Close())
+	m.open()
+	return m.history
+}
+
+// TestVerifyUnknownTables checks that Verify reports each unknown table once, including the last possible one.
+func TestVerifyUnknownTables(t *testing.T) {
+	var found []string
+	_, err := withStrayRows(t, "x1", "x2", "\xff1", "\xff2").Verify(t.Context(), func(damage string) {
+		if found = append(found, damage); len(found) > 10 {
+			panic("Verify does not end")
+		}
+	})
+	require.NoError(t, err)
+	require.Equal(t, []string{"unknown table 'x'", "unknown table '\u00ff'"}, found)
+}
+
+// TestVerifyFails makes the database fail during Verify. Verify must not return its counts, because another goroutine
+// could still be changing them.
+func TestVerifyFails(t *testing.T) {
+	// The bad usage row is reported after the versions are counted. A panic counts as a failure of the database.
+	v, err := withStrayRows(t, "s").Verify(t.Context(), func(string) { panic("injected") })
+	require.ErrorIs(t, err, history.ErrFailed)
+	require.Zero(t, v)
+}
+
+// TestRowInLastSlot checks that Open and Trim end if a damaged row has the highest slot number.
+func TestRowInLastSlot(t *testing.T) {
+	st := withStrayRows(t, "v\xff\xff\xff\xffa")
+	require.NoError(t, st.Trim(t.Context()))
+	damaged := 0
+	v, err := st.Verify(t.Context(), func(string) { damaged++ })
+	require.NoError(t, err)
+	require.Equal(t, 1, damaged)
+	require.Positive(t, v.Versions)
 }

@@ -8,12 +8,16 @@ import (
 )
 
 // DiskUsage estimates the size of the versions on disk.
-func (st *Store) DiskUsage() (n uint64, err error) {
-	err = st.do(func() (err error) {
+func (st *Store) DiskUsage() (uint64, error) {
+	var n uint64
+	err := st.do(func() (err error) {
 		n, err = st.diskUsage()
 		return err
 	})
-	return n, err
+	if err != nil {
+		return 0, err
+	}
+	return n, nil
 }
 
 func (st *Store) diskUsage() (uint64, error) {

@@ -39,8 +39,11 @@ type Verified struct {
 }
 
 // Verify reads all rows, and reports any damage to the callback. It returns an error if a read fails.
-func (st *Store) Verify(ctx context.Context, report func(damage string)) (v Verified, err error) {
-	err = st.do(func() error {
+//
+// NB: after ErrFailed is returned, another goroutine may still call the callback.
+func (st *Store) Verify(ctx context.Context, report func(damage string)) (Verified, error) {
+	var v Verified
+	err := st.do(func() error {
 		if err := engine.CheckLevels(st.db); err != nil {
 			return err
 		}
@@ -80,6 +83,9 @@ func (st *Store) Verify(ctx context.Context, report func(damage string)) (v Veri
 		}
 		return err
 	})
+	if errors.Is(err, ErrFailed) {
+		return Verified{}, err // The function above may still be changing v.
+	}
 	return v, err
 }
 
@@ -98,7 +104,7 @@ func (st *Store) verifyTables(report func(damage string)) (err error) {
 		default:
 			report(fmt.Sprintf("unknown table %q", table))
 		}
-		ok = it.SeekGE(engine.AppendPrefix([]byte{table + 1}))
+		ok = table < 0xff && it.SeekGE(engine.AppendPrefix([]byte{table + 1}))
 	}
 	for g, of := range st.covered {
 		for i := 1; i < len(of); i++ {

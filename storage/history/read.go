@@ -22,6 +22,8 @@ var ErrNextSlot = errors.New("history: the caller asked to skip to the next ten-
 //
 // Versions are stored in ten-minute periods, and Read reads every period that overlaps [from, to] in full. Versions
 // arrive ordered by period, then by key, then newest first.
+//
+// NB: after ErrFailed is returned, another goroutine may still call fn.
 func (st *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {
 	return st.do(func() error { return st.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }

@@ -52,7 +52,9 @@ func (st *Store) refreshSlots() error {
 // slots returns the ten-minute periods that contain at least one version, oldest first.
 func (st *Store) slots() (all []slot, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{
-		LowerBound: engine.AppendPrefix([]byte{tableVersions}), UpperBound: engine.AppendPrefix([]byte{tableVersions + 1}),
+		LowerBound: engine.AppendPrefix([]byte{tableVersions}),
+		// Leave out the highest slot number, for which s+1 would overflow. Only a damaged row can have it.
+		UpperBound: engine.AppendPrefix((slotOf(Latest) + 1).table(nil, tableVersions)),
 	})
 	if err != nil {
 		return nil, err

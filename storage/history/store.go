@@ -167,6 +167,7 @@ func (st *Store) incoming() string { return st.cfg.FS.PathJoin(st.cfg.Dir, "inco
 func (st *Store) Err() error { return st.fuse.Err() }
 
 // do calls fn, which uses the database. NB: if the database fails, do returns at once, and fn may still be running.
+// So fn must not use the caller's named results, or variables that the caller uses after an error.
 func (st *Store) do(fn func() error) error { return st.fuse.Do(fn) }
 
 // Close closes the history.

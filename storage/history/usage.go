@@ -78,16 +78,17 @@ func (st *Store) addWritten(key []byte, u *Usage) error {
 
 // Usage returns the usage of each resource, such as "pods", and the history's total size on disk. Keys that belong to
 // no resource are counted under "".
-func (st *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, err error) {
-	all = map[string]Usage{}
-	err = st.UsageOverTime(ctx, func(_ time.Time, resource string, more Usage) {
+func (st *Store) Usage(ctx context.Context) (map[string]Usage, uint64, error) {
+	all := map[string]Usage{}
+	err := st.UsageOverTime(ctx, func(_ time.Time, resource string, more Usage) {
 		u := all[resource]
 		u.add(more)
 		all[resource] = u
 	})
-	if err == nil {
-		disk, err = st.DiskUsage()
+	if err != nil {
+		return nil, 0, err
 	}
+	disk, err := st.DiskUsage()
 	if err != nil {
 		return nil, 0, err
 	}
@@ -96,6 +97,8 @@ func (st *Store) Usage(ctx context.Context) (all map[string]Usage, disk uint64, 
 
 // UsageOverTime reports to fn the number and size of the stored versions, by resource and by the ten-minute period in
 // which they were replaced. fn may be called several times for the same resource and period, and should sum the values.
+//
+// NB: after ErrFailed is returned, another goroutine may still call fn.
 func (st *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, resource string, u Usage)) error {
 	return st.do(func() error {
 		return each(st.db, tableUsage, func(key, row []byte) error {
