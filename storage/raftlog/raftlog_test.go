@@ -506,6 +506,18 @@ func TestTooLong(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
+// TestEmptyChange checks that an empty change leaves a log as it is.
+func TestEmptyChange(t *testing.T) {
+	f := openFiles(t, engine.NewMem(), 1<<20)
+	write(t, f, Change{Group: 1, Restart: &Position{}, Entries: []*raftpb.Entry{entry(1, 1, "a")}})
+	want := render(t, f)
+	for _, sync := range []bool{true, false} {
+		require.NoError(t, f.Write([]Change{{Group: 1}}, sync))
+		require.Equal(t, want, render(t, f))
+	}
+	require.NoError(t, f.Close())
+}
+
 // TestShortLogIsCarriedAlong checks that a few entries of an idle group do not pin old segments.
 func TestShortLogIsCarriedAlong(t *testing.T) {
 	fs := engine.NewCrashableMem()

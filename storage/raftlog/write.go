@@ -100,7 +100,9 @@ func (f *Files) truncate(changes []Change) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, c := range changes {
-		f.group(c.Group).truncate(*c.Truncate)
+		if c.Truncate != nil {
+			f.group(c.Group).truncate(*c.Truncate)
+		}
 	}
 }
 
