@@ -111,3 +111,26 @@ func TestDamagedRows(t *testing.T) {
 		}
 	}
 }
+
+// TestVerifyLastTable checks that Verify ends if a row has the table 0xff, which lies outside the group's rows.
+func TestVerifyLastTable(t *testing.T) {
+	s := newScript(t)
+	for _, key := range [][]byte{rawKey(0xfe, "a"), rawKey(0xff, ""), rawKey(0xff, "a")} {
+		require.NoError(t, s.db.Set(key, nil, engine.NoSync))
+	}
+	var found []string
+	_, err := s.store.Verify(t.Context(), func([]byte) bool { return true }, func(damage string) {
+		require.NotContains(t, found, damage)
+		found = append(found, damage)
+	})
+	require.NoError(t, err)
+	require.Contains(t, found, "unknown table '\u00fe'")
+}
+
+// TestExportEmptyMeta checks that Export does not mistake an empty metadata row for a missing one.
+func TestExportEmptyMeta(t *testing.T) {
+	s := newScript(t)
+	require.NoError(t, s.db.Set(rawKey('m', "applied"), nil, engine.NoSync))
+	_, err := s.store.Export(1 << 10)
+	require.ErrorContains(t, err, "the stored applied index is malformed")
+}

@@ -79,23 +79,14 @@ func (s *Store) Export(maxBytes int) (*Export, error) {
 
 func (e *Export) readMeta(g GroupID) error {
 	e.applied.Revision = FirstRevision
-	row, err := e.get(g.metaKey(metaApplied))
+	row, err := viewRow(e.it, g.metaKey(metaApplied))
 	if err == nil && row != nil {
 		e.applied, err = decodeApplied(row)
 	}
 	if err == nil {
-		e.conf, err = e.get(g.metaKey(metaConfState))
+		e.conf, err = viewRow(e.it, g.metaKey(metaConfState))
 	}
 	return err
-}
-
-// get returns a copy of a row in the view, or nil if the row does not exist.
-func (e *Export) get(key []byte) ([]byte, error) {
-	if !e.it.SeekGE(key) || !bytes.Equal(e.it.Key(), key) {
-		return nil, e.it.Error()
-	}
-	v, err := e.it.ValueAndErr()
-	return append([]byte{}, v...), err
 }
 
 // Applied returns the applied log position of the exported state.

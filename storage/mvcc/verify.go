@@ -160,6 +160,7 @@ func (v *verifier) checkTableIDs() error {
 		if !bytes.Contains([]byte(tables), key[tablePrefixLen-1:tablePrefixLen]) {
 			v.damage("unknown table %q", key[tablePrefixLen-1])
 		}
+		// The iterator ends before table 0xff, so the next table's ID cannot overflow.
 		_, next := v.group.bounds(key[tablePrefixLen-1])
 		ok = it.SeekGE(next)
 	}
