@@ -2,6 +2,7 @@ package evaluate
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,17 +56,10 @@ func (r *request) checkPut(p *Put) error {
 	}
 	if p.IgnoreValue || p.IgnoreLease {
 		if _, ok, err := r.s.w.head(p.Key); err != nil || !ok {
-			return cmpErr(err, ErrKeyNotFound)
+			return cmp.Or(err, ErrKeyNotFound)
 		}
 	}
 	return nil
-}
-
-func cmpErr(err, otherwise error) error {
-	if err != nil {
-		return err
-	}
-	return otherwise
 }
 
 func (r *request) put(p *Put, res *Result) error {
