@@ -148,19 +148,10 @@ func rawConn(ctx context.Context) net.Conn {
 
 // admit reads a stream's handshake, and reports whether the sender may connect. If not, it sends a refusal.
 func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) {
-	greeted := make(chan struct{})
-	timer := t.clock.NewTimer(t.cfg.Dial.Timeout)
-	go func() {
-		select {
-		case <-timer.C():
-			_ = raw.Close()
-		case <-greeted:
-		}
-	}()
+	stop := afterFunc(t.clock, t.cfg.Dial.Timeout, func() { _ = raw.Close() })
 	var m message
 	err = s.RecvMsg(&m)
-	close(greeted)
-	timer.Stop()
+	stop()
 	if err != nil {
 		return hello{}, false, err
 	}

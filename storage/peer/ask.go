@@ -57,15 +57,8 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 func (d *dialer) waitConnected(ctx context.Context, l *link) error {
 	bounded, cancel := context.WithCancel(ctx)
 	defer cancel()
-	timer := d.clock.NewTimer(d.cfg.Timeout)
-	defer timer.Stop()
-	go func() {
-		select {
-		case <-timer.C():
-			cancel()
-		case <-bounded.Done():
-		}
-	}()
+	stop := afterFunc(d.clock, d.cfg.Timeout, cancel)
+	defer stop()
 	err := l.cc.Invoke(bounded, pingMethod, &message{}, &message{})
 	if err != nil && bounded.Err() != nil && ctx.Err() == nil {
 		return fmt.Errorf("peer: no answer in %v", d.cfg.Timeout)

@@ -210,18 +210,9 @@ func (d *dialer) greet(ctx context.Context, url, method string, h hello) (*link,
 		return nil, nil, err
 	}
 	ctx, l.cancel = context.WithCancel(ctx)
-	done := make(chan struct{})
-	timer := d.clock.NewTimer(d.cfg.Timeout)
-	go func() {
-		select {
-		case <-timer.C():
-			l.cancel()
-		case <-done:
-		}
-	}()
+	stop := afterFunc(d.clock, d.cfg.Timeout, l.cancel)
 	s, err := d.exchange(ctx, l, method, h)
-	close(done)
-	if !timer.Stop() && !errors.As(err, new(*refusedError)) {
+	if !stop() && !errors.As(err, new(*refusedError)) {
 		err = fmt.Errorf("peer: %s did not answer the handshake within %v", url, d.cfg.Timeout)
 	}
 	if err != nil {
@@ -240,6 +231,23 @@ func (d *dialer) exchange(ctx context.Context, l *link, method string, h hello) 
 		return nil, err
 	}
 	return s, h.handshake(s)
+}
+
+// afterFunc is like [time.AfterFunc], but uses the given clock. Call stop exactly once. It returns false if the timer
+// has already fired.
+func afterFunc(c clock.Clock, d time.Duration, fn func()) (stop func() bool) {
+	timer, stopped := c.NewTimer(d), make(chan struct{})
+	go func() {
+		select {
+		case <-timer.C():
+			fn()
+		case <-stopped:
+		}
+	}()
+	return func() bool {
+		close(stopped)
+		return timer.Stop()
+	}
 }
 
 // unreachableError means that nothing listens at a URL.

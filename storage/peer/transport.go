@@ -190,7 +190,7 @@ type Transport struct {
 	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
 	// mu guards Transport.accepted, and is held to change Transport.peers. It also keeps background goroutines from
-	// starting after Close. No other lock is taken while it is held.
+	// starting after Close. Its holder may take peer.mu, and may close a connection, which locks the entrance.Limiter.
 	mu sync.Mutex
 	// accepted holds the newest connection from each member.
 	accepted map[uint64]*inbound
