@@ -11,9 +11,9 @@
 //
 // # Files
 //
-// A Member is built from structs called parts. Each part has its own data and locks, and pointers to the other
-// parts that it needs. A line below that begins with a name and a colon shows where that part is declared. Most
-// exported methods of Member are next to the part that does the work.
+// A Member is built from structs called parts. Each part has its own data and locks, and pointers to the other parts
+// that it needs. If a description below begins with a name and a colon, the file declares that part. Most exported
+// methods of Member are next to the part that does the work.
 //
 // The member as a whole:
 //

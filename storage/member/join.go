@@ -66,8 +66,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 }
 
 // awaitReplay waits until core's log is replayed, and reloads the member list. Call it before sending the list to a
-// starting peer. A peer with an empty data directory looks for its own client URLs in the list, to learn whether it has
-// run before and lost its data. An outdated list may lack these URLs.
+// starting peer. A peer with an empty data directory checks whether the list has any client URLs for it. If so, the
+// peer has run before and lost its data. An outdated list may lack these URLs.
 func (ms *membership) awaitReplay(ctx context.Context) error {
 	stored, _, _ := ms.backend.core.log.InitialState()
 	for ms.backend.core.AppliedIndex() < stored.GetCommit() {

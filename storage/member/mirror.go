@@ -14,8 +14,8 @@ const (
 
 // loadMirroring checks [MirrorTable] for a running migration, and caches the answer in m.mirroring.
 //
-// When a request starts a migration, call loadMirroring before answering it, so that all later client writes are
-// refused. Writes that are already in flight are safe, because [evaluate.Mirror] waits for them.
+// Call it before answering the request that starts a migration, so that all later client writes are refused. Writes
+// that are already in flight are safe, because [evaluate.Mirror] waits for them.
 func (m *Member) loadMirroring() error {
 	_, rows, err := m.records.read(MirrorTable)
 	if err != nil {

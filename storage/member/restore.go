@@ -264,8 +264,8 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	if err != nil {
 		return err
 	}
-	// Errors from the next two callbacks are reported as damage to the file. A disk failure is not among them: Pebble
-	// writes in the background, and reports failures through Fatal (see restoreState).
+	// Errors from the next two callbacks are reported as damage to the file. A failed write to disk causes no such
+	// error: Pebble writes in the background, and reports failures through Fatal (see restoreState).
 	last, err := cfg.File.Versions(ctx, func(v *mvcc.Version) error {
 		res.Versions++
 		return to.Version(v)

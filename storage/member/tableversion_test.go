@@ -52,8 +52,8 @@ func TestTableVersion(t *testing.T) {
 }
 
 // TestReadWaitsForFirstRecords creates a table of records while one member's replica of core is stalled. A linearizable
-// read of a pod on that member must wait until the table arrives. Authentication is stored in such a table, so a read
-// that did not wait could miss that it was enabled.
+// read of a pod on that member must wait until the table arrives. Otherwise the read could miss that authentication was
+// enabled, because that setting is stored in such a table.
 func TestReadWaitsForFirstRecords(t *testing.T) {
 	var stalled atomic.Value // the name of the member whose replica of core stalls
 	release := make(chan struct{})

@@ -75,8 +75,8 @@ func (tw *twins) crash() {
 	tw.open()
 }
 
-// restore simulates a raft snapshot that sets back the writing of tombstones. It exports tw.bulk, writes some more
-// tombstones, and then ingests the export into tw.bulk. The check function runs during the ingest.
+// restore simulates a raft snapshot from a replica that has written fewer tombstones. It exports tw.bulk, writes some
+// more tombstones, and then ingests the export into tw.bulk. The check function runs during the ingest.
 func (tw *twins) restore(check func()) {
 	rows := chunks(tw.t, tw.bulk, 1000)
 	_, err := tw.bulk.WriteTombstones(tw.t.Context(), 1+tw.rng.IntN(20))

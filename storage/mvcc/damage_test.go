@@ -112,7 +112,8 @@ func TestDamagedRows(t *testing.T) {
 	}
 }
 
-// TestVerifyLastTable checks that Verify ends if a row has the table 0xff, which lies outside the group's rows.
+// TestVerifyLastTable checks that Verify does not loop forever on a row in table 0xff. That table lies outside the
+// group's key range.
 func TestVerifyLastTable(t *testing.T) {
 	s := newScript(t)
 	for _, key := range [][]byte{rawKey(0xfe, "a"), rawKey(0xff, ""), rawKey(0xff, "a")} {

@@ -41,7 +41,7 @@ func HashKV(
 		return 0, 0, ErrCompacted
 	}
 	// As in etcd, a version from before the compaction is hashed only if it is current at rev. etcd makes an exception
-	// if the store is empty at rev: it then hashes the versions that were current at the compacted revision.
+	// if no key exists at rev: it then hashes the versions that were current at the compacted revision.
 	liveRev := rev
 	if live, err := anyLive(ctx, stores, rev); err != nil {
 		return 0, 0, err

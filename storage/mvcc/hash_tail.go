@@ -35,8 +35,9 @@ func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, err
 	}
 	var h hasher
 	first := t.From + 1
-	// If the store is empty, etcd hashes the keys that existed at the previous compaction. The scrub is about to delete
-	// their versions. So in this case compute the complete hash now, instead of hashing only the recent changes.
+	// If all keys have been deleted, etcd hashes the keys that existed at the previous compaction. The scrub is about
+	// to delete their versions. So in this case compute the complete hash now, instead of hashing only the recent
+	// changes.
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}

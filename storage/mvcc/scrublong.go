@@ -149,8 +149,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		// Work remains, but mark r.to as scrubbed now. This batch leaves the revisions below r.to incomplete, and the
-		// mark makes the store refuse to read them.
+		// Work remains, but mark r.to as scrubbed now. This batch leaves the revisions below r.to incomplete. Without
+		// the mark, the store would allow reads at those revisions again after a restart.
 		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}

@@ -43,8 +43,8 @@ type verifier struct {
 	// isAheadOfCore is set if core's state on disk lags behind this group's: core lacks a multi-group change that this
 	// group has applied.
 	isAheadOfCore bool
-	// isUndecided is set if a key lacks a version, and we cannot tell whether that is damage. Versions may be missing
-	// up to the compacted revision, but that revision is unknown if core's state lags behind.
+	// isUndecided is set if a key's versions have a gap, and we cannot tell whether that is damage. Versions may be
+	// missing up to the compacted revision, but that revision is unknown if core's state lags behind.
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64

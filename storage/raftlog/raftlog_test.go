@@ -474,8 +474,8 @@ func TestFilesMissing(t *testing.T) {
 }
 
 // TestLastReplacementLost overwrites a log entry, and then corrupts the record that holds the new entry. That record is
-// the last in its segment, so the corruption looks like a harmless torn write. Open must detect the loss, because the
-// next segment states where the log ended.
+// the last in its segment, so the corruption looks like a harmless torn write. Open must detect the loss from the next
+// segment, which states where the log ended.
 func TestLastReplacementLost(t *testing.T) {
 	fs := engine.NewMem()
 	f := openFiles(t, fs, 1<<20)

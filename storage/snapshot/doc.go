@@ -39,7 +39,7 @@
 //
 // # Invariants
 //
-//  1. A written file contains the store at one revision, with its history from the compacted
+//  1. A written file contains the store at one revision, with all versions from the compacted
 //     revision on.
 //  2. Restoring a file and writing it again preserves the rows of the buckets "key" and "lease".
 //  3. Keys and values are streamed. Memory holds only a few pages, the leases, the small buckets and, when writing, two
