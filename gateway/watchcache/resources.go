@@ -33,8 +33,8 @@ const (
 	// objectsShare keeps large resources out of the cache. The size limit for loading a resource's objects is
 	// Config.MaxBytes/objectsShare. Once loaded, the objects may grow to twice that limit.
 	objectsShare = 8
-	// unusedAfter defines when a resource counts as unused: other resources have had this many cache hits since it was
-	// last read. An unused resource's objects may be evicted to make room for another resource.
+	// unusedAfter defines when a resource counts as unused: other resources have had this many cache hits since its own
+	// last hit. An unused resource's objects may be evicted to make room for another resource.
 	unusedAfter = 100
 )
 

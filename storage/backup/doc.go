@@ -67,8 +67,8 @@
 //  3. Prune never deletes the files of a backup in progress while that backup holds its lock. [Repository.Prune]
 //     explains how this is ensured in a bucket, where locks can expire.
 //  4. Segments need no lock. If two processes store the same changes, a restore skips the duplicates.
-//  5. A clock jump cannot expire all backups, because backups age only when a new backup is added. With hourly backups,
-//     for example, each new backup makes the others at most one hour older (nextSteadyTime).
+//  5. A clock jump cannot expire all backups. Backups age only when a new one is added, and by a limited amount. With
+//     hourly backups, for example, each new backup makes the others at most one hour older (nextSteadyTime).
 //  6. A repository cannot be created in a place that holds unrelated files, because they could be deleted as garbage.
 //
 // A [Repository] is safe for concurrent use. A backup in progress ([Creation]) or a [Restore] is not.

@@ -132,7 +132,7 @@ type File struct {
 	// Generation is a suffix of the file's name in an S3 bucket. Repositories in a local directory do not use it.
 	//
 	// The suffix protects the uploads of an unfinished backup from [Repository.Prune], which can run concurrently if a
-	// bucket's lock expires. Each upload takes the ID of the newest finished backup as its suffix, or firstGeneration
+	// bucket's lock expires. Each new file takes the ID of the newest finished backup as its suffix, or firstGeneration
 	// if there is none. Prune spares all files that carry the newest backup's ID.
 	Generation string `json:"generation,omitempty"`
 }

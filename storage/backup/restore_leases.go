@@ -12,9 +12,9 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback holds the leases seen during the restore, including revoked ones. It supplies a restored key's lease if
-	// the live map lacks it. This can happen if the restore stops partway through a change set. It can also happen
-	// because a backup reads the leases slightly later than the keys, and a lease may be revoked in between.
+	// fallback supplies a restored key's lease if the live map lacks it. This can happen if the restore stops partway
+	// through a change set. It can also happen because a backup reads the leases slightly later than the keys, and a
+	// lease may be revoked in between.
 	fallback map[int64]mvcc.Lease
 }
 

@@ -134,9 +134,9 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole reports the missing revisions h in v.Damage, unless the hole is harmless. A hole is harmless if the cluster
-// compacted the revisions before they were backed up, and a backup after the hole lets restores continue. An error
-// means that the hole's cause could not be determined.
+// checkHole adds the hole h to v.Damage, unless the hole is expected. A hole is expected if a backup follows it, and
+// the cluster compacted the missing revisions before they were backed up. An error means that the hole's cause could
+// not be determined.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

@@ -111,8 +111,7 @@ func (s *script) put(d *datadriven.TestData, m *member, keys []string) {
 	if m := s.member(busy); m != nil {
 		k.task.run()
 		// Deliver m's pending messages right after the put is evaluated. To run code at that point, queue a dummy
-		// proposal behind the put. The group's loop calls Err on the dummy's context, and givenUp.Err runs the callback
-		// below.
+		// proposal behind the put. The group's loop calls Err on the dummy's context, which runs the callback below.
 		g, _ := m.needs(op).Only()
 		m.groups[g-mvcc.CoreGroup].Propose(givenUp{context.Background(), func() {
 			s.receive(&datadriven.TestData{}, []*member{m})

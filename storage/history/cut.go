@@ -109,9 +109,7 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 
 // noteCut records that the history is incomplete before revTime. Call it before c deletes any versions.
 //
-// REQUIRES: c deletes only versions that had been replaced by the time of revision rev.
-//
-// REQUIRES: that revision already existed at revTime.
+// REQUIRES: c deletes only versions that were replaced at or before revision rev, and rev already existed at revTime.
 func (st *Store) noteCut(c *cut, rev int64, revTime time.Time) error {
 	return st.do(func() error {
 		st.writeMu.Lock()

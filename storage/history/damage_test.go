@@ -97,13 +97,14 @@ func TestVerifyUnknownTables(t *testing.T) {
 // TestVerifyFails makes the database fail during Verify. Verify must not return its counts, because another goroutine
 // could still be changing them.
 func TestVerifyFails(t *testing.T) {
-	// The bad usage row is reported after the versions are counted. A panic counts as a failure of the database.
+	// Verify counts the versions, and then reports the damaged usage row "s". The callback panics, which the store
+	// treats as a failure of the database.
 	v, err := withStrayRows(t, "s").Verify(t.Context(), func(string) { panic("injected") })
 	require.ErrorIs(t, err, history.ErrFailed)
 	require.Zero(t, v)
 }
 
-// TestRowInLastSlot checks that Open and Trim end if a damaged row has the highest slot number.
+// TestRowInLastSlot checks that Open and Trim do not loop forever if a damaged row has the highest slot number.
 func TestRowInLastSlot(t *testing.T) {
 	st := withStrayRows(t, "v\xff\xff\xff\xffa")
 	require.NoError(t, st.Trim(t.Context()))

@@ -180,8 +180,8 @@ func TestStopWhileFlushesFail(t *testing.T) {
 		c.Fatal = func(err error) { failed <- err }
 	})
 	full.Store(true)
-	// Overfill the memtables to force a flush. Pebble retries a failed flush that involves blob files, and this test
-	// checks that the retries stop. So use values that are large enough to go into blob files.
+	// Overfill the memtables to force a flush, which Pebble will retry. Keep the values too small for blob files,
+	// because a failed write to a blob file stops the database without a retry.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var writers sync.WaitGroup
