@@ -15,9 +15,9 @@
 //
 // Steps [4] to [7] run inside the process's *member.Member, which implements the Store.
 //
-// A read begins like a write, with [1] to [3]. The sequencer then chooses the revision to read at, and raft
-// confirms that this revision is current. The objects come from gateway/watchcache if they are in memory, and from
-// storage/mvcc otherwise.
+// A read begins like a write, with [1] to [3]. For a linearizable read, the sequencer then chooses the revision to read
+// at, and raft confirms that this revision is current. The objects come from gateway/watchcache if they are in memory,
+// and from storage/mvcc otherwise.
 //
 // # Files
 //

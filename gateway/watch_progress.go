@@ -14,9 +14,10 @@ import (
 
 // This file sends progress notifications, both periodically and when kube-apiserver needs one.
 //
-// The latter speed up kube-apiserver's consistent reads from its cache. For such a read, kube-apiserver learns the
-// current revision by reading the resource's root key, such as /registry/pods. It then waits until its watch reports
-// that revision. With etcd the wait takes up to 100 ms, because kube-apiserver asks for progress at that interval.
+// A timely notification speeds up kube-apiserver's consistent reads from its cache. For such a read, kube-apiserver
+// learns the current revision by reading the resource's root key, such as /registry/pods. It then waits until its watch
+// reports that revision. With etcd the wait takes up to 100 ms, because kube-apiserver asks for progress at that
+// interval.
 //
 // Pebbledash sends a progress notification as soon as the root key is read. The watch may be on any member, so the
 // member that serves the read tells all the others. Losing this message is harmless, because kube-apiserver soon asks
@@ -136,8 +137,8 @@ func (ws *watchStream) pushProgress(idle bool) error {
 	// NB: clear the flag first, so that a request that arrives during the loop is not lost.
 	ws.progressWanted.Store(false)
 	for w := range ws.progressWatches {
-		// Each call waits for only one requested revision. The first call may finish an older request, so call again to
-		// handle the newest request.
+		// pushProgressOf handles only one requested revision at a time. The first call may answer an older request, so
+		// call it again for the newest request.
 		for range 2 {
 			if err := ws.pushProgressOf(w); err != nil {
 				return err

@@ -69,8 +69,8 @@
 // more than one seat may use only half of the GOMAXPROCS threads ([Visit.AcquireProcessor]). They also yield
 // periodically.
 //
-// On a small machine, cmd/pebbledash/app doubles GOMAXPROCS. For example, 4 CPUs get 8 threads. Lists can then run on
-// 4 threads and use every CPU, while other requests find a free thread among the other 4.
+// On a small machine, cmd/pebbledash/app doubles GOMAXPROCS. With 4 CPUs, for example, lists can then run on 4 threads
+// and use every CPU. Other requests still find a free thread.
 //
 // # Invariants
 //

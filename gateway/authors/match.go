@@ -233,8 +233,9 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// Equal revisions prove the match. Otherwise we rely on two earlier checks. The check for dry runs needs the
-		// request body from the audit event (r.HadBodies). The check of the UID needs the deleted object (c.prev).
+		// Equal revisions prove the match. It is also certain if the request was not a dry run and named the right UID.
+		// Earlier code has checked both, but only if it had the audit event's bodies (r.HadBodies) and the deleted
+		// object (c.prev).
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

@@ -198,7 +198,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
 		// Take a full backup if the last full backup is about FullEvery old. The clock may jump, so do not read it.
-		// Instead, assume that to.Interval has passed since the previous backup p, and add 50% for jitter.
+		// Instead, assume that to.Interval has passed since the previous backup p. Add half an interval for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)

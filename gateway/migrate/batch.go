@@ -27,9 +27,10 @@ const (
 	// lostTTL is the TTL, in seconds, for recreating a lease that has already ended at the source. Old versions of keys
 	// may refer to such a lease.
 	lostTTL = 3600
-	// spreadRevisions is the number of revisions over which an oversized deletion is spread. If the deletion at
-	// revision R is too large to migrate, the user is told to compact the source at R+spreadRevisions. Compacted
-	// revisions need not be copied exactly, so the next run can use them to delete the keys in chunks (see [gap]).
+	// spreadRevisions is the number of revisions that are set aside for splitting an oversized deletion. If the
+	// deletion at revision R is too large to migrate, the user is told to compact the source at R+spreadRevisions or
+	// later. Compacted revisions need not be copied exactly, so the next run can use them to delete the keys in chunks
+	// (see [gap]).
 	spreadRevisions = 100
 )
 

@@ -88,8 +88,8 @@ func loseMembers(ctx context.Context, s *session, _ int) error {
 		if err != nil {
 			return err
 		}
-		// Destroy the leader last, so that no other member in old becomes the leader. A leader sends snapshots, which
-		// brings its state on disk up to date. The test needs the survivors to restart from an outdated state.
+		// Destroy the leader last, so that no other original member becomes the leader. The test needs those members to
+		// restart from an outdated state on disk, and a leader brings that state up to date when it sends a snapshot.
 		if i := slices.IndexFunc(old, func(o *member) bool { return o != m }); left > 1 || !slices.Contains(old, m) {
 			m = old[i]
 		}

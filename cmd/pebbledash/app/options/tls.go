@@ -248,7 +248,7 @@ func (o *sideOptions) warn(c *CompletedConfig, urls []url.URL) {
 	}
 }
 
-// tlsVersion parses the name of a TLS version. It returns 0 for an empty or unknown name.
+// tlsVersion parses the name of a TLS version. It returns 0 for an empty name, and 0 with an error for an unknown name.
 func tlsVersion(flag, name string) (uint16, error) {
 	if name == "" {
 		return 0, nil
