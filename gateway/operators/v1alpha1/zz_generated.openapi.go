@@ -191,7 +191,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ClusterMember(ref common.Refer
 					},
 					"status": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Status describes the member as the answering member sees it.",
+							Description: "Status describes this member, as seen by the server that answered the request.",
 							Default:     map[string]interface{}{},
 							Ref:         ref(ClusterMemberStatus{}.OpenAPIModelName()),
 						},
@@ -354,7 +354,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 					},
 					"since": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Since is the revision at which the member's complete history begins, or 0 if nothing is missing. SinceTime is the time of that revision.",
+							Description: "Since is the revision from which the member has kept all versions. It is 0 if the member has every version ever written. SinceTime is the time of that revision.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
@@ -372,7 +372,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_HistoryRange(ref common.Refere
 							},
 						},
 						SchemaProps: spec.SchemaProps{
-							Description: "NotKept lists the resources for which the history is turned off, so their old versions may be missing. The entry \"*\" stands for all resources that have no history setting of their own. Events and leases are never listed.",
+							Description: "NotKept lists the resources for which the history is turned off, so their old versions may be missing. The entry \"*\" means that the history is off by default. The list omits events and leases, whether or not their history is kept, because they are short-lived.",
 							Type:        []string{"array"},
 							Items: &spec.SchemaOrArray{
 								Schema: &spec.Schema{
@@ -560,7 +560,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_ObjectVersionList(ref common.R
 					},
 					"history": {
 						SchemaProps: spec.SchemaProps{
-							Description: "History is the part of the history that the list covers.",
+							Description: "History describes the period that the list covers.",
 							Default:     map[string]interface{}{},
 							Ref:         ref(HistoryRange{}.OpenAPIModelName()),
 						},
@@ -728,7 +728,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_RaftGroupStatus(ref common.Ref
 					},
 					"bytes": {
 						SchemaProps: spec.SchemaProps{
-							Description: "Bytes is the size of all keys, values and their history, before compression. This size counts against the quotas.",
+							Description: "Bytes is the uncompressed size of the group's keys and values, including old versions that are not yet compacted. This size counts against the quotas.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
@@ -966,7 +966,7 @@ func schema_pebbledash_gateway_operators_v1alpha1_StoredResourceStatus(ref commo
 					},
 					"noOpWrites": {
 						SchemaProps: spec.SchemaProps{
-							Description: "NoOpWrites is the number of changes in Writes that left the value the same.",
+							Description: "NoOpWrites is the number of writes since historySince that left the value unchanged.",
 							Default:     0,
 							Type:        []string{"integer"},
 							Format:      "int64",
