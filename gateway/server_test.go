@@ -369,7 +369,7 @@ func TestClientVersionIsCountedOnce(t *testing.T) {
 		}
 		return version
 	}
-	m.clientRequests = prometheus.V2.NewCounterVec(prometheus.CounterVecOpts{
+	m.clientRequests = prometheus.V2.NewCounterVec(prometheus.CounterVecOpts{ //nolint:promlinter // It lacks the V2 API.
 		CounterOpts:    prometheus.CounterOpts{Name: "requests_total"},
 		VariableLabels: prometheus.ConstrainedLabels{{Name: "type"}, {Name: "version", Constraint: secondCall}},
 	})

@@ -105,7 +105,7 @@ func (v *Visit) LeaveTo(h *Handoff) {
 // IsWideList reports whether the request is a list that takes more than one seat.
 func (v *Visit) IsWideList() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
 
-// AcquireProcessor waits for a CPU slot. The slots limit wide lists to half of the CPUs, to leave the rest for urgent
+// AcquireProcessor waits for a CPU slot. The slots limit wide lists to half of GOMAXPROCS, to leave room for urgent
 // requests. On success, the caller must call ReleaseProcessor before sending data to the client.
 //
 // REQUIRES: v.IsWideList().
