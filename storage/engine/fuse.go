@@ -15,7 +15,7 @@ const closeTimeout = 10 * time.Second
 
 // ErrStillOpen means that a damaged database has not closed. It might still change its files, so its directory must not
 // be reused.
-var ErrStillOpen = errors.New("engine: the damaged database did not close; restart the member to replace it")
+var ErrStillOpen = errors.New("engine: the damaged database did not close, so it cannot be replaced; restart the member")
 
 // Fuse keeps the failure of a non-essential database, such as the history, from crashing the process. Callers run all
 // database operations through [Fuse.Do], which returns an error once the database has failed. A Fuse is safe for

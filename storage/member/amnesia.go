@@ -75,7 +75,7 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 		// Our flags and the peer's disagree. The cluster is new, so either side may be wrong. Keep running and retry,
 		// in case the operator fixes the peer.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
-			g.cfg.Logger.Warn("cannot form a cluster with a peer that assigns keys to raft groups differently",
+			g.cfg.Logger.Warn("cannot form a cluster: this member and a peer disagree on the routing of keys to groups",
 				"peer", FormatID(other), "error", mismatch)
 		}
 		return mismatch
