@@ -83,10 +83,11 @@ func (sp *span) takeIdleLocked() []*Watcher {
 	return idle
 }
 
-// finish closes the span, so that it gets no events after revision, and empties its log. It returns the idle watchers,
-// which the caller must wake. It runs on the hub's goroutine, with Hub.mu held.
+// finish closes the span and empties the span's log. The span gets no events after the given revision.
 //
-// REQUIRES: [span.flush] has moved all events up to revision into the log.
+// finish returns the idle watchers, which the caller must wake. It runs on the hub's goroutine, with Hub.mu held.
+//
+// REQUIRES: [span.flush] has moved all events up to that revision into the log.
 func (sp *span) finish(revision int64) (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()

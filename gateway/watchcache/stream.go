@@ -325,8 +325,9 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Postpone the watchers that are waiting for a bulk delete's events to load. Also pause fast watchers at
-		// revision s.barrier, because a progress notification needs all watchers at the same revision.
+		// Postpone two kinds of watchers. The first kind is waiting for the hub to read a bulk delete's events from the
+		// store. The second kind has reached revision s.barrier, and must let the slower watchers catch up. A progress
+		// notification needs all watchers at the same revision.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits

@@ -21,8 +21,8 @@ func (h *Hub) Sweep() {
 			r.sweptActivity, kept[path] = now, r
 			continue
 		}
-		// Drop the resource's events. If the resource is cached again, its new buffer must start after the dropped
-		// events. New buffers start at revision rs.origin, so advance it.
+		// Drop the resource's events. Advance rs.origin, where new buffers start, so that a future buffer does not
+		// claim to cover the dropped revisions.
 		rs.origin = max(rs.origin, r.buffer.retire())
 		r.objects.clear()
 	}

@@ -14,7 +14,8 @@ type Watch struct {
 	Start int64
 	// NoPut filters out puts. NoDelete filters out deletions.
 	NoPut, NoDelete bool
-	// Previous must be set if the watcher needs PrevKv. Call Hub.WithPrevious to add PrevKv to an event.
+	// Previous declares that the watcher needs PrevKv. Setting it does not add PrevKv to the events, so the caller must
+	// also call Hub.WithPrevious for each event.
 	Previous bool
 	// Owner is opaque to the hub. Watcher.Owner returns it.
 	Owner any
@@ -41,18 +42,18 @@ type Watcher struct {
 	// idle is set when the watcher has read all available events. The stream clears the flag when it notices that new
 	// events have arrived.
 	idle bool
-	// awaitedBulk is the bulk delete that the watcher waits for, or nil. The wait ends when the delete's events are
-	// loaded.
+	// awaitedBulk is set while the watcher waits for the hub to read a bulk delete's events from the store.
 	awaitedBulk *bulk
-	// large holds the watcher's next revision if that revision has too many events to fit in memory. Otherwise it is 0.
+	// large is normally 0. If the watcher reaches a revision whose events do not fit in memory, this field is set to
+	// that revision.
 	large int64
 
 	// cursor is the sequence number of the next event to read from span.log.
 	//
 	// While the watcher is waiting for new events, span.mu guards this field and the next two.
 	cursor int64
-	// round is a copy of span.round, taken when the watcher becomes idle. The span increments its counter whenever it
-	// empties its list of idle watchers.
+	// round is the value of span.round when the watcher became idle. If the two values differ, the span has since
+	// emptied its list of idle watchers.
 	round uint64
 	// place is the watcher's index in the list span.idle. The index is valid only while Watcher.round equals
 	// span.round.

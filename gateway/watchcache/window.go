@@ -34,8 +34,8 @@ type segment struct {
 	// bulk is the bulk delete in this segment, or nil. A bulk delete's revision gets a segment to itself. To avoid a
 	// data race, read this field only after seeing that the segment is non-empty (segment.n > 0).
 	bulk *bulk
-	// These fields hold the segment's size in bytes and its number of events. A bulk delete adds to them later, when
-	// its events are read from the store.
+	// These fields hold the segment's size in bytes and its number of events. A bulk delete's events are counted only
+	// after they have been read from the store.
 	bytes, events int64
 }
 
@@ -221,8 +221,8 @@ func (w *window) extend(seg *segment, base int64) *segment {
 	return next
 }
 
-// grow adds to the window's byte and event counts after the events of the bulk delete b have been loaded into memory.
-// It does nothing if the window has already dropped b.
+// grow counts the events of bulk delete b toward the window's size. It is called after those events have been read from
+// the store. It does nothing if the window has already dropped b.
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -13,8 +13,8 @@ import (
 const (
 	// KeepAwake is active only between minRate and maxRate writes per second. Outside this range it saves no CPU time.
 	minRate, maxRate = 50, 5000
-	// maxProcessors is the CPU usage, in cores, above which KeepAwake pauses. KeepAwake occupies a slot in Go's
-	// scheduler, so it could slow down a busy server.
+	// KeepAwake pauses while the process uses more than maxProcessors CPU cores. KeepAwake occupies one of the
+	// GOMAXPROCS scheduler slots, and a busy server may need them all.
 	maxProcessors = 1
 	// sampleInterval is how often the load is measured.
 	sampleInterval = 250 * time.Millisecond
@@ -24,10 +24,10 @@ const (
 	holdMillis = 8
 )
 
-// KeepAwake keeps the Go runtime's monitor thread from sleeping, because each wake-up causes a costly burst of polling.
-// KeepAwake acts only under moderate load.
+// KeepAwake saves CPU time under moderate load. Go's monitor thread (sysmon) does a costly burst of polling each time
+// it wakes up. KeepAwake avoids these bursts by never letting that thread fall asleep.
 //
-// It runs until ctx ends. writeCount returns the number of writes that the server has made so far.
+// KeepAwake runs until ctx ends. writeCount returns the number of writes that the server has made so far.
 func KeepAwake(ctx context.Context, c clock.Clock, writeCount func() int64) {
 	keepAwake(ctx, c, writeCount, CPUTime, hold)
 }
@@ -60,10 +60,10 @@ func CPUTime() time.Duration {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
-// hold waits in a system call for holdMillis. This uses no CPU, but makes the process look busy to the Go runtime.
+// hold keeps Go's monitor thread awake for holdMillis. It waits in a system call, which uses no CPU but counts as
+// activity.
 func hold() {
 	_, _ = unix.Poll(nil, holdMillis) // An interruption only shortens the wait, which is harmless.
-	// Yield before the runtime preempts this goroutine, because a preemption would make Go's monitor thread poll
-	// rapidly again.
+	// Yield to avoid being preempted. After a preemption, Go's monitor thread polls rapidly, which wastes CPU time.
 	runtime.Gosched()
 }

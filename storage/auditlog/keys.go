@@ -22,8 +22,8 @@ const (
 // durationClasses divides requests into fast ones (up to 2 seconds) and slow ones (up to 2 minutes). Each class is
 // stored separately, sorted by end time.
 //
-// This speeds up the search for requests that were running at time T. Most requests are fast, so their scan can stop at
-// T + 2 seconds.
+// This speeds up the search for requests that were running at time T. If such a request was fast, it ended by T + 2
+// seconds. So the search can skip all later fast requests.
 var durationClasses = [...]time.Duration{2 * time.Second, 2 * time.Minute}
 
 // row is an encoded request.

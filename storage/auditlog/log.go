@@ -23,8 +23,8 @@ type Config struct {
 	FS  engine.FS
 	// Prefix is kube-apiserver's --etcd-prefix.
 	Prefix route.Prefix
-	// Horizon returns the retention cutoff for an etcd key. The log drops that key's audit events from before the
-	// cutoff. A cutoff in the future drops them all.
+	// Horizon returns the retention cutoff for an etcd key. The key's audit events are dropped if they are older than
+	// the cutoff. A cutoff in the future drops them all.
 	Horizon func(key []byte) time.Time
 	// CatchUp is how long an audit event that this member has received stays available for other members to copy (see
 	// [Log.Outbox]).
@@ -77,7 +77,8 @@ type Log struct {
 	bytesSinceTrim atomic.Int64
 	// floor is a Unix time in minutes. Requests that ended before floor may have been deleted because the log was full.
 	floor atomic.Int64
-	// sequence is the number of the last outbox entry. Only the writer goroutine uses this field after startup.
+	// sequence identifies the newest batch of audit events that other members can copy from this member. After startup,
+	// only the writer goroutine uses this field.
 	sequence uint64
 
 	closeMu sync.RWMutex // read-locked while db is in use; guards closed

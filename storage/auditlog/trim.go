@@ -15,7 +15,8 @@ import (
 const (
 	// trimInterval is how often the log deletes old requests.
 	trimInterval = 5 * time.Minute
-	// undatedEntries is how many entries trimOutbox keeps when it cannot trim by age, because the clock was set back.
+	// undatedEntries is how many batches of audit events stay available to other members after the clock was set back.
+	// Normally these batches expire by age (see trimOutbox).
 	undatedEntries = 100
 )
 
@@ -97,8 +98,8 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// An entry's sequence number is its creation time. The newest entry is dated in the future, so the clock was
-		// set back and ages are unreliable. Trim by number of entries instead of by age.
+		// Sequence numbers are timestamps, and this one lies in the future. So the clock must have been set back, which
+		// makes ages unreliable. Keep a fixed number of entries instead.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

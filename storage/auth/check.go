@@ -47,8 +47,7 @@ func (st *State) check(who Identity, key, end []byte, write bool) error {
 	return nil
 }
 
-// CheckAdmin returns an error unless the caller is an administrator. As in etcd, the caller's auth revision may be
-// outdated.
+// CheckAdmin returns an error unless the caller is an administrator. Like etcd, it ignores the caller's auth revision.
 func (st *State) CheckAdmin(who Identity) error {
 	if !st.enabled {
 		return nil

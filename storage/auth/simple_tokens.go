@@ -13,11 +13,12 @@ import (
 
 // simpleTokens implements --auth-token=simple. Tokens are signed instead of stored, so a login needs no write.
 //
-// Each member signs with its own key, and shares that key with the other members. The signature also covers a secret
-// from the auth table. Disabling authentication deletes the secret, and so invalidates all tokens.
+// A signature depends on two secrets. One is the issuing member's key, which that member shares with its peers. The
+// other is a cluster secret in the auth table. Disabling authentication deletes the cluster secret, and so invalidates
+// all tokens.
 //
-// While the cluster might contain an older release, tokens are signed with the secret alone. This is weaker, because
-// every backup contains the secret.
+// While the cluster might contain an older release, signatures depend on the cluster secret alone. This is weaker,
+// because every backup contains that secret.
 //
 // As in etcd, a token expires one TTL after its last use. Each member tracks this time separately. A restarted member
 // refuses the tokens that it issued before the restart.

@@ -159,12 +159,12 @@ func (l *Line) Spans() (spans []Span) {
 	return spans
 }
 
-// Hole describes revisions that are missing from the repository, because a segment was lost or because they were
+// Hole describes revisions that are missing from the repository. Either a segment was lost, or the revisions were
 // compacted before being backed up. A restore cannot replay changes past a hole.
 type Hole struct {
 	// From is the last restorable point before the missing revisions.
 	From Point
-	// To is the last point that was backed up but cannot be restored because of the hole.
+	// To is the end of the last segment that the hole makes unusable.
 	To Point
 	// Next is the first [Segment] after the missing revisions.
 	Next Segment

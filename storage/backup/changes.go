@@ -33,8 +33,8 @@ import (
 // The TTL of a revoked lease is stored as RevokedTTL. A main revision is stored as a delta from the previous 'k' or 'v'
 // record. 'k' records occur only if some changes were compacted before they were backed up (see [ChangesHead.Gap]).
 //
-// Records appear in the order in which their kinds are listed above. This layout is part of the file format and of the
-// protocol, and should not be changed.
+// Records appear in the order in which their kinds are listed above, except that each table is directly followed by its
+// rows. This layout is part of the file format and of the protocol, and should not be changed.
 const (
 	kindHead    = 'h'
 	kindLease   = 'l'

@@ -64,16 +64,16 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		// This store's locks reliably keep Prune from running during a backup, so the file needs no other protection.
-		// Use a plain file name, which older releases can read.
+		// A generation protects a file from a concurrent Prune, but this store's locks already rule that out. Omit the
+		// generation, so that older releases can read the backup.
 		return ""
 	case ok:
 		return generation
 	case c.Previous == nil:
 		return firstGeneration
 	}
-	// The file is new. Use the newest backup's ID as the suffix of the file's name, because a concurrent Prune spares
-	// all files with that suffix.
+	// The file is new, so a concurrent Prune could mistake it for an unused file. Tag it with the newest backup's ID,
+	// because Prune spares all files with that tag.
 	return c.Previous.ID
 }
 

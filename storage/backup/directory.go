@@ -61,9 +61,9 @@ func (d *directory) List(ctx context.Context, dir string, fn func(string, int64)
 		}
 		switch info, statErr := d.fs.Stat(d.path(name)); {
 		case errors.Is(statErr, fs.ErrNotExist):
-			// The file was listed, but Stat cannot find it. The file system may be unreliable, so assume that important
-			// files exist. If we omitted a manifest, Prune would delete that backup's files as unused. If we omitted
-			// the REPOSITORY file, a writer could overwrite it.
+			// The file was listed, but Stat cannot find it. This may be a glitch of the file system, so report
+			// manifests and the REPOSITORY file to fn anyway. If a manifest seemed to be gone, Prune would delete that
+			// backup's files. If REPOSITORY seemed to be gone, a writer could overwrite it.
 			if dir == backupsName || name == labelName {
 				err = fn(name, 0)
 			}
@@ -156,8 +156,8 @@ func (u *fileUpload) Abort() {
 }
 
 func (d *directory) Remove(_ context.Context, names []string) error {
-	// Sync the manifests' directory first, in case an earlier Prune deleted a manifest and crashed before syncing.
-	// Otherwise a power failure could bring that manifest back after we have deleted its backup's files.
+	// First make any earlier deletion of a manifest durable. Otherwise a power failure could bring back a manifest that
+	// lists files we have removed.
 	if err := engine.SyncDir(d.fs, d.path(backupsName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

@@ -111,7 +111,7 @@ func newestEnd(lines []*Line) (newest lineEnd) {
 // lineEnd describes the newest backed-up revision of a [Line].
 type lineEnd struct {
 	Point
-	// plan restores the newest revision that can be restored.
+	// plan restores the line up to its end, or up to the hole if there is one.
 	plan *Plan
 	// hole is set if the newest revision cannot be restored because earlier revisions are missing.
 	hole *Hole
@@ -255,8 +255,7 @@ func (span *Span) segmentAfter(i int) *Segment {
 
 // plan returns the [Plan] that restores revision rev.
 //
-// REQUIRES: rev lies between the revisions of span.steps[last] and span.steps[last+1], inclusive. If no step follows
-// span.steps[last], rev is that step's revision.
+// REQUIRES: rev is at or after span.steps[last], and not beyond the following step or the end of the span.
 func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	first := last
 	for span.steps[first].backup == nil {

@@ -31,8 +31,8 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 	//
 	//  1. Delete only files that existed before Prune took the lock, so that the concurrent backup's uploads are safe.
 	//  2. Keep the last finished backup, because the concurrent backup may reuse its files.
-	//  3. Keep all files uploaded since the last finished backup. They may be left over from an interrupted backup,
-	//     and the concurrent backup may reuse them.
+	//  3. Keep the files that interrupted backups have left behind since the last finished backup, because the
+	//     concurrent backup may reuse them.
 	c, unneeded, lock, err := r.listAndLock(ctx)
 	if err != nil {
 		return p, err
@@ -115,9 +115,9 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// Refuse to prune if the retention rule might keep a backup whose manifest is unreadable. The backup could be
-		// valid, and merely need another encryption key or a newer release. Its age is unknown, so any age-based rule
-		// might keep it.
+		// If a manifest is unreadable, Prune would delete that backup. But the backup may merely need another
+		// encryption key or a newer release. So refuse to prune if the retention rule might want to keep the backup.
+		// This applies to all age-based rules, because the backup's age is unknown.
 		err, n := c.Damaged[id], len(c.Backups)
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)

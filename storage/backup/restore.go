@@ -86,7 +86,7 @@ type Restore struct {
 	// Progress is called with the number of bytes of each read.
 	Progress func(n int64)
 
-	// Revision and Compacted describe the restored state. Run sets them.
+	// Run sets these fields to the current revision and the compacted revision of the restored state.
 	Revision, Compacted int64
 
 	groups []mvcc.GroupID
@@ -219,8 +219,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 	for _, l := range changes.State.Leases {
 		rs.leases.addFallback(l)
 	}
-	// Check that the change set and the restored data come from the same cluster, by comparing their checksums of the
-	// last restored revision. Revision numbers are not enough, because a restored or replaced cluster reuses them.
+	// Check that the change set continues the data restored so far: both must have the same checksum for from.Revision.
+	// Matching revision numbers are not enough, because a cluster reuses them after it is rolled back or replaced.
 	sum, seen := uint32(0), head.After.Revision == from.Revision
 	if seen {
 		sum = head.After.Sum

@@ -5,8 +5,10 @@ import (
 	"time"
 )
 
-// Retention selects the backups that Prune keeps. A backup is kept if any field selects it. Prune always keeps the
-// newest backup, and the backup that "restore latest" would use.
+// Retention selects the backups that Prune keeps. A backup is kept if any field selects it.
+//
+// Prune always keeps the newest backup. If that backup holds stale data, Prune also keeps the earlier backup that
+// "restore latest" would use.
 type Retention struct {
 	// Last is the number of recent backups to keep. The segments that follow these backups are kept with them.
 	Last int

@@ -75,8 +75,8 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the newest revision found in the backup m or in the undamaged segments of the named [Line]. The backup
-// may be nil. If there is no revision, Tip returns the zero Mark.
+// Tip returns the [Mark] of the newest backed-up revision, or the zero Mark if there is none. It considers the
+// undamaged segments of the named [Line], and the backup m, which may be nil.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
 	if m != nil {
 		tip = m.Mark

@@ -82,8 +82,8 @@ type Writer struct {
 	next uint64
 	err  error
 
-	// planned is the page number at which the list of buckets must start. If the buckets' data ends earlier, padding
-	// fills the gap. The field is 0 during the dry run that computes the layout ([Plan]).
+	// planned is the page number at which the buckets' data must end. Shorter data is padded. The field is 0 during the
+	// dry run that computes the layout ([Plan]).
 	planned uint64
 	// names is the top-level tree, which lists the buckets.
 	names tree
@@ -267,8 +267,8 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	b.size += e.size()
 }
 
-// finish writes the tree's remaining pages, resets the tree, and returns the root's page number. If the tree ends
-// before page number endPage, empty overflow pages fill the gap.
+// finish writes the tree's remaining pages, resets the tree, and returns the root's page number. It pads the tree with
+// empty pages up to endPage, so that the file matches its planned layout.
 func (w *Writer) finish(t *tree, endPage uint64) uint64 {
 	upTo := func(level int) uint64 {
 		if level == len(t.branches) {

@@ -10,8 +10,8 @@ import (
 // [Cache.Fit] keeps the block cache small unless misses are frequent. A large cache would fill with blocks that are
 // read only once, and a miss is cheap because the operating system caches the files too.
 const (
-	// maxHoldGrowth is how many bytes the cache may gain while [Cache.LimitGrowth] holds its size down. Some growth is
-	// allowed because the cache may start out empty.
+	// maxHoldGrowth is the growth, in bytes, that [Cache.LimitGrowth] permits. It is above zero so that an empty cache
+	// remains usable.
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the smallest step for shrinking the cache, in bytes.
 	evictionStep = 1 << 20
@@ -92,8 +92,8 @@ func (c *Cache) LimitGrowth() (release func()) {
 
 // shrinkLocked evicts blocks until the cache is no larger than size. The cache may then grow again, up to c.budget.
 func (c *Cache) shrinkLocked(size int64) {
-	// Force evictions by lowering Pebble's cache limit. Pebble counts memtables against this limit, and we do not know
-	// their exact size. So lower the limit in steps until the cache is small enough.
+	// Force evictions by lowering Pebble's cache limit. We cannot compute the right limit, because it also covers
+	// memtables, whose exact size is unknown. So lower it in steps until the cache is small enough.
 	limit := c.blocks.Size() + c.memTables
 	for excess := c.blocks.Size() - size; excess > 0 && limit > size; excess = c.blocks.Size() - size {
 		limit = max(limit-max(excess, evictionStep), size)

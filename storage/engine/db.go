@@ -19,8 +19,8 @@ type DB struct {
 
 	// replaceMu keeps Replace from running during NewFileIters or Checkpoint. No other lock is taken under it.
 	replaceMu sync.RWMutex
-	// replaceState describes the running Replace. The pointer is never nil. It changes whenever a Replace begins or
-	// ends, so readers can detect one without a lock.
+	// replaceState describes the running Replace, or points to an empty struct if none is running. The pointer changes
+	// whenever a Replace begins or ends, so readers can detect a Replace without a lock.
 	replaceState atomic.Pointer[replacement]
 }
 

@@ -60,8 +60,8 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 }
 
 const (
-	// unsortedBytes is roughly how much flushed data piles up before an LSM compaction starts. Writes stall if the same
-	// amount is waiting in memtables.
+	// unsortedBytes sets two approximate thresholds. An LSM compaction starts when this much data has piled up in L0.
+	// Writes stall when this much data has piled up in memtables.
 	unsortedBytes = 128 << 20
 	// minRuns and maxRuns bound the number of memtable flushes that pile up before an LSM compaction. A higher number
 	// slows down reads, because a read must search the output of each flush.

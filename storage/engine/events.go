@@ -22,7 +22,7 @@ func listener(cfg Config) *pebble.EventListener {
 	}
 	l := &pebble.EventListener{
 		BackgroundError: func(err error) {
-			// Pebble reports the same failure several times. Log only the first report.
+			// Pebble retries a failed write without a pause, so log only the first of a series of failures.
 			switch failures.Add(1) {
 			case 1:
 				cfg.Logger.Error("a background write to the database failed; retrying", "dir", cfg.Dir, "error", err.Error())

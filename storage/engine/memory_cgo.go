@@ -16,6 +16,6 @@ import "C"
 // OutsideHeap reports whether caches and memtables are allocated outside Go's heap.
 const OutsideHeap = true
 
-// ReturnMemory returns the pages of freed blocks and memtables to the operating system. glibc keeps
-// them otherwise, in an arena for each thread.
+// ReturnMemory releases freed C memory to the operating system. Without this call, glibc holds on to the memory of
+// freed blocks and memtables.
 func ReturnMemory() { C.trim() }

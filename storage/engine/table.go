@@ -16,8 +16,8 @@ func setTableOptions(opts *pebble.Options) {
 	opts.Comparer = &cockroachkvs.Comparer
 	opts.KeySchema = cockroachkvs.KeySchema.Name
 	opts.KeySchemas = sstable.MakeKeySchemas(&cockroachkvs.KeySchema)
-	// Use 32 MiB files. Pebble's default of 2 MiB causes 20% more disk writes, because it produces many small blob
-	// files that must be rewritten.
+	// Use 32 MiB SSTables, because Pebble's default of 2 MiB causes 20% more disk writes. Small SSTables lead to many
+	// small blob files, which Pebble then has to rewrite.
 	for i := range opts.TargetFileSizes {
 		opts.TargetFileSizes[i] = 32 << 20
 	}
@@ -32,7 +32,7 @@ func setTableOptions(opts *pebble.Options) {
 	}
 }
 
-// packedBlockBytes is the block size for Config.Packed. Large blocks compress history 20-fold, but reading one row
+// packedBlockBytes is the block size if Config.Packed is set. Large blocks compress well, but reading one row
 // decompresses a whole block.
 const packedBlockBytes = 128 << 10
 

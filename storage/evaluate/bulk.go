@@ -16,8 +16,7 @@ import (
 //  2. The caller counts the keys while the group serves other requests. It then retries with the count attached.
 //  3. Evaluation adjusts the count for the writes that have happened since step 2.
 //
-// If step 3 finds too many writes, the request goes back to step 1. Counting is faster the second time, because it can
-// usually update the first count instead of scanning all keys.
+// If step 3 finds too many writes to process quickly, the request goes back to step 1.
 
 // UncountedError means that a request would delete many keys, and these keys must be counted first. The request had no
 // effect. The caller must call [UncountedError.Count], and retry the request with the result.
@@ -116,13 +115,14 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// maxRecounted limits how stale a bulk delete's key count may be. After more than this many changes anywhere in the
-	// group, the keys must be counted again. keyCount.recountLimit raises the limit after repeated recounts.
+	// A bulk delete's keys are counted in advance, and evaluation corrects the count for the group's changes since
+	// then. If there are more than maxRecounted such changes, the request is sent back for a new count.
+	// keyCount.recountLimit raises this limit after repeated attempts.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks is how far a delete may scan for its keys, in units of 1024 rows. A delete that needs a longer scan
-	// becomes a bulk delete.
+	// maxScanChecks limits the scan for the keys to delete. The scan checks its context every 1024 rows. After this
+	// many checks it gives up, and the delete becomes a bulk delete.
 	maxScanChecks = 16
 )
 
@@ -200,8 +200,8 @@ func (r *request) countFirst() error {
 	return nil
 }
 
-// areFew reports whether the spans hold few enough keys to delete one by one. The transaction's other ops count toward
-// Limits.Listed too.
+// areFew reports whether the spans hold few enough keys to delete one by one. The limit applies to the whole
+// transaction, so each of its other operations counts as one key.
 func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	left := r.s.limits.Listed - (len(r.ops) - len(spans))
 	for _, span := range spans {
@@ -234,10 +234,8 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// lookUpCounts prepares a BulkDelete for each group that has keys matching sel, in key order.
-//
-// This is possible only if a group's keys have been counted recently. So lookUpCounts also returns the groups whose
-// keys have yet to be counted.
+// lookUpCounts looks up how many keys match sel in each group. Its first result lists the counts that are missing or
+// too old. Its second result has a BulkDelete for each remaining group with matching keys, in key order.
 func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {
@@ -259,8 +257,8 @@ func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*m
 	return need, found, nil
 }
 
-// recount fills in c with the current number of keys to delete. The keys were counted before this evaluation, so
-// recount only adjusts that count for the writes since then. It returns false if the count is missing or too old.
+// recount stores in c the current number of keys to delete. It takes an earlier count from the request's context, and
+// corrects it for the writes since then. It returns false if the earlier count is missing or too old.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected

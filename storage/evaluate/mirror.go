@@ -31,7 +31,8 @@ type Mirror struct {
 	// Revisions lists the source's revisions, in increasing order.
 	Revisions []MirrorRevision
 	// Revokes lists the leases to revoke because they have ended in the source cluster. A lease is skipped if it has
-	// keys in this cluster. Revoking it would delete those keys at a different revision than the source did.
+	// keys in this cluster. Those keys must stay until their deletions are copied from the source, so that the
+	// revisions match.
 	Revokes []int64
 	// Compact is the source's compacted revision; 0 for none.
 	Compact int64
@@ -195,13 +196,13 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 	return nil
 }
 
-// reserveMirroredRevisions marks the revisions copied from the source cluster as in flight. This keeps watchers from
-// moving past those revisions until they are applied.
+// reserveMirroredRevisions marks the revisions copied from the source cluster as in flight. Watchers cannot move past
+// such a revision until it is applied.
 func (r *request) reserveMirroredRevisions() {
 	if len(r.changes) > 0 {
 		// Reserve the first revision. Watchers receive revisions in order, so this holds back all the later ones.
 		r.s.cfg.NextAt(r.changes[0].main)
 	}
-	// Reserve the request's last revision too, so that new revisions continue from there.
+	// Advance the revision counter to the request's last revision, so that new revisions continue from there.
 	r.s.cfg.NextAt(r.jumpTo)
 }

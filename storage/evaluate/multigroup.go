@@ -54,8 +54,8 @@ func (m *MultiGroup) Begin() {
 	m.reset()
 	m.base = m.newest
 	if m.cfg.Present != nil {
-		// NB: start at the highest revision that clients may see, because the answers will report this revision. It
-		// covers all changes in the groups that this batch touches.
+		// NB: evaluate the batch at the highest revision that clients may see, because the answers will report this
+		// revision. The groups that the batch touches have no newer changes.
 		m.newest = m.cfg.Present()
 	}
 	m.begin()

@@ -63,8 +63,8 @@ func Read(ctx context.Context, state Reader, currentRev int64, r *Range) (Result
 	return res, err
 }
 
-// MaxExcess is the most by which Extent.Bytes can exceed the true size, in bytes per key. Keys-only ranges are an
-// exception, because their estimate may include the values.
+// MaxExcess bounds the error of Extent.Bytes: for each key, the estimate is at most this many bytes too high. Keys-only
+// ranges are an exception, because their estimate may include the values.
 const MaxExcess = 5
 
 // Extent is the size of a range's result.
@@ -102,7 +102,8 @@ func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (R
 		res.Count, err = countAll(ctx, src, span)
 		return res, err
 	}
-	// Open the cursor before calling w.Begin. Once the cursor is open, a compaction can no longer make the read fail.
+	// Open the cursor first, because an open cursor is safe from compactions. A compaction must not fail the read after
+	// w.Begin has started the answer.
 	cur, err := src.scan(ctx, span)
 	if err != nil {
 		return res, err

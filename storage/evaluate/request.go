@@ -21,11 +21,11 @@ type request struct {
 	head int64
 	// compacted is the compacted revision, as the request sees it.
 	compacted int64
-	// main is the revision of the request's changes. It is 0 until the request changes a key. It stays 0 for a
-	// [Mirror], whose changes bring their own revisions.
+	// main is the revision of the request's changes. It starts at 0. The first change of a key sets it to a provisional
+	// number, higher than any revision that the request can read. The final revision is assigned only on success, so
+	// that failed requests leave no gaps.
 	//
-	// During evaluation, main is a provisional number, higher than any revision that the request can read. The final
-	// revision is assigned only on success, so that failed requests leave no gaps.
+	// The field stays 0 for a [Mirror], whose changes bring their own revisions.
 	main int64
 	// jumpTo is the revision to which a [Mirror] advances the store, or 0.
 	jumpTo  int64
@@ -51,8 +51,8 @@ type request struct {
 	// beforeChanges holds functions that write effects to the log entry, ahead of the request's puts and deletes. A
 	// migration uses them to grant leases before keys are attached.
 	beforeChanges []func(*mvcc.Effects)
-	// afterChanges holds functions that write effects to the log entry, after the request's puts and deletes.
-	// Compactions, and changes of leases and records, use them.
+	// afterChanges holds functions that write effects to the log entry, after the request's puts and deletes. Examples
+	// of such effects are compactions and lease revocations.
 	afterChanges []func(*mvcc.Effects)
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool

@@ -256,14 +256,15 @@ func (r *request) loosen(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
 	if g.Limit > 0 {
-		// Each key that this request has written might be filtered out of the result later. Read that many extra keys,
-		// so that enough remain to fill g.Limit.
+		// The keys that this request has written might be filtered out later. Read one extra key for each of them, so
+		// that enough keys remain to fill g.Limit.
 		loose.Limit += int64(len(r.changes))
 	}
 	return &loose
 }
 
-// finish applies the Range's filters and limit to its result. It is called once the request's final revision is known.
+// finish applies the Range's filters and limit to its result. The filters compare revisions, so finish must run after
+// the request's own writes have received their final revision.
 func (f *deferredFilter) finish() {
 	res := f.res
 	res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !matchesFilters(f.op, kv) })
@@ -335,7 +336,8 @@ func (r *request) someLeaseKeys(id int64) ([][]byte, error) {
 	case most < 0:
 		return r.leaseKeys(r.scanContext(), id, most)
 	case countsOf(r.ctx) != nil:
-		return nil, errMany // This request is being retried, because its first evaluation found too many keys.
+		// The context carries key counts only if an earlier attempt at this request found too many keys.
+		return nil, errMany
 	default:
 		return r.leaseKeys(&boundedContext{r.scanContext(), maxScanChecks}, id, most)
 	}

@@ -30,8 +30,8 @@ type scope interface {
 	mayHoldLeaseKeys(lease int64, group mvcc.GroupID) bool
 }
 
-// stage evaluates requests one after another. Each request sees the changes of the earlier ones, even if they are not
-// applied yet.
+// stage holds the evaluation logic that [Evaluator] and [MultiGroup] share. It evaluates requests one after another.
+// Each request sees all earlier changes, including those not yet applied.
 type stage struct {
 	cfg   Config
 	state State
@@ -159,8 +159,8 @@ func (s *stage) leaseExists(id int64) bool {
 // The result can reflect uncommitted changes. So the caller must hold it back until all changes evaluated so far are
 // committed.
 //
-// REQUIRES: in an [Evaluator], op touches only that Evaluator's group. In a [MultiGroup], every group that op touches
-// is paused.
+// REQUIRES: if s is embedded in an [Evaluator], op touches only that Evaluator's group. If s is embedded in a
+// [MultiGroup], every group that op touches is paused.
 func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	r := request{
 		s: s, ctx: ctx, head: s.newest, compacted: max(s.lastCompaction, s.cfg.Compacted()), changes: s.changes,

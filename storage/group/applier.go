@@ -171,7 +171,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	var note appliedNote
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			// A very large entry or a fence must start a new batch (see mvcc.Store.IsLong and Line.Applied).
+			// Start a new batch. A very large entry does not fit in this one, and Line.Applied requires a fence to come
+			// first in its batch.
 			break
 		}
 		if err := a.add(batch, entries[n], &note); err != nil {
@@ -203,8 +204,9 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
 	answered := 0
 	var later []*Proposal
-	// Answer the requests only after their effects are readable, so that a client can always read its own writes. Even
-	// a failed compare must wait: it may return a new value, which the client's next read must see too.
+	// Answer the requests only after the entries' effects are readable, so that a client can always read its own
+	// writes. Requests that wrote nothing also wait. They may have read these effects, and the client's next read must
+	// not see older data.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {

@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// worthCompressing is the minimum size of data that is compressed.
+	// worthCompressing is a size threshold, in bytes. Shorter data is left uncompressed.
 	worthCompressing = 512
 	// maxExpansion is a generous bound on S2's compression ratio. Data that declares a higher ratio is damaged.
 	maxExpansion = 1 << 24
@@ -85,8 +85,8 @@ func looksRandom(data []byte) bool {
 	var counts [256]uint16
 	step := len(data) / sampled
 	for i := range sampled {
-		// Take evenly spaced samples, shifted by 0 to 7 bytes. In an array of 64-bit integers, the shift makes the
-		// samples cover all eight bytes of an integer.
+		// Take evenly spaced samples, but shift each by 0 to 7 bytes. The data might be an array of 64-bit integers,
+		// and we must not sample the same byte of every integer.
 		counts[data[i*step&^7+i%8]]++
 	}
 	// Measure how uneven the counts are by summing their squares. For random data, the sum is close to the constant

@@ -172,8 +172,8 @@ func (g *Group) isLastVoter(id uint64) bool {
 	if !slices.Equal(r.Voters, []uint64{id}) || r.Has(g.cfg.Replica) {
 		return false
 	}
-	// The check below needs the complete log, so return false while log writes are pending. This only delays the
-	// election, because the candidate will ask for our vote again.
+	// The check below needs the complete log, so return false while log writes are pending. This is harmless, because
+	// the other member will ask for our vote again.
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}

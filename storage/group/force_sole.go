@@ -58,7 +58,8 @@ type Unapplied struct {
 // that replicas drop, such as duplicates. An entry that was split into pieces is reassembled, and gets the index of its
 // last piece.
 //
-// It must be called after OtherReplicas, and before the group is opened.
+// REQUIRES: the group is not open yet. Call [Log.OtherReplicas] first, because it finishes any interrupted snapshot
+// restore.
 func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	applied := store.Applied()
 	epoch, number, pieces := applied.Epoch, applied.Number, slices.Clone(store.Staged())
@@ -104,8 +105,8 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 // MakeSole durably makes the given member the group's only replica. It commits the log up to index last, and discards
 // the later entries.
 //
-// It also raises the raft term to more than aboveTerm. An epoch's number is core's term, so the caller can use
-// aboveTerm to make the next epoch higher than all earlier ones.
+// It also raises the raft term to more than aboveTerm. This matters if the group is core: its term becomes the number
+// of the next epoch, which must exceed all earlier epochs.
 //
 // REQUIRES: the group is not open yet. None of the discarded entries was ever committed. The removed members never run
 // again.

@@ -30,7 +30,8 @@ const (
 	// BulkFormats adds bulk deletes, which do not list their keys (storage/mvcc, bulk.go).
 	BulkFormats Formats = 5
 	// LogFileFormats moves the raft logs from Pebble to plain files (storage/raftlog). The members of a new cluster use
-	// files from the start, without waiting for this level. That is safe, because each member reads only its own files.
+	// files right away, before they have agreed on a format level. That is safe, because each member reads only its own
+	// files.
 	LogFileFormats Formats = 6
 
 	// NewestFormats is the highest level of data formats that this binary can read.

@@ -353,8 +353,8 @@ func (g *Group) run() {
 			g.tick()
 		case <-g.inbox.wake:
 		}
-		// Empty the inbox on every wakeup, including ticks. This lets the loop discard cancelled requests while it
-		// waits for a slow disk.
+		// Empty the inbox after a tick as well. During a slow log write, new requests do not wake the loop, so ticks
+		// are our chance to discard the cancelled ones.
 		g.inbox.take(&box)
 		g.handle(&box)
 		g.evaluate()
@@ -444,9 +444,10 @@ func (g *Group) step(m *raftpb.Message) {
 		// Refuse to lead core: the sequencer needs an up-to-date replica of every group.
 		return
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
-		// The group had two voters: the candidate and us. We have been removed, but the candidate may be unaware of
-		// that and need our vote. Pretend that its log is newer, so that raft grants the vote. This is safe, because
-		// every commit needed both voters, so the candidate has all committed entries.
+		// We have been removed from a group of two voters. The candidate needs our vote until it learns of the removal.
+		//
+		// Raft would refuse the vote if our log has extra entries, so pretend that the candidate's log is newer. This
+		// is safe: every commit needed both voters, so the candidate has all committed entries.
 		m.LogTerm, m.Index = new(m.GetTerm()), new(uint64(math.MaxUint64))
 	}
 	if err := g.rn.Step(m); err != nil {

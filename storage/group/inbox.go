@@ -30,14 +30,14 @@ func (in *inputs) reset() {
 
 // appliedNote tells the group's raft loop that a batch of entries has been applied.
 type appliedNote struct {
-	// response is the message that tells raft that its committed entries have been applied. If the entries took several
-	// batches, it is set only for the last batch.
+	// response acknowledges the applied entries to raft. If raft's entries were applied in several batches, only the
+	// last batch has a response.
 	response *raftpb.Message
 	// epoch is the epoch of this member's own entries in the batch, or 0 if there are none.
 	epoch uint64
 	// own counts how many of the applied entries were in flight on this member.
 	own int
-	// evaluated is the number of entries in the batch that the group's evaluator built on this member. An entry that
+	// evaluated counts how many of the applied entries came from the group's evaluator on this member. An entry that
 	// was split into pieces is counted once, with its last piece.
 	evaluated int
 	// calls holds the callbacks that were waiting for these entries to be applied (see [Group.Submit]). The loop runs

@@ -110,8 +110,8 @@ func (q *inflightQueue) takeLocked() inflightEntry {
 // takeUpTo is called after a snapshot is restored. If the snapshot includes the oldest entry in flight, takeUpTo
 // removes that entry from the queue and returns it.
 //
-// The arguments say where the snapshot ends: after the entry (epoch, number), plus the first stagedPieces pieces of the
-// next entry.
+// The epoch and number identify the snapshot's last complete entry. If the next entry was split, stagedPieces is how
+// many of its pieces the snapshot contains.
 func (q *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -5,12 +5,12 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// MaxLeadLag is how many entries the target of a leadership transfer may lag. Raft drops all proposals while the target
-// catches up.
+// MaxLeadLag is the maximum lag, in entries, of a follower that is to take over as leader. The lag must be small
+// because raft drops all proposals while that follower catches up.
 const MaxLeadLag = 1000
 
-// yieldTimeouts is how many election timeouts a lagging member waits before it campaigns, so that another member can
-// win. The member must campaign eventually, because it may be the only one that can win in this group.
+// yieldTimeouts is how many election timeouts a member delays its campaign if it lags in another group. The delay lets
+// an up-to-date member win. It is limited because, in this group, the other members' logs may be too old to win.
 const yieldTimeouts = 5
 
 // isNearlyCaughtUp reports whether the given follower's log is recent enough for a leadership transfer.

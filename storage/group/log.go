@@ -330,8 +330,8 @@ func (l *Log) Truncate(index uint64) error {
 		// because it may ask for them.
 		index = min(index, l.raftApplied)
 	}
-	// Do nothing if the entries are already gone, or if a snapshot is about to replace the whole log. An index beyond
-	// l.last is a sign of such a snapshot.
+	// Do nothing if the entries are already gone, or if a snapshot is about to replace the whole log. A snapshot
+	// replaces the state first, so the state's index can briefly exceed l.last.
 	done := index <= from || index > l.last || l.restarting
 	term, err := l.termLocked(index)
 	l.mu.Unlock()

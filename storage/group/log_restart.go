@@ -19,8 +19,8 @@ import (
 // Step 2 loses no committed data. Raft restores a snapshot only if the log ends before the snapshot or conflicts with
 // it. So each dropped entry is either part of the snapshot, or was never committed.
 //
-// After a crash between the steps, finishRestore carries out step 2. It recognizes such a crash because the state is
-// exactly at the snapshot. So entries must not be applied between the steps.
+// After a crash between the steps, finishRestore carries out step 2. It does so only if the applied index equals the
+// snapshot's index. So entries must not be applied between the steps, because that would advance the applied index.
 
 // finishRestore completes a snapshot restore that a crash interrupted: it resets the log to begin after the snapshot.
 // It must be called before Log.start.
@@ -35,7 +35,7 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// A missing log means that data was lost, because a replica creates its log before it accepts any snapshot. Do not
-	// create a new log: the lost log held the replica's vote, so the replica could vote twice in one term.
+	// create a new log. With a new log, the replica would forget its vote, and could vote twice in one term.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start will report that the data directory is damaged.
 	}

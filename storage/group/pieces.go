@@ -23,8 +23,8 @@ const (
 	maxFedBytes = 4 << 20
 	// maxChangeBytes limits one request's changes. Several copies of them stay in memory until they are applied.
 	maxChangeBytes = 1 << 30
-	// maxWholeBytes limits the size of one request's changes until all members support split entries. An unsplit entry
-	// must fit in one network message.
+	// maxWholeBytes limits the size of one request's changes while the format level is too low for splitting entries.
+	// The whole entry must then fit in one network message.
 	maxWholeBytes = 48 << 20
 )
 
@@ -48,8 +48,8 @@ func Limits(formats Formats) evaluate.Limits {
 	}
 }
 
-// maxListed is the maximum number of keys that a request deletes one by one, which takes tens of milliseconds. A larger
-// deletion becomes a bulk delete.
+// maxListed is the maximum number of keys that a request deletes one by one. Deleting this many keys takes tens of
+// milliseconds. A larger deletion becomes a bulk delete.
 const maxListed = 2048
 
 // isLong reports whether an entry of the given size is cut into pieces.

@@ -65,8 +65,8 @@ func (g *Group) resolvePlaceholders(rd *raft.Ready) {
 // resolvePlaceholdersIn fills in the data of the entries that were proposed as short placeholders.
 func (g *Group) resolvePlaceholdersIn(entries []*raftpb.Entry) {
 	for _, e := range entries {
-		// Check the term, because g.realData holds data only for the entries that were just proposed. A log written by
-		// an older release can contain stray placeholders from earlier terms.
+		// Skip placeholders from earlier terms, because g.realData has no data for them. An older release may have
+		// written them to the log by mistake.
 		if isPlaceholder(e) && e.GetTerm() == g.realDataTerm {
 			e.Data = g.realData[binary.BigEndian.Uint32(e.GetData()[1:])]
 		}

@@ -76,8 +76,8 @@ func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
 // GiveUp records that the caller has stopped waiting for p. Callers that get their answers through a [Listener] must
 // call it when the request's context ends.
 //
-// GiveUp does not cancel anything. If evaluation has already begun, the request can take effect. The listener may also
-// be called later.
+// GiveUp does not cancel anything. If evaluation has already begun, the request can take effect. The listener must be
+// prepared to receive p after GiveUp returns.
 func (p *Proposal) GiveUp() { p.Executor.Abandoned() }
 
 // Abandoned implements Executor.

@@ -15,8 +15,8 @@ import (
 // If the entry is a decision, otherEffects holds its effects on the other groups. If the entry is a completion, id
 // identifies the decision that it completes.
 //
-// REQUIRES: the epoch's fence is applied. The group is not evaluating requests: either [Group.Hold] has paused it, or
-// [Group.Begin] has not been called yet.
+// REQUIRES: the epoch's fence is applied, and the group is not evaluating requests. That is, either [Group.Hold] has
+// paused the group, or [Group.Begin] has not been called yet.
 func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects []byte, onApplied func(index uint64)) {
 	g.post(func() {
 		if g.seq.epoch != epoch {
@@ -28,8 +28,8 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex makes a majority of the voters write a commit index to disk. That index covers all entries that
-// this replica has applied. The group's loop then calls onApplied, unless the epoch has ended.
+// SpreadCommitIndex makes a majority of the voters record on disk that this replica's applied entries are committed.
+// The group's loop then calls onApplied, unless the epoch has ended.
 //
 // SpreadCommitIndex does nothing if [Group.Begin] has not been called in this epoch.
 func (g *Group) SpreadCommitIndex(onApplied func()) {
@@ -42,8 +42,8 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		// Members write the commit index to disk when they append an entry. Propose an empty entry to force that write.
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// The entry was meant to carry our commit index to the voters. A new leader may have sent a lower index
-			// instead, so try again if the term has changed.
+			// The voters stored the commit index that the leader sent along with the entry. A new leader's commit index
+			// may be lower than ours, so try again if the term has changed.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -68,8 +68,8 @@ func (g *Group) propose(e inflightEntry) {
 	g.proposePending()
 }
 
-// proposePending hands raft the entries that are waiting to be proposed, in order. The pieces of a split entry are
-// proposed only a few at a time (see maxFedBytes), so some may be left for a later call.
+// proposePending proposes the waiting entries to raft, in order. The pieces of a split entry are proposed only a few at
+// a time (see maxFedBytes), so some may be left for a later call.
 func (g *Group) proposePending() {
 	for !g.seq.dropped {
 		data, ok := g.applier.flight.next()
@@ -211,9 +211,8 @@ func (g *Group) evaluateEntry() {
 			break
 		}
 		taken++
-		// If the error only tells this member to retry the request in another way, return it at once. Other errors
-		// reach the client, and may reveal uncommitted writes. So they are held back, like results, until those writes
-		// commit.
+		// Return at once an internal error such as "retry as a multi-group request". Other errors reach the client, and
+		// may reveal uncommitted writes. So they are held back, like results, until those writes commit.
 		if err != nil && isRedirect(err) {
 			g.queue[i] = nil
 			p.fail(err)
@@ -268,7 +267,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	g.unconfirmed[u] = struct{}{}
 	// Confirm that this member is still the sequencer, because otherwise the answers could be stale.
 	//
-	// NB: a commit of our entries is no proof, because they can commit after another member has taken over.
+	// NB: seeing our entries commit cannot replace this check. They can commit after another member has become the
+	// sequencer.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)

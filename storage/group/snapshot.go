@@ -76,8 +76,8 @@ func (g *Group) restore(m *raftpb.Message) {
 			g.incoming = append(g.incoming[:i], g.incoming[i+1:]...)
 			g.setConf(m.GetSnapshot().GetMetadata().GetConfState())
 			if g.restoring++; g.restoring > 1 {
-				// An earlier snapshot is being restored, and log writes are queued until it is done. Queue this
-				// snapshot's log reset behind those writes, to preserve their order.
+				// An earlier snapshot is being restored, and log writes are queued until it is done. The new snapshot
+				// will clear the log, so it must wait its turn behind those writes.
 				g.deferredAppends = append(g.deferredAppends, m)
 			}
 			g.counts.restoring.Add(1)

@@ -25,8 +25,8 @@ func (g *Group) logged() {
 	if len(g.unlogged) == 0 || g.appending > 0 {
 		return
 	}
-	// Mark the requests as logged only if this replica is the leader. A leader appends one batch at a time, so the
-	// finished append contained all of them. A follower does not know which requests an append contained.
+	// Mark the requests as logged only if this replica is the leader. A leader writes one batch at a time, so every
+	// request in g.unlogged is now on disk. A follower cannot tell which requests are on disk.
 	if g.ledTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)

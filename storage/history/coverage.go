@@ -26,12 +26,12 @@ func contains(all []Interval, rev int64) bool {
 	return false
 }
 
-// The history tracks the revisions for which it is complete. A revision is "covered" once the old versions that it
-// overwrote or deleted have all been copied to the history.
+// The history tracks the revisions for which it is complete. A revision can overwrite or delete old versions. Once all
+// those versions have been copied to the history, the revision is "covered".
 //
 // Each [Interval] of covered revisions is stored as one row. The key holds Interval.From, and the value holds the other
-// fields. Adjacent intervals are merged. A gap between intervals means that versions were lost: the history was off or
-// had failed, or this member received a snapshot.
+// fields. Adjacent intervals are merged. A gap between intervals means that versions were lost: the history was
+// disabled or had failed, or this member received a snapshot.
 
 func intervalKey(g mvcc.GroupID, from int64) []byte {
 	key := binary.BigEndian.AppendUint16([]byte{tableCoverage}, uint16(g))
@@ -101,8 +101,8 @@ func cover(batch *engine.Batch, g mvcc.GroupID, existing []Interval, newInterval
 	return out, batch.Set(intervalKey(g, newInterval.From), newInterval.encode(), nil)
 }
 
-// Covered returns the intervals of group g's revisions that were fully copied to the history, oldest first. An interval
-// stays listed after its versions expire.
+// Covered returns the revision intervals for which group g's history was recorded without gaps, oldest first. An
+// interval stays listed after its data expires.
 func (st *Store) Covered(g mvcc.GroupID) []Interval {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -21,8 +21,8 @@ import (
 // once would lose too much history.
 func isLarge(slotBytes, maxBytes int64) bool { return slotBytes > maxBytes/4 }
 
-// cutTarget returns the size to which a [cut] shrinks the history. It is well below maxBytes, because cuts are
-// expensive and should be rare.
+// cutTarget returns the size to aim for when deleting old versions one by one (see [cut]). The target is well below
+// maxBytes, because such deletions are expensive and should be rare.
 func cutTarget(maxBytes int64) int64 { return maxBytes - maxBytes/4 }
 
 // cut is a plan to free space by deleting the oldest versions from one ten-minute period of the history.
@@ -138,8 +138,8 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64)
 		if row.replacedBy > rev {
 			return nil
 		}
-		// Delete each key's newest row after its older rows. The newest row may be a tombstone. If a crash left the
-		// older rows without it, the deleted key would seem to exist again.
+		// Delete each key's newest row last, because it may be a tombstone. If we removed the tombstone first and then
+		// crashed, the deleted key would seem to exist again.
 		goes := row.key
 		if !row.sameUserKey(&newest) {
 			goes, newest = newest.key, *row
@@ -201,8 +201,8 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// NB: do not move findReplacing into st.do. findReplacing reads the member's state, and a callback of st.do can
-		// keep running after the state is closed.
+		// NB: do not move findReplacing into st.do. If the database fails, st.do returns without waiting for its
+		// callback. findReplacing could then read the member's state after the state is closed.
 		if err := st.findReplacing(&last, rows); err != nil {
 			return err
 		}
@@ -301,8 +301,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// If the clock was set back, an earlier revision can have a later timestamp than rev. So also check the
-		// revisions shortly before rev.
+		// Search the revisions shortly before rev for the latest timestamp. It normally belongs to rev itself, but the
+		// clock may have been set back.
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
@@ -356,8 +356,8 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// cutRevision returns the revision up to which old versions must be deleted to free the given fraction of s.total. It
-// returns 0 if there is no such revision, or if all versions would be deleted.
+// cutRevision picks a cutoff revision. Deleting the versions up to the cutoff frees the given fraction of s.total. The
+// result is 0 if there is no such cutoff, or if all versions would be deleted.
 func (s *sizes) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

@@ -9,9 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// tableForgotten records how far back the history reaches. It has one row for each resource with its own limits, and
-// one row for all other keys. A row holds the time before which versions may be missing, or 0 if none are missing. If
-// the history is turned off, that time is in the far future.
+// tableForgotten records how far back the history reaches. It has one row for each resource with its own retention
+// limits, and one row for all other keys. A row holds the time before which versions may be missing, or 0 if none are
+// missing. If the history is disabled, all versions are missing, so the row holds a time in the far future.
 //
 // A resource keeps its row when it returns to the default limits, because its deleted versions remain missing.
 
@@ -46,8 +46,8 @@ func (st *Store) updateForgotten() error {
 	keeps := func(class string, does bool) {
 		t, known := st.forgotten[class]
 		if !known {
-			// This resource is new in the configuration, so it inherits the default start time, which is stored under
-			// "".
+			// This resource has used the default limits so far. So its history reaches as far back as the default entry
+			// ("") says.
 			t = st.forgotten[""]
 		}
 		if !does {

@@ -21,8 +21,8 @@ type keeper struct {
 	group   mvcc.GroupID
 	store   *mvcc.Store
 
-	// from and to are revisions. The scrub is now working on the versions that were overwritten or deleted in (from,
-	// to].
+	// The interval (from, to] holds the revisions that the scrub is working on. The scrub removes the versions that
+	// these revisions overwrote or deleted.
 	from, to int64
 	// covered lists the revision intervals that have already been copied to the history.
 	covered []Interval
@@ -52,8 +52,8 @@ func (k *keeper) BeginRound(from, to int64) {
 	}
 	*k = keeper{
 		history: st, group: k.group, store: k.store, from: from, to: to, covered: st.Covered(k.group), err: st.checkSpace(),
-		// Assume that the history may have gaps up to the last scrubbed revision, because the history may have been off
-		// during earlier scrubs.
+		// Treat the history as incomplete up to the last scrubbed revision, in case it was disabled during earlier
+		// scrubs.
 		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(st.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(st)

@@ -69,8 +69,8 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		c.all = append(c.all, class{name, own[name]})
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
-	// Keys outside root use the limits configured under the name [Other]. If there are none, the lookup returns 0, the
-	// index of the default limits.
+	// Keys outside root use the limits configured under the name [Other]. If that name is not in the map, the lookup
+	// returns 0, which selects the default limits.
 	other := c.byName[Other]
 	c.ranges = []keyRange{{"", other}, {root, 0}, {prefixEnd(root), other}}
 	for name, i := range c.byName {
@@ -105,8 +105,8 @@ func (c *classes) resource(key []byte) []byte {
 	return name
 }
 
-// classOf returns the index in c.all of the limits that apply to key. Reuse hint between calls to speed up the lookup
-// of neighbouring keys.
+// classOf finds the limits that apply to key, and returns their index in c.all. Passing the same hint to successive
+// calls speeds up the lookup of neighbouring keys.
 func (c *classes) classOf(key []byte, hint *int) int {
 	if string(key) < c.ranges[*hint].start || *hint+1 < len(c.ranges) && string(key) >= c.ranges[*hint+1].start {
 		*hint = c.rangeOf(key)

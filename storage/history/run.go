@@ -17,8 +17,8 @@ type run struct {
 	usage map[usageKey]*Usage
 }
 
-// runWriter writes versions to a set of non-overlapping sstables. It starts a new sstable whenever the ten-minute
-// period or the retention limits change. So the versions in a file expire together, and the file can be deleted whole.
+// runWriter writes versions to a set of non-overlapping sstables. All versions in one sstable belong to the same
+// ten-minute period and have the same retention limits. So they expire together, and the file can be deleted whole.
 type runWriter struct {
 	history *Store
 	run
@@ -64,7 +64,8 @@ func (w *runWriter) next() (err error) {
 // checkEvery is the number of bytes written between two checks of the free disk space.
 const checkEvery = 32 << 20
 
-// add writes a version. The calls must be sorted by time slot s, then by key, then from newest to oldest revision.
+// add writes a version. Versions must be added in order: by time slot, then by key, then from newest to oldest
+// revision.
 func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) error {
 	if w.unchecked += len(key) + len(record); w.unchecked >= checkEvery {
 		w.unchecked = 0

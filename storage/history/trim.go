@@ -84,10 +84,11 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	return st.trimAll(ctx, slots, firstKept, skipCut)
 }
 
-// shorten decides what to delete so that the history of one resource, st.classes.all[class], fits into maxBytes.
+// shorten decides what to delete so that one resource's history fits into maxBytes. The class argument identifies the
+// resource.
 //
-// It sets firstKept[class] to the oldest time slot to keep. If a part of that slot must be deleted, the result
-// describes that part.
+// shorten sets firstKept[class] to the oldest ten-minute period to keep. If a part of that period must be deleted, the
+// result describes that part.
 func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {

@@ -61,8 +61,7 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }
 
-// addWritten increases u by any counts already stored under key, so that the caller can overwrite the row without
-// losing them.
+// addWritten reads the usage stored under key, if any, and adds it to u.
 func (st *Store) addWritten(key []byte, u *Usage) error {
 	row, closer, err := st.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
@@ -114,8 +113,8 @@ func (st *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, res
 // Step is the resolution of UsageOverTime.
 const Step = slotSpan
 
-// forgetUsage deletes the size statistics of the ten-minute period s, up to revision rev. The match function selects
-// the affected resources.
+// forgetUsage deletes size statistics of one ten-minute period. Each row of statistics covers one resource and a range
+// of revisions. A row is deleted if the match function selects its resource, and its range ends at or before rev.
 func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

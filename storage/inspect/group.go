@@ -113,8 +113,8 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 }
 
 // Incomplete checks whether the member stopped halfway through applying a change to several groups. It returns the
-// names of the groups that have not applied their part. Replaying their logs might not help, because the entry may
-// never have reached this member.
+// names of the groups that have not applied their part. Replaying their logs might not help, because the change may be
+// missing from those logs.
 //
 // NB: only the latest such change is checked, because core keeps no record of earlier ones.
 func (d *Dir) Incomplete() (names []string, err error) {

@@ -63,8 +63,8 @@ func (d *Dir) History(ctx context.Context, key []byte, fn func(*mvcc.Version) er
 	if d.historyErr != nil {
 		return fmt.Errorf("the history cannot be read: %w", d.historyErr)
 	}
-	// The versions must be sorted, but might not all fit in memory. So scan them repeatedly, and collect the next
-	// oldest batch in each pass.
+	// The versions must be sorted, but might not all fit in memory. So scan them repeatedly. Each pass collects the
+	// oldest versions that fn has not seen yet.
 	for after := (mvcc.Revision{}); ; {
 		w := versionWindow{after: after, limit: d.historyBytes}
 		if err := d.eachVersion(ctx, key, w.add); err != nil {

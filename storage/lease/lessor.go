@@ -31,8 +31,8 @@ var (
 const (
 	defaultCheckpointInterval = 5 * time.Minute
 	defaultRetryInterval      = 500 * time.Millisecond
-	// defaultMaxExpiriesPerSecond keeps too many leases from expiring at once after a leader change. The value is the
-	// same as in etcd.
+	// defaultMaxExpiriesPerSecond limits the rate at which leases expire after a leader change. The value is the same
+	// as in etcd.
 	defaultMaxExpiriesPerSecond = 750
 	// maxCheckpointsPerSecond bounds the rate of the lease checkpoints that [Lessor.Promote] schedules after a leader
 	// change.
@@ -161,8 +161,8 @@ func (le *Lessor) Granted(id, ttl int64) {
 	le.Load(id, ttl, 0)
 }
 
-// Load adds a lease from the store. The last argument is the time left at the lease's last checkpoint, or 0 if there is
-// no checkpoint.
+// Load adds a lease from the store. The argument "remaining" is the number of seconds left at the lease's last
+// checkpoint, or 0 if there is no checkpoint.
 func (le *Lessor) Load(id, ttl, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()

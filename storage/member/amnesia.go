@@ -50,8 +50,8 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	return err
 }
 
-// confirm asks a peer whether this member, whose raft log is empty, has run before. If so, this member has lost its
-// data, and confirm stops it. An error means that the question is still open, and the caller must try again.
+// confirm checks that this member's empty raft log is not due to data loss. It asks a peer whether this member has run
+// before, and stops this member if so. An error means that the question is still open, and the caller must try again.
 func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil
@@ -72,8 +72,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case mismatch != nil && slices.ContainsFunc(answer.Members, hasServed):
 		g.fail(mismatch)
 	case mismatch != nil:
-		// Our flags and the peer's disagree. The cluster is new, so either side may be wrong. Keep running and retry,
-		// in case the operator fixes the peer.
+		// Our flags differ from the peer's flags. The cluster is new, so either side may be wrong. Keep running and
+		// retry, in case the operator fixes the peer.
 		if _, warned := g.warnedOf.LoadOrStore(other, true); !warned {
 			g.cfg.Logger.Warn("cannot form a cluster: this member and a peer disagree on the routing of keys to groups",
 				"peer", FormatID(other), "error", mismatch)
@@ -82,8 +82,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer says that we are new, but it may have lost its data and forgotten us. Trust the peer if it remembers
-		// that some member has served clients, because then it has kept its data. Otherwise wait until a quorum agrees,
+		// The peer says that we are new, but it may have lost its data and forgotten us. A peer that remembers any
+		// member serving clients has kept its data, so its answer is enough. Otherwise wait until a quorum agrees,
 		// counting ourselves.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
@@ -92,8 +92,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 		return errors.New("the raft log is empty; waiting for more peers to confirm " +
 			"that this member is new, to rule out data loss")
 	case g.unconfirmed.Load():
-		// The peer says that we have served clients. That cannot have been in this run, because we are still waiting
-		// for confirmation. So we ran before, and our empty log means that we lost our data.
+		// The peer says that we have served clients, but this process has not started serving yet. So we ran before,
+		// and our empty log means that we lost our data.
 		g.fail(fmt.Errorf("member %[1]s has run before, but has lost its data, so it cannot rejoin with its old identity: "+
 			"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again", FormatID(self.ID), g.cfg.Dir))
 	}

@@ -20,7 +20,7 @@ import (
 // example, the cluster was restored to an earlier state, or it no longer remembers the backup's revision.
 var ErrDiverged = errors.New("pebbledash: the cluster's revisions have diverged from those in the backup")
 
-// lineage identifies the cluster, and the sequence of revisions, that a backup was taken from. Its JSON is stored in
+// lineage identifies the source of a backup: a cluster and its sequence of revisions. The struct is stored as JSON in
 // backup.Mark.Lineage, and is part of the file format.
 type lineage struct {
 	Cluster uint64          `json:"cluster"`
@@ -39,8 +39,8 @@ type lineage struct {
 // mark returns the [backup.Mark] that identifies revision rev. If rev is compacted, it returns mvcc.ErrCompacted along
 // with a Mark whose Sum is unset.
 //
-// The caller must read journalPos before choosing rev. Otherwise the next backup would miss the lease changes made
-// between these two steps.
+// journalPos is the position in the journal of lease changes at which the next backup will continue. The caller must
+// read this position before choosing rev, or that backup would miss the lease changes made in between.
 //
 // REQUIRES: rev is closed, and the caller keeps the databases open with [env.hold].
 func (bk *backups) mark(ctx context.Context, rev int64, journalPos leaseCursor) (backup.Mark, error) {

@@ -80,8 +80,8 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// checkNewTimeout is how long a new member waits for its peers to report an existing cluster. It is short because
-// members that start together cannot answer each other yet, and so wait for the full timeout.
+// checkNewTimeout is how long a new member waits for its peers to report an existing cluster. It is short because it
+// delays the start of a new cluster, where no peer can answer yet.
 const checkNewTimeout = time.Second
 
 // checkNew asks the other initial members whether it is safe to bootstrap this member. It catches three problems: this
@@ -125,8 +125,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			// An established member already has our peer URL. The operator is probably rebuilding the cluster at the
-			// same addresses, so allow the start.
+			// Allow the start, because the operator is probably replacing the old cluster with a new one at the same
+			// addresses. That would explain why an old member has our peer URL.
 			return nil
 		}
 		for _, u := range m.PeerURLs {
@@ -138,8 +138,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 			cluster, strings.Join(pairs, ","))
 	}
 	if slices.ContainsFunc(others, func(u string) bool { return !running.has([]string{u}) }) {
-		// Only some of our peers belong to the running cluster. Those peers may be misconfigured, and the operator may
-		// really want a new cluster. Allow the start.
+		// At least one of our peers is outside the running cluster. So the operator may really want a new cluster.
+		// Allow the start.
 		return nil
 	}
 	return fmt.Errorf("the other members in --initial-cluster belong to the running cluster %s, but the flags describe a new cluster: add this member (etcdctl member add %s --peer-urls=%s), and start it with --initial-cluster-state=existing",

@@ -97,8 +97,8 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 		if err != nil || len(again.otherCompaction) == 0 {
 			return c, again, err
 		}
-		// Some members have compacted at a different revision, so their checksums cannot be compared with ours. For
-		// them, compare only the keys that exist at rev.
+		// Some members have compacted at a different revision, so their checksums cannot be compared with ours. Check
+		// those members with a second checksum, which covers only the keys that exist at rev.
 		//
 		// If a checksum differs or too few members answer, repeat the loop once, this time waiting for all members.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
@@ -146,14 +146,15 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Allow the other members to be slower than us: wait as long again as our hashing took, plus the request timeout.
+	// Give the other members twice our own hashing time, plus the request timeout. They started when we did, so the
+	// timer covers only the remainder.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
-	// Collect answers until enough members agree with us. A member that has compacted at a different revision cannot be
-	// compared here. Count it as agreeing for now, because the caller checks it separately.
+	// Collect answers until enough members agree with us. Members with a different compacted revision count as agreeing
+	// for now, because the caller checks them separately.
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < minAgreeing; {
 		select {
 		case <-limit.C():

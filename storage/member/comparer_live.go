@@ -42,9 +42,9 @@ func (r *recheck) note(a hashAnswer) {
 	}
 }
 
-// compareLive checks the members in ids, which the comparison c had to skip, and returns the combined result. It hashes
-// only the keys that exist at c.Revision, so differences in compaction do not matter. If c has already identified a
-// corrupt member, c is returned unchanged.
+// compareLive extends the comparison c to the members in ids, which were skipped because they had compacted at a
+// different revision. It hashes only the keys that exist at c.Revision, so compactions do not matter. If c has already
+// identified a corrupt member, c is returned unchanged.
 func (cp *comparer) compareLive(
 	ctx context.Context, c Comparison, ids []uint64, timeout time.Duration,
 ) (Comparison, error) {
