@@ -125,8 +125,9 @@ const (
 	defaultCatchUp       = 5000
 	// logCacheBytes sizes the block cache for raft logs in Pebble. It is small, because the logs are rarely read.
 	logCacheBytes = 8 << 20
-	// logMemTables makes the raft logs' memtable twice as large as the state's. So the state is flushed first, which
-	// allows the logs to be truncated. Most log entries are thus deleted before Pebble has to write them to an sstable.
+	// logMemTables is the size of the raft logs' memtable, as a multiple of the state's. Log entries can be deleted
+	// only after the state has been flushed. The larger memtable keeps most entries in memory until then, so Pebble
+	// never writes them to an sstable.
 	logMemTables = 2
 )
 

@@ -215,8 +215,8 @@ func (d *DataDir) blockEtcd() {
 	}
 	err := d.fs.MkdirAll(d.path(etcdName), dirMode)
 	if err == nil {
-		// An empty directory may be in the way of the file. Removing it is safe, because Remove never deletes a
-		// directory with contents.
+		// Clear the path for the file that blocks etcd, in case an empty directory has the same name. This is safe,
+		// because Remove never deletes a directory with contents.
 		err = d.fs.Remove(d.path(etcdSnapName))
 	}
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
@@ -324,7 +324,8 @@ func (d *DataDir) makeDir() error {
 	}
 	// Sync existing parents too. An earlier process may have created them without syncing.
 	for i, parent := range parents {
-		// Tolerate a parent that cannot be synced, such as a read-only one, if we created nothing in it.
+		// The first numMissing parents have a new subdirectory, so their sync must succeed. For the other parents,
+		// tolerate errors such as a read-only file system.
 		if err := engine.SyncDir(d.fs, parent); err != nil && (i < numMissing || !cantSync(err)) {
 			return err
 		}

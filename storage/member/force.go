@@ -41,8 +41,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// This member has only part of a multi-group transaction: core's entry is missing. Fail before modifying any log,
-	// so that the member can still rejoin its old cluster.
+	// Fail if this member has part of a multi-group transaction, but lacks core's entry for it. No log has been
+	// modified yet, so the member can rejoin its old cluster.
 	if found.MissingDecision > 0 {
 		return errHalfRestored
 	}

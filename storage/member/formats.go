@@ -17,7 +17,7 @@ import (
 // The sequencer raises the format level in three steps, so that an older binary never encounters a newer format:
 //
 //  1. Every member, including learners, must report the newest level that it can read.
-//  2. Every member writes the new level to its VERSION file. From then on it cannot be downgraded.
+//  2. Every member writes the new level to its VERSION file. From then on the member cannot be downgraded.
 //  3. The sequencer updates formatsTable. A member that has applied the update writes the new formats.
 //
 // Membership changes are blocked during steps 2 and 3, so that no member misses step 2. Backups omit formatsTable, so a
@@ -59,8 +59,8 @@ func (fm *formats) load() error {
 	if err != nil {
 		return err
 	}
-	// Raise the data directory's format level to the cluster's. When this member joined, a lagging peer may have told
-	// it an outdated level.
+	// Record the cluster's format level in the data directory. The directory can have a lower level if this member
+	// joined through a lagging peer.
 	if err := fm.bind(level); err != nil {
 		return err
 	}
@@ -168,8 +168,8 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	return group.Formats(theirs), nil
 }
 
-// serve returns the newest format level that this member can read. The payload is the level that the cluster is about
-// to switch to, or 0 for none. serve first records that level in the data directory.
+// serve handles the sequencer's request about formats. If the payload announces a new format level, serve records it in
+// the data directory. The reply is the newest level that this member can read.
 func (fm *formats) serve(payload []byte) ([]byte, error) {
 	newLevel, n := binary.Uvarint(payload)
 	if n <= 0 {

@@ -55,7 +55,7 @@ func (ho *handover) resignSequencer(ctx context.Context) {
 			to = ho.successor(ctx)
 			continue
 		case err != nil && !errors.Is(err, group.ErrTimeout):
-			// ErrTimeout is excluded because it is harmless here: some other member became the leader instead.
+			// ErrTimeout needs no warning: transferCoreLeadership returns it when a third member has become the leader.
 			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
 		}
 		return

@@ -38,8 +38,8 @@ func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	return res, err
 }
 
-// hashNow returns a checksum of the key versions up to rev. Unlike [Member.HashKV], it never includes versions that a
-// compaction has freed.
+// hashNow returns a checksum of the key versions up to rev. It always hashes the current state, whereas [Member.HashKV]
+// can return the checksum from before the last compaction.
 func (hs *hasher) hashNow(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, hs.hashCopy)
 }
@@ -127,8 +127,8 @@ func (m *Member) Hash(ctx context.Context) (uint32, int64, error) {
 	return res.Hash, res.Revision, err
 }
 
-// hashLive returns the checksum of the keys that are live at rev. If rev is compacted, the result contains the
-// compacted revision and no checksum.
+// hashLive returns the checksum of the keys that exist at rev. If the store has been compacted past rev, the result has
+// no checksum, and its CompactRevision is greater than rev.
 func (hs *hasher) hashLive(ctx context.Context, rev int64) (HashResult, error) {
 	return hs.hashAt(ctx, rev, func(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 		err = hs.backend.withCopiedStores(func(stores []*mvcc.Store) (err error) {

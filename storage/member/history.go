@@ -91,9 +91,11 @@ func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
 	return nil
 }
 
-// EachReplacedSize reports to fn how many bytes of keys and values the history holds, by resource and by the ten-minute
-// period in which they were replaced. fn should sum repeated calls for the same resource and period. ok is false if the
-// member has no usable history.
+// EachReplacedSize reports to fn the size of the old versions in the history. Each call covers versions of one resource
+// that were replaced in one ten-minute period. A resource and period can occur several times, so fn should add up the
+// sizes.
+//
+// The result is false if the member has no usable history.
 func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.withDatabases(ctx, func(ctx context.Context) error {
 		a := m.history.usable()

@@ -51,8 +51,8 @@ func completeFrom(
 	return rev, revTime, len(all) > 0
 }
 
-// checkNotDropped returns ErrVersionsDropped if requested versions were deleted while span was being read. oldExtent
-// describes the history before the read, and h is the header that was sent to the client.
+// checkNotDropped returns ErrVersionsDropped if the member has deleted some of the requested versions during a read of
+// span. oldExtent describes the history before the read, and h is the header that was sent to the client.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
@@ -111,8 +111,8 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// The history has been trimmed up to rev, so advance h.Since and h.SinceTime to that point. Compare both the
-	// revisions and the times, because the mapping between them is only approximate.
+	// The history has been trimmed up to rev. Advance h.Since and h.SinceTime if that point is later, either by
+	// revision or by time. Both tests are needed, because times map to revisions only approximately.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}

@@ -147,8 +147,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		for more := true; more; {
 			err := kh.withDatabases(ctx, func(ctx context.Context) error {
 				if !r.Few && !span.Single() {
-					// This scan reads many blocks, which also hold the values of unrelated keys. Do not let these
-					// blocks fill the cache.
+					// This scan reads many blocks. Keep them from filling the block cache.
 					defer kh.backend.cache.LimitGrowth()()
 				}
 				if err := kh.fill(ctx, &w, span); err != nil {
@@ -272,8 +271,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes the versions that wrongly make a deleted key appear to exist at revision w.head.From. This happens
-// if the key's tombstone was lost in a gap in the history.
+// hideStale keeps deleted keys out of the results for revision w.head.From. The history can have gaps, where it lacks
+// some revisions. A key that was deleted in a gap has no tombstone, and so appears to exist.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {

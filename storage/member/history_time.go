@@ -54,9 +54,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime handles a request for the history since time t, where t is too old to be translated into a revision.
-// The answer then begins at the oldest revision whose time is known. noteUnknownTime sets h.Since to that revision, to
-// tell the client that earlier versions may be missing.
+// noteUnknownTime tells the client that versions may be missing, if the requested start time t is older than the stored
+// timestamps. It does so by raising h.Since to the oldest revision whose time is known.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil

@@ -41,15 +41,15 @@ type window struct {
 
 	// lastKey is the key that the scan visited last.
 	lastKey []byte
-	// sawNewer and sawOlder record which versions of lastKey the scan has seen. "Newer" means in (head.From, head.To],
-	// and "older" means at or below head.From.
+	// sawNewer is set once the scan has seen a version of lastKey within the requested range of revisions. sawOlder is
+	// set once it has seen a version from before that range.
 	sawNewer, sawOlder bool
 }
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has reports whether a version belongs in w. If the key is past the end of w, it returns [history.ErrNextSlot], which
-// tells the scan to skip ahead.
+// has reports whether a version belongs in w. If the key is past the end of w, it returns [history.ErrNextSlot]. The
+// scan then moves on to the history's next time period, where the key order starts over.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
@@ -61,8 +61,7 @@ func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	return w.visible(key)
 }
 
-// wants reports whether the version of key at rev belongs in this page. A scan calls it first, to avoid loading
-// unneeded values.
+// wants reports whether the version of key at rev belongs in w. A scan calls it before loading the version's value.
 //
 // REQUIRES: the versions of each key are passed newest first.
 func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
@@ -117,8 +116,8 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts the collected versions. It drops duplicates, and versions that were replaced before the requested range
-// begins. It keeps the first w.limit bytes, and leaves the rest for the next page.
+// shrink sorts the collected versions and cuts them down to one page. It drops duplicates, and versions that were
+// already replaced at revision w.head.From. It keeps the first w.limit bytes, and leaves the rest for the next page.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]

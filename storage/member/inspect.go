@@ -23,8 +23,8 @@ func OpenForInspection(cfg DataDirConfig) (*DataDir, error) {
 	if _, err := d.fs.Stat(d.dir); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("there is no data directory %s", d.dir)
 	}
-	// Inspect the directory first, so that a foreign one gets no LOCK file. Inspect it again under the lock, because it
-	// may have changed.
+	// Check that this is a Pebbledash data directory before creating a LOCK file in it. Check again under the lock,
+	// because the directory may have changed.
 	if err := d.loadExistingVersion(); err != nil {
 		return nil, err
 	}

@@ -123,8 +123,7 @@ func (ls *laggards) maxTruncateIndex() uint64 {
 	return behind
 }
 
-// needsSnapshot reports whether sending a snapshot to member id has failed in the given term, and the next attempt has
-// yet to start.
+// needsSnapshot reports whether a member is waiting for the retry of a snapshot that failed in the given term.
 func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

@@ -229,8 +229,8 @@ func (p *leaderPlacer) abandonDeposed() {
 		p.leader[0], p.electedAt = leader, now
 	}
 	for _, id := range p.backend.core.Replicas().Voters {
-		// Assume that a member is dead if it went silent well before the election. Silence since the election proves
-		// nothing, because followers send each other no raft messages.
+		// A former leader is probably dead if it went silent well before core elected the current leader. Later silence
+		// proves nothing: the former leader is now a follower, and followers send each other no raft messages.
 		wasOverdue := p.network.silentTicks(id)-int(now-p.electedAt) > p.cfg.ElectionTicks/2
 		if leader != 0 && leader != id && wasOverdue && p.network.isSilent(id) {
 			p.network.peers.Abandon(id, isForSequencer)

@@ -146,7 +146,8 @@ func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
 	return m.backend.space.LeaseKeys(id)
 }
 
-// Leases returns the IDs of all leases. They are sorted by expiry on the sequencer, and by ID on other members.
+// Leases returns the IDs of all leases. The sequencer returns them in order of expiry, and other members in order of
+// ID.
 //
 // The read is normally linearizable. If no leader appears within two election timeouts, Leases falls back to the local
 // list, which may be stale.

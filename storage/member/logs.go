@@ -126,8 +126,8 @@ func (be *backend) moveLogs(from group.Logs) error {
 		}
 	}
 	if err == nil && to.Size() == 0 {
-		// The logs are empty, but write one file anyway. The next start looks for a file to tell that the logs have
-		// moved out of Pebble.
+		// The logs are empty, but write one file anyway. At the next start, this file shows that the logs have moved
+		// out of Pebble.
 		err = to.Write(nil, true)
 	}
 	if err := errors.Join(err, to.Close()); err != nil {

@@ -120,7 +120,8 @@ func (m *Member) openReplicas(ctx context.Context) (err error) {
 		m.backend.replicas, m.backend.groups = append(m.backend.replicas, r), m.backend.groups.With(g.ID)
 	}
 	m.backend.core = m.backend.replicas[0]
-	// Create a marker file once core has data, so that a wiped database is never mistaken for a new member.
+	// Once core has data, record this fact in a file outside the database. If the database is later wiped, the file
+	// shows that this member has lost its data and is not new.
 	if m.backend.core.store.Applied().Index > 0 {
 		if err := m.backend.dir.markStarted(); err != nil {
 			return err

@@ -35,8 +35,8 @@ func (wp *writePath) withProgressTimeout(ctx context.Context, fn func(context.Co
 	return err
 }
 
-// waitForIdle calls progress periodically, and returns when two calls in a row give the same value. It also returns
-// when ctx ends or a call fails, but it ignores a failure of the first call.
+// waitForIdle polls a progress counter until the counter stops changing, ctx ends, or a poll fails. The first poll is
+// allowed to fail, because an election may be under way.
 func waitForIdle(ctx context.Context, clk clock.Clock, initialDelay, interval time.Duration, progress func(context.Context) (int64, error)) {
 	timer := clk.NewTimer(initialDelay)
 	defer timer.Stop()
@@ -67,8 +67,8 @@ func (be *backend) workCounter() (n int64) {
 	return n
 }
 
-// askWorkCounter fetches the sequencer's work counter. A rising counter shows that the sequencer is making progress on
-// large requests.
+// askWorkCounter asks the sequencer how many steps of long operations it has done, such as scanning the keys of a bulk
+// delete. A rising number shows that the sequencer is busy rather than stuck.
 func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
 	if wp.seq.isLocal.Load() {
 		return wp.backend.workCounter(), nil

@@ -25,7 +25,8 @@ const (
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// After a failed snapshot, the leader pauses at least as long as the attempt took. maxCostlyPause caps this pause.
+	// maxCostlyPause limits the backoff after a slow failure. The leader then pauses for as long as the failed snapshot
+	// took, which can exceed maxPause.
 	maxCostlyPause = time.Minute
 )
 

@@ -64,8 +64,8 @@ func (rp *readPath) atHead(
 		trace.Mark(tracing.Reading)
 		res, err := fn(head)
 		trace.Mark(tracing.Read)
-		// Retry at a newer revision if a concurrent compaction may have caused ErrCompacted. This is the case if the
-		// chosen revision was already compacted, or if the compacted revision changed during this attempt.
+		// A compaction can overtake the revision chosen above, either before or during this attempt. If that may be the
+		// cause of ErrCompacted, retry at a newer revision. Otherwise return the result.
 		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.backend.space.Compacted() == compacted {
 			return res, err
 		}
@@ -88,8 +88,8 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	// The read must fail if users or roles have changed since the caller checked permissions. Test for such a change
-	// just before w.Begin starts the response. If w.Begin is never called, test after the read.
+	// The read must fail if users or roles have changed since the caller checked permissions. Wrap w.Begin, which
+	// starts the response, so that the read fails before anything is sent.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
@@ -113,7 +113,8 @@ func (m *Member) RangeStream(
 
 // revision chooses the revision for a read, and waits until the given groups have applied that revision.
 func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializable bool) (int64, error) {
-	// Fast path: the sequencer need not confirm its role for a serializable read, or if it is the only voter.
+	// Fast path on the sequencer: skip raft's leadership check if the read is serializable or the cluster has only one
+	// voter.
 	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.IsSoleVoter()) {
 		if rev := rp.backend.line.Present(); rp.backend.line.IsSettled(groups, rev) {
 			return rev, nil

@@ -78,7 +78,7 @@ func (rp *readPath) askPoints() {
 }
 
 // askMinCoreIndex is a flag in the request that a member sends to the sequencer before a linearizable read. It asks the
-// sequencer to include [revline.Point.MinCoreIndex] in the reply.
+// sequencer to add MinCoreIndex to the reply. The member must apply core's log up to that index before it reads.
 //
 // The encoding below is part of the protocol between members. All fields are uvarints. Older releases omit the fields
 // in brackets.

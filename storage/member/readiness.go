@@ -90,7 +90,8 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Use no timeout here. A retry would aim at a later log index, so a lagging member might never catch up.
+	// Wait without a timeout. Each retry after a timeout would wait for a later log index, so a lagging member might
+	// never catch up.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }
 

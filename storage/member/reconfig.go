@@ -387,8 +387,8 @@ func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
 		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
-			// Wait for any pending membership change before copying core's members to the other groups. A member is
-			// removed from core last, so copying too early would add it back to the other groups.
+			// Wait for any pending membership change before copying core's members to the other groups. A removal
+			// changes the other groups before it changes core, so copying midway would add the removed member back.
 			err := rc.settle(ctx)
 			if err == nil {
 				err = rc.reconcileReplicas(ctx, rc.backend.core.Replicas())

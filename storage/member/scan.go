@@ -39,8 +39,8 @@ func (m *Member) Scan(ctx context.Context, key, end []byte, serializable bool, f
 	return res.Revision, err
 }
 
-// EachVersion calls fn for every version in the state, including those not yet scrubbed. A key's versions are passed
-// together, newest first. fn must not retain its argument.
+// EachVersion calls fn for every version in the state, including compacted versions that are not deleted yet. A key's
+// versions are passed together, newest first. fn must not retain its argument.
 func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) error {
 	return m.withDatabases(ctx, func(ctx context.Context) error {
 		upTo, rest := m.Closed(), m.backend.replicas
@@ -56,8 +56,8 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 				}
 				return nil
 			})
-			// Retry if a bulk delete has unwritten tombstones. A raft snapshot may have added such a delete after the
-			// call to finishDeletes.
+			// ErrNoTombstones means that a raft snapshot has brought an unfinished bulk delete since the call to
+			// finishDeletes. Only this error is retried.
 			if !errors.Is(err, mvcc.ErrNoTombstones) {
 				return err
 			}

@@ -27,8 +27,8 @@ func (rs *records) checkVersion(v TableVersion) error {
 	return err
 }
 
-// isCurrentInCache reports whether v is zero, or at least as new as this member's copy of its table. To avoid blocking,
-// it looks only in the cache, and returns false on a cache miss.
+// isCurrentInCache reports whether v is up to date, judging by this member's cached copy of the table. To avoid
+// blocking, it returns false on a cache miss. The zero TableVersion is always up to date.
 func (rs *records) isCurrentInCache(v TableVersion) bool {
 	t := rs.all()[v.Table]
 	return v.Table == "" || t != nil && t.version <= v.Version

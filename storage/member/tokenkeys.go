@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// tokenKeys holds the keys that sign users' tokens. Each member generates its own, and shares them with the others. The
-// keys are never written to disk, so no backup contains them. A leaked key expires within two days.
+// tokenKeys holds the keys that sign users' tokens. Each member generates a new key daily, and shares it with the other
+// members. A key is accepted for about two days. The keys are never written to disk, so no backup contains them.
 type tokenKeys struct {
 	*env
 	network    *network

@@ -87,9 +87,8 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 // doLocal runs a request on this member, which must be the sequencer.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// Fail if users or roles have changed since the request's permissions were checked. Repeat this test on every
-		// attempt, because counting keys (below) can take a long time. This member is the sequencer, so its local copy
-		// of users and roles is up to date.
+		// Fail if users or roles have changed since the request's permissions were checked. A local check is enough,
+		// because this member is the sequencer. Check on every attempt, because attempts can be far apart.
 		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}
@@ -128,8 +127,8 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 // unsettledPause is the delay between attempts to count the keys of a large delete.
 const unsettledPause = 10 * time.Millisecond
 
-// count counts the keys of a large delete that has failed with an UncountedError. The caller then retries the delete
-// with the result.
+// count counts the keys that a large delete would remove. Such a delete is refused until its keys are counted, so the
+// caller must retry it with the returned counts.
 func (wp *writePath) count(ctx context.Context, u *evaluate.UncountedError) (evaluate.Counts, error) {
 	if !wp.hold() {
 		return nil, group.ErrStopped

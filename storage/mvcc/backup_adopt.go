@@ -16,8 +16,8 @@ type Adoption struct {
 	// Revision and Compacted are the restored cluster's initial and compacted revisions.
 	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
-	// Keep selects the rows to restore from the tables of cluster data, such as users and alarms. The row "" stands for
-	// the table's version number. If Keep is nil, no rows are restored.
+	// Keep selects the rows to restore from the tables of cluster data, such as users and alarms. Keep(table, "")
+	// decides whether the table's version number is restored. If Keep is nil, no rows are restored.
 	Keep func(table, row string) bool
 }
 
@@ -111,8 +111,8 @@ func (ad *adopter) group(s *Store) error {
 	// The checkpoint may contain a compaction that was decided after the backup's revision. Keep that compaction from
 	// taking effect.
 	s.DeferCompactions()
-	// Write the remaining tombstones of any unfinished bulk deletes. A backup can contain such deletes if the member
-	// received a raft snapshot during the backup.
+	// Write the remaining tombstones of any unfinished bulk deletes. A member finishes its own bulk deletes before a
+	// backup, but a raft snapshot can bring more during the backup.
 	err := s.FinishDeletes(ad.ctx, ad.At)
 	for errors.Is(err, ErrBulkDiffers) {
 		err = s.FinishDeletes(ad.ctx, ad.At)
@@ -180,7 +180,8 @@ func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	})
 }
 
-// drop deletes a version, and returns its size. revs is the key of the version's row in the revision index.
+// drop deletes one version of key, and returns the version's size. revs identifies the version's row in the revision
+// index.
 func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	g := s.group
 	rev, err := splitRevsKey(revs)
@@ -262,8 +263,8 @@ func (ad *adopter) repairLeases(g GroupID) error {
 		if g == CoreGroup {
 			return nil
 		}
-		// Record in core that group g uses this lease. A revocation after the backup's revision may have erased this
-		// row.
+		// Record in core that group g uses this lease. This row can be missing if the lease was revoked while the
+		// backup was being taken.
 		return errors.Join(ad.batch.Set(CoreGroup.joinKey(nil, id, g), nil, nil), ad.maybeCommit())
 	})
 }

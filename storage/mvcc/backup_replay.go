@@ -161,8 +161,8 @@ func (r *Replay) Replace(leases []Lease, tables []Table) error {
 	return nil
 }
 
-// Finish completes the replay, and removes stale rows from the lease index. If a key's lease is missing, Finish takes
-// it from fallbackLeases.
+// Finish completes the replay, and removes stale rows from the lease index. If a key refers to a lease that the
+// restored data lacks, Finish recreates the lease from fallbackLeases.
 func (r *Replay) Finish(ctx context.Context, fallbackLeases []Lease) error {
 	stores, err := r.stores()
 	if err != nil {

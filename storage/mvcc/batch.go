@@ -35,8 +35,8 @@ type Batch struct {
 
 	// bulk holds the BulkDeletes that were added to the batch.
 	bulk bulkDeletes
-	// detached holds the rows to delete from the lease index. Their deletion is postponed, because an unfinished
-	// BulkDelete may need these rows to find a lease's keys.
+	// detached holds the obsolete rows of the lease index that an unfinished BulkDelete may need to find a lease's
+	// keys. [Batch.Commit] decides which of these rows can be deleted.
 	detached map[string]struct{}
 	// staged holds the pieces of a split entry that have arrived so far (see staged.go).
 	staged [][]byte
@@ -315,8 +315,8 @@ func deletion(key []byte, main int64) *mvccpb.Event {
 	return &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: key, ModRevision: main}}
 }
 
-// addIndex writes a row to the revision index for each event that has none yet. These rows have consecutive keys, so
-// Pebble inserts them faster in one run than mixed with other rows.
+// addIndex writes a row to the revision index for each event that has none yet. The rows are written together because
+// Pebble inserts consecutive keys faster.
 func (b *Batch) addIndex() error {
 	for ; b.indexed < len(b.out.Events); b.indexed++ {
 		kv := b.out.Events[b.indexed].Kv

@@ -30,7 +30,7 @@ type BulkDelete struct {
 	// Rev is the revision of the first key's deletion. The other keys follow in key order, with consecutive
 	// sub-revisions.
 	Rev Revision
-	// Keys is the number of deleted keys. KeyBytes is their total length.
+	// Keys is the number of deleted keys. KeyBytes is the sum of len(key) over these keys.
 	Keys, KeyBytes int64
 	Lease          int64
 	First, Last    []byte
@@ -173,8 +173,8 @@ func (s *Store) pending() bulkDeletes {
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		ingestsAtStart := s.ingestCount.Load()
-		// Load the pending bulk deletes first, and open the iterator second. A bulk delete leaves the list only after
-		// its tombstones are written, so the reader finds either the list entry or the tombstones. A bulk delete that
+		// Load the list of pending bulk deletes before opening the iterator. A bulk delete stays in this list until its
+		// tombstones are written, so the reader finds either the list entry or the tombstones. A bulk delete that
 		// starts later is above the read's revision, and does not matter.
 		pending := s.pending()
 		if s.beforeViewHook != nil {

@@ -36,10 +36,10 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys for which d has yet to write tombstones. The new iterator shares the read
-// view of the given iterator.
+// bulkKeys returns an iterator over the keys for which d has yet to write tombstones. It uses the read view of the
+// given Pebble iterator.
 //
-// REQUIRES: unfinishedDeletes includes every earlier bulk delete that the read view shows as unfinished.
+// REQUIRES: if an earlier bulk delete lacks tombstones in that read view, it is listed in unfinishedDeletes.
 func (s *Store) bulkKeys(
 	ctx context.Context, it *engine.Iterator, d *bulkDelete, unfinishedDeletes bulkDeletes,
 ) (*bulkKeys, error) {
@@ -123,8 +123,8 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	return true
 }
 
-// newestVersion returns the metadata of key as of the given main revision. live is false if it finds no version, or a
-// tombstone. It ignores pending bulk deletes. seek points to a reusable buffer.
+// newestVersion returns the metadata of key as of the given main revision, and reports whether the key exists at that
+// revision. It ignores pending bulk deletes, and uses *seek as a scratch buffer.
 func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, main int64) (h Head, live bool, err error) {
 	*seek = s.group.dataSeek((*seek)[:0], key, main)
 	if !data.SeekPrefixGE(*seek) {
@@ -218,7 +218,8 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 type bulkKey struct {
 	key   []byte
 	lease int64
-	// spared is set if the key no longer had the lease when the lease was revoked. Such a key gets no tombstone.
+	// spared is set if the bulk delete revokes a lease, and this key had already left that lease. Such a key gets no
+	// tombstone.
 	spared bool
 }
 
@@ -236,8 +237,8 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 		return nil, false, err
 	}
 	defer func() { err = errors.Join(err, keys.close()) }()
-	// Include the keys that the lease index lists but that no longer have the lease, so that their index rows get
-	// cleaned up.
+	// The lease index can have stale rows, for keys that have left the lease. Include these keys, so that the stale
+	// rows get deleted.
 	keys.visitSpared = true
 	for len(found) < n && keys.next() {
 		lease, err := keys.lease()
@@ -284,8 +285,9 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	return nil
 }
 
-// detachDeleted removes the given deleted keys from the lease index. It skips a key that has been recreated with the
-// same lease. It also skips a key that a later revocation may need to find through the index.
+// detachDeleted removes the given deleted keys from the lease index. If a key has been recreated with the same lease,
+// its row stays. The row also stays if a later bulk delete revokes that lease, and may need the row to find a recreated
+// key.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {

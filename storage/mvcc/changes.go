@@ -48,8 +48,8 @@ func (s *Store) HasChange(ctx context.Context, rev int64) (bool, error) {
 	return found, w.err
 }
 
-// HasApplied reports whether the store already contains exactly the puts and deletes in effects, an encoded [Effects].
-// It returns ErrCompacted if their revisions are compacted.
+// HasApplied reports whether the store has applied the given encoded [Effects]. It does so by comparing them with the
+// stored changes at the same revisions. It returns ErrCompacted if these revisions are compacted.
 //
 // REQUIRES: the effects create at least one revision, and change nothing but keys.
 //

@@ -23,8 +23,8 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	return hash, rev, compacted, err
 }
 
-// HashKV computes etcd's HashKV checksum over several stores. It also returns the compacted revision that it used: the
-// highest among the stores, but at least minCompacted.
+// HashKV computes etcd's HashKV checksum over several stores. It treats all stores as compacted at one revision,
+// maxCompacted. This is the maximum of minCompacted and the stores' own compacted revisions.
 //
 // REQUIRES: all changes up to rev are applied.
 func HashKV(
@@ -92,7 +92,8 @@ type hasher struct {
 // way.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the versions in w. It skips compacted versions, except those that a read at liveRev returns.
+// addAll hashes the versions in w. A version at or below the compacted revision is included only if it is its key's
+// current version at revision liveRev.
 func (h *hasher) addAll(w *walk, compacted, liveRev int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

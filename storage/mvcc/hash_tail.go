@@ -4,8 +4,8 @@ import "context"
 
 // HashTail is a saved checksum of the changes between the last two compactions.
 //
-// A client may ask for HashKV at the compacted revision. As in etcd, the answer must be the same as just before that
-// compaction. So the changes are hashed in advance, before [Store.Scrub] deletes them.
+// A client may ask for HashKV at the compacted revision. As in etcd, the answer must cover all these changes. But
+// [Store.Scrub] deletes many of them, so they are hashed in advance.
 type HashTail struct {
 	// From is the revision of the previous compaction. The checksum covers the changes after it.
 	From int64
@@ -20,8 +20,8 @@ type HashTail struct {
 }
 
 // NewHashTail hashes the changes between the previous compaction and a new compaction at the given revision. Call it
-// before [Store.Scrub] deletes any of these changes. It returns nil if that scrub is done, or if the stores are
-// scrubbed up to different revisions.
+// before [Store.Scrub] deletes any of these changes. It returns nil if the stores are already scrubbed up to that
+// revision, or differ in how far they are scrubbed.
 //
 // REQUIRES: all changes up to the given revision are applied, and Scrub is not running.
 func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
@@ -68,8 +68,8 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the checksum at revision t.To, as if that revision were not yet compacted. The callback must return
-// the current compacted revision.
+// HashKV returns the checksum at revision t.To, including the versions that the compaction at t.To has freed.
+// compactedRev must return the current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {
 	if t.isFullHash {
 		return t.sum, nil

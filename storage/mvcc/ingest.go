@@ -286,8 +286,8 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	if err != nil {
 		return err
 	}
-	// Pause Scrub while the rows are replaced. The snapshot records how far it has been scrubbed, and a running Scrub
-	// could overwrite that value.
+	// Pause Scrub while the rows are replaced. Otherwise Scrub could overwrite the snapshot's scrubbed revision with
+	// its own progress.
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
 	// The snapshot lacks the old versions that its sender deleted after a compaction. Put that compaction into effect
@@ -333,9 +333,9 @@ func (in *Ingest) Drop() {
 
 // IngestCount returns the number of raft snapshots that the stores have begun to ingest.
 //
-// Use it to detect a snapshot that arrives after [Store.FinishDeletes], because a snapshot can bring new unfinished
-// bulk deletes. Read the count, call FinishDeletes, open the iterator, and read the count again. If the count has
-// changed, tombstones may be missing, so start over.
+// A snapshot can bring bulk deletes whose tombstones are not written yet. So a reader that needs all tombstones must
+// get the count, call [Store.FinishDeletes], open a read view, and get the count again. If the count has changed, the
+// reader must start over.
 func IngestCount(stores []*Store) (n int64) {
 	for _, s := range stores {
 		n += s.ingestCount.Load()

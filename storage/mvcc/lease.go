@@ -24,7 +24,7 @@ func appendLease(dst []byte, ttl, remaining int64) []byte {
 }
 
 // lostTTL is the fallback TTL, in seconds, for a lease whose stored TTL was erased by a bug in release c6eac26. With
-// default settings, the bug affected only leases longer than 300 seconds, so this is a low estimate.
+// default settings, every affected lease had a TTL above 300 seconds.
 const lostTTL = 300
 
 func splitLease(row []byte) (ttl, remaining int64, err error) {

@@ -62,8 +62,8 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong writes the remaining rows of a log entry that takes several Pebble batches, if there is such an entry. Once
-// the entry is complete, endLong removes the marker that says that an entry is partly written.
+// endLong finishes writing a log entry that is too large for one Pebble batch. It does nothing if no such entry is in
+// progress.
 func (b *Batch) endLong() error {
 	if b.long {
 		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {

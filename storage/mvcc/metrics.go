@@ -53,8 +53,8 @@ func (s *Store) Bytes() int64 { return s.bytes.Load() }
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed
-	// Store the difference in a single atomic, so that a concurrent quota check never combines a new count of written
-	// bytes with an old count of freed bytes.
+	// Keep written minus freed bytes in one atomic. With two atomics, a concurrent quota check could combine a new
+	// count with an old count.
 	s.bytes.Store(s.applied.Written - freed)
 	return err
 }

@@ -159,8 +159,8 @@ func (r *Restore) attach(g GroupID) error {
 	if err != nil {
 		return err
 	}
-	// joined is the last lease that was recorded. The callback receives leases in sorted order, so comparing with
-	// joined skips all duplicates.
+	// joined is the last lease that was recorded in core. The leases arrive in sorted order, so remembering the last is
+	// enough to skip duplicates.
 	var joined int64
 	return r.settleAttachments(context.Background(), s, func(lease int64) error {
 		if g == CoreGroup || lease == joined || !r.leases[lease] {

@@ -183,8 +183,9 @@ func (sc *Scanner) nextSegment() {
 	sc.started = false
 }
 
-// settle advances the iterator to a version at or below the scan's revision, and reports whether the key exists at that
-// revision. ok is false if the iterator fails or is exhausted.
+// settle moves the iterator past versions that are newer than the scan's revision, and sets sc.key to the key where it
+// stops. The first result reports whether sc.key exists at the scan's revision. The second is false at the end or on an
+// error.
 func (sc *Scanner) settle() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())

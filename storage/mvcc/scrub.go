@@ -147,8 +147,8 @@ type scrubChange struct {
 	tombstone bool
 }
 
-// prepare finds the versions that this round will delete. It lists the next puts and deletes, and looks up the version
-// that each of them replaced. limit is the approximate maximum length of the list.
+// prepare finds the versions that this round will delete. It reads changes from revision r.from onward, and looks up
+// the version that each change replaced. The limit on the number of changes is approximate.
 func (r *scrubRound) prepare(limit int) (err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{
@@ -170,8 +170,8 @@ func (r *scrubRound) prepare(limit int) (err error) {
 	})
 }
 
-// findAllReplaced looks up the old version that each of r.changes replaced, and offers these versions to r.keeper, if
-// set. It uses the same read view as the given iterator.
+// findAllReplaced looks up the replaced version for every change in the round, using the given iterator's read view. If
+// the store has a history (r.keeper), these versions are offered to it.
 func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	s := r.store
 	data, err := s.cloneForData(it)
@@ -228,7 +228,8 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 // looksPerYield is the number of lookups after which findReplaced lets other goroutines run.
 const looksPerYield = 16
 
-// findReplaced looks up the version that each change replaced, and offers that version to r.keeper, if set.
+// findReplaced looks up the version that each change replaced. If the store has a history (r.keeper), these versions
+// are offered to it.
 func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) error {
 	byKey := make([]*scrubChange, len(changes))
 	for i := range changes {
@@ -260,8 +261,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue
 			}
 		}
-		// If c is a deletion, mark its tombstone for removal. The exception is a key that changes again in the same
-		// revision. Scrubbing that later change already removes the tombstone.
+		// If c is a deletion, mark its tombstone for removal. Skip this if the key is written again in the same
+		// revision. The tombstone is then removed like any other replaced version.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true
@@ -312,8 +313,8 @@ func (r *scrubRound) step(stepRows int) error {
 	to, at := r.to, int64(0)
 	for len(r.changes) > 0 {
 		c := &r.changes[0]
-		// End a full batch, but only between two revisions, because progress is saved as a revision number. That number
-		// must advance past r.last.
+		// Stop when the batch is full. Progress is saved as a revision number, so stop only between two revisions, and
+		// only after completing at least one new revision.
 		if step.rows >= stepRows && c.rev.Main != at && c.rev.Main-1 > r.last {
 			to = c.rev.Main - 1
 			break

@@ -18,8 +18,9 @@ type Keeper interface {
 	MaxRoundBytes() int64
 	// BatchEnd lets the Keeper divide the revisions into batches. Given a batch's first revision, it returns the last.
 	BatchEnd(rev int64) (last int64)
-	// Wants reports whether to pass a version of key to Keep. freedAt is the revision at which the version was
-	// overwritten or deleted. For a tombstone, freedAt is the tombstone's own revision plus one.
+	// Wants reports whether to pass a version of key to Keep. freedAt is the lowest revision at which a compaction
+	// frees the version. For a put, this is when the key next changed. For a tombstone, it is the revision after the
+	// deletion.
 	Wants(key []byte, freedAt int64) bool
 	// Keep receives one version of a key. The record is the encoded metadata and value, or empty for a tombstone. Both
 	// slices are valid only during the call. Within a batch (see BatchEnd), the calls are ordered by key, and then from
@@ -36,8 +37,8 @@ func (s *Store) SetKeeper(k Keeper) { s.keeper = k }
 // errTooMuch means that one round of [Store.Scrub] would copy more than [Keeper.MaxRoundBytes] to the history.
 var errTooMuch = errors.New("mvcc: the batch of compacted versions is too large to copy to the history")
 
-// withinKeeperLimit calls fn with the maximum number of changes to process. If fn returns errTooMuch, it is called
-// again with a lower number.
+// withinKeeperLimit keeps the round within [Keeper.MaxRoundBytes]. It calls fn with a limit on the number of changes,
+// and retries with a lower limit whenever fn returns errTooMuch.
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)

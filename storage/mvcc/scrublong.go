@@ -9,8 +9,8 @@ import (
 
 // This file scrubs "long" revisions: those with too many changes for one Pebble batch.
 //
-// The first batch already deletes versions that reads at earlier revisions need. To make the store refuse such reads,
-// the first batch marks the whole revision as scrubbed.
+// Once the first batch has deleted some versions, a read at an earlier revision could miss keys. To make the store
+// refuse such reads, the first batch marks the whole revision as scrubbed.
 //
 // A crash can therefore leave a revision marked as scrubbed, but only partly done. To finish the work, the store scrubs
 // that revision again after a restart.

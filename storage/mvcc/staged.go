@@ -9,8 +9,7 @@ import (
 )
 
 // A very large log entry arrives in several pieces (docs/protocol.md, 2). The store saves each piece in Pebble until
-// the entry is complete. So no piece is lost if a log truncation, a raft snapshot or a configuration change happens
-// midway.
+// the entry is complete. So the pieces survive a log truncation, and are included in raft snapshots.
 
 // Stage stores the next piece of a large entry. The caller must not modify piece afterwards.
 func (b *Batch) Stage(piece []byte) error {

@@ -26,8 +26,8 @@ type Store struct {
 	scrubbing atomic.Int64
 	// partlyScrubbed is set while the revision in Store.scrubbed is only partly done (see scrublong.go).
 	partlyScrubbed atomic.Bool
-	// After Open or a raft snapshot, Scrub redoes the last revision that it worked on, in case the work was interrupted
-	// (see scrublong.go). resumed is set once that is done. Guarded by scrubMu.
+	// resumed is false until Scrub first makes progress after Open or a raft snapshot. While it is false, Scrub starts
+	// one revision early, in case that revision was left half done (see scrublong.go). Guarded by scrubMu.
 	resumed bool
 	// roundChanges estimates how many changes fit in [Keeper.MaxRoundBytes]. 0 means no limit.
 	roundChanges int
@@ -45,8 +45,8 @@ type Store struct {
 	// commitMu keeps the applier and [Store.WriteTombstones] from writing at the same time. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the BulkDeletes whose tombstones are not all written yet. The applying goroutine changes it while
-	// holding either scrubMu or commitMu. So WriteTombstones, the only other writer, must hold both locks.
+	// bulk holds the BulkDeletes whose tombstones are not all written yet. It has two writers. The applying goroutine
+	// holds either scrubMu or commitMu. WriteTombstones must hold both locks, to exclude that goroutine.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
 	// locks as changing Store.bulk.
@@ -156,7 +156,7 @@ func (s *Store) WorkDone() int64 { return s.worked.Load() }
 // Group returns the store's group.
 func (s *Store) Group() GroupID { return s.group }
 
-// StoresOf returns a single [Segment], which assigns the whole span to s.
+// StoresOf returns the stores that hold the keys of span. For a single Store, the answer is always s itself.
 func (s *Store) StoresOf(span Span) []Segment { return []Segment{{s, span}} }
 
 // Revision returns the greatest revision that readers may see.

@@ -116,10 +116,10 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 // timesSlack is how long ForgetTimes lets expired timestamps accumulate, so that it can delete many at once.
 const timesSlack = time.Hour
 
-// ForgetTimes deletes the timestamps that are older than t. It does not wait for their revisions to be compacted.
+// ForgetTimes deletes the timestamps that are older than t, whether or not their revisions are compacted.
 //
 // The last timestamp before t is kept, because a revision without its own timestamp takes its time from the preceding
-// one.
+// timestamp.
 func (s *Store) ForgetTimes(t time.Time) error {
 	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()

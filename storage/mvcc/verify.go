@@ -40,15 +40,14 @@ type verifier struct {
 	steps    int
 	// compacted is the revision of the core group's last compaction.
 	compacted int64
-	// isAheadOfCore is set if core's state on disk lags behind this group's: core lacks a multi-group change that this
-	// group has applied.
+	// isAheadOfCore is set if this group has applied a multi-group change that is not yet in core's state on disk.
 	isAheadOfCore bool
 	// isUndecided is set if a key's versions have a gap, and we cannot tell whether that is damage. Versions may be
 	// missing up to the compacted revision, but that revision is unknown if core's state lags behind.
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
-	// attachFound counts the keys that have a lease and were found in the lease index (the 'a' rows).
+	// attachFound counts the attachments found. An attachment is a row that links a key to its lease.
 	attachFound int64
 	keyBuf      []byte
 
@@ -64,7 +63,7 @@ type version struct {
 	tombstone bool
 }
 
-// ErrUnfinished means that the member stopped while it was applying a change in several steps. It finishes the change
+// ErrUnfinished means that the member stopped partway through applying a large change. The member finishes the change
 // after its next start.
 var ErrUnfinished = errors.New("mvcc: cannot verify the data while a change is only partly applied; " +
 	"start the member to finish the change, then stop the member and try again")

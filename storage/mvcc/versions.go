@@ -34,12 +34,12 @@ func DecodeVersion(rev Revision, key, record []byte) (v Version, err error) {
 	return v, err
 }
 
-// Versions calls fn for every version in span that is still on disk, whether compacted or not. It visits the keys in
-// order, and each key's versions newest first. A Version is valid only during the call of fn. The optional filter can
-// skip a version before its value is read.
+// Versions calls fn for every version in span that is on disk, whether compacted or not. It visits the keys in order,
+// and each key's versions newest first. fn must not retain its argument. The optional filter can skip a version before
+// its value is read.
 //
-// Versions first writes any pending tombstones up to revision upTo, so that fn sees them. If this fails with
-// [ErrBulkDiffers], the caller can safely retry.
+// Bulk deletes up to revision upTo are finished first, so that fn sees their tombstones. If a bulk delete finds that
+// this replica has diverged, the error is [ErrBulkDiffers]. The caller can safely retry after that error.
 func (s *Store) Versions(
 	ctx context.Context, span Span, upTo int64, filter func(key []byte, rev Revision) (bool, error), fn func(*Version) error,
 ) error {
@@ -139,12 +139,12 @@ func (s *Store) eachRow(
 	return errors.Join(err, it.Error())
 }
 
-// viewWithTombstones opens an iterator that sees a tombstone for each deletion in span up to revision upTo. Bulk
-// deletes write their tombstones in the background, so it first finishes any that are pending.
+// viewWithTombstones opens an iterator that sees a tombstone for each deletion in span up to revision upTo. If a bulk
+// delete has yet to write some of these tombstones, viewWithTombstones writes them first.
 func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions, span Span, upTo int64) (*engine.Iterator, error) {
 	for {
-		// NB: repeat until no bulk delete is pending. Right after FinishDeletes, a raft snapshot can replace the store
-		// with the data of a member that has not written the tombstones yet.
+		// NB: check again after each call to FinishDeletes, because a raft snapshot can bring more unfinished bulk
+		// deletes at any time.
 		it, pending, err := s.view(opts)
 		if err != nil || len(pending.in(span, upTo)) == 0 {
 			return it, err
@@ -169,8 +169,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	defer func() { _ = it.Close() }()
 	// last holds the metadata of the previously visited version.
 	var last *Head
-	// A bulk delete writes its tombstones later, so the iterator can miss a deletion. maybeEmitTombstone looks for such
-	// a deletion in the revisions (last.Mod, upTo], and passes it to fn. That tombstone has no sub-revision yet.
+	// maybeEmitTombstone checks whether a bulk delete removed the key in the revisions (last.Mod, upTo]. The real
+	// tombstone might not be written yet, so fn gets a substitute, which has no sub-revision.
 	maybeEmitTombstone := func(upTo int64) error {
 		if last == nil {
 			return nil

@@ -65,8 +65,8 @@ func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iter
 		if IngestCount(stores) == replaced {
 			return its, nil
 		}
-		// A raft snapshot has replaced a store in the meantime. Start over, because the snapshot may contain unfinished
-		// bulk deletes, whose tombstones the iterators would miss.
+		// A raft snapshot has replaced a store in the meantime, and may have brought unfinished bulk deletes. Start
+		// over, to write their tombstones and open new iterators.
 		for _, it := range its {
 			if err := it.Close(); err != nil {
 				return nil, fmt.Errorf("mvcc: cannot close an outdated read view: %w", err)

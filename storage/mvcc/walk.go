@@ -41,8 +41,8 @@ type storeWalk struct {
 	number int
 	// bulk holds the store's bulk deletes that had tombstones left to write when the walk began.
 	bulk bulkDeletes
-	// keys iterates over the keys for which a [BulkDelete] has yet to write tombstones. The field is nil if this
-	// storeWalk reads the revision index instead.
+	// keys is set if this storeWalk reads an unfinished [BulkDelete] instead of the revision index. It yields the
+	// deleted keys that have no tombstone yet.
 	keys *bulkKeys
 	sub  int64
 }
@@ -94,8 +94,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: the walk derives sub-revisions by numbering d's keys as it visits them. It skips keys outside the span,
-		// so the numbers can be too low. Use them only for ordering.
+		// NB: use the sub-revisions of this bulk delete only for ordering. They can be too low, because the walk
+		// derives them by counting keys, and skips the keys outside the span.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil

@@ -39,8 +39,8 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Drop silent connections, but wait twice as long as the dialing side does. A caller that froze briefly can
-		// then wake up and read the replies to its calls.
+		// Drop silent connections, but use twice the client's timeout. This gives a briefly frozen client time to wake
+		// up and read its pending replies.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,

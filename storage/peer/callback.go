@@ -95,7 +95,8 @@ func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	return nil
 }
 
-// callBack dials the peer in the background, at the peer's request. It does nothing if too many callbacks are open.
+// callBack opens a connection to the peer in the background, at the peer's request. It does nothing if too many such
+// connections are open.
 func (p *peer) callBack() {
 	select {
 	case p.callingBack <- struct{}{}:

@@ -75,8 +75,8 @@ func (t *callTable) add(c *pendingCall) (uint64, error) {
 	return s.uses<<slotBits | uint64(slot), nil
 }
 
-// remove takes the call with the given ID out of the table, and leaves it to the caller to finish. It returns nil if
-// the ID is unknown.
+// remove takes the RPC with the given ID out of the table, or returns nil if the ID is unknown. The caller must finish
+// the returned RPC.
 func (t *callTable) remove(id uint64) *pendingCall {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -107,9 +107,10 @@ func (t *callTable) find(matchMethod func(method byte) bool) (ids []uint64) {
 	return ids
 }
 
-// close fails all pending calls. It returns the asynchronous calls, which the caller must pass to Transport.answered.
+// close fails all pending RPCs, and returns those that are asynchronous. The caller must pass the result to
+// Transport.answered.
 //
-// REQUIRES: the connection's send queue is closed. Otherwise a call could fail with ErrNotSent and then be sent after
+// REQUIRES: the connection's send queue is closed. Otherwise an RPC could fail with ErrNotSent and then be sent after
 // all.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {
 	t.mu.Lock()

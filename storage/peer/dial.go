@@ -170,7 +170,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 		grpc.WithDisableServiceConfig(),
 		grpc.WithDisableHealthCheck(),
 		grpc.WithIdleTimeout(0),
-		// Without a backoff, gRPC would redial in a tight loop until the client connection is closed.
+		// Set Backoff explicitly, because its zero value makes gRPC retry a failed dial in a tight loop.
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: d.cfg.Timeout}),
 		grpc.WithStaticStreamWindowSize(streamWindow),
 		grpc.WithStaticConnWindowSize(connWindow),

@@ -49,7 +49,8 @@ type record struct {
 	// id is the ID of a call. In a raft message, it is the ID of the raft group.
 	id      uint64
 	payload []byte
-	// call is the RPC that a recordCall starts. It is cleared when the record leaves the send queue.
+	// call is the RPC whose request this record carries, if any. The field is cleared when the record leaves the send
+	// queue.
 	call *pendingCall
 }
 

@@ -26,7 +26,8 @@ type inbound struct {
 	active map[uint64]*Incoming
 	// bytes is the total size of the active calls' payloads.
 	bytes int
-	// count is the number of calls that are being handled, or whose answers wait to be sent. Config.MaxCalls limits it.
+	// count is the number of unfinished calls. A call is finished once its answer is sent. The limit is
+	// Config.MaxCalls.
 	count int
 }
 
@@ -82,8 +83,8 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	return err
 }
 
-// registerInbound makes conn the member's current connection. It cuts any older one and waits for it to end. It returns
-// false if the Transport is closed.
+// registerInbound makes conn the current connection from its member. It closes that member's previous connection, and
+// waits until that connection has ended. The result is false if the Transport is closed.
 func (t *Transport) registerInbound(conn *inbound) bool {
 	t.mu.Lock()
 	old := t.accepted[conn.member]

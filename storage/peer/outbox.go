@@ -117,8 +117,8 @@ func (o *outbox) pushAll(rs []record) (queued int, err error) {
 
 func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	n := o.messages.Load()
-	// An empty queue accepts a message of any size. Cancellations and error replies are rare and small. So a
-	// cancellation is always accepted, and an error reply may exceed the byte limit.
+	// The limits have three exceptions. An empty queue accepts a message of any size. Cancellations are exempt from
+	// both limits, and error replies from the byte limit, because these messages are rare and small.
 	if n == 0 || r.kind == recordCancel {
 		return true
 	}
@@ -151,8 +151,8 @@ func (o *outbox) unlockAndWake() {
 	}
 }
 
-// notify schedules payload to be sent after all messages that are now queued. Only the latest payload matters, so it
-// may replace an earlier one that is still unsent.
+// notify schedules payload to be sent after all messages that are now queued. An earlier payload that is unsent may be
+// dropped, because only the latest payload matters.
 func (o *outbox) notify(payload []byte) error {
 	o.mu.Lock()
 	if o.closed {

@@ -26,8 +26,8 @@ type peer struct {
 	cancel     context.CancelFunc
 	// A send on this channel shortens the pause before the next attempt to connect. The channel has a buffer of one.
 	kicks chan struct{}
-	// callbacks receives the streams that the other member opens when it calls this member back. askForCallback reads
-	// from this channel.
+	// If this member cannot dial the peer, askForCallback asks the peer to dial instead. The resulting stream arrives
+	// on this channel.
 	callbacks chan *callback
 	// callingBack is a semaphore. It limits the connections that this member opens at the peer's request.
 	callingBack chan struct{}
@@ -83,8 +83,8 @@ func (p *peer) drop(why string, n int) {
 	}
 }
 
-// setURLs sets the URLs for future connections to the peer. The current connection stays open, because the request to
-// change the URLs may be waiting for its reply there.
+// setURLs sets the URLs for future connections to the peer. The current connection stays open, so that pending calls
+// get their replies. One of these calls may be the MemberUpdate that changed the URLs.
 func (p *peer) setURLs(urls []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -158,8 +158,8 @@ func (p *peer) run() {
 	}
 }
 
-// sleep waits for d between connection attempts. A signal on p.kicks shortens the wait. It returns false if the peer is
-// removed.
+// sleep waits for d between connection attempts, and returns false if the peer is removed. A signal on p.kicks shortens
+// the wait.
 func (p *peer) sleep(d time.Duration) bool {
 	select {
 	case <-p.kicks:

@@ -65,8 +65,9 @@ type Config struct {
 	// AdmitFirstState, if set, checks a connecting member's non-empty FirstState. An error refuses the connection with
 	// ErrClusterMismatch.
 	AdmitFirstState func(theirs string) error
-	// HandleBatch, if set, receives all calls of one gRPC message together. It must not block, and is not called
-	// concurrently for one member. Each call must be completed exactly once, with Answers.Add or Incoming.Serve.
+	// HandleBatch, if set, receives the requests that have arrived together from one member. It must not block, and
+	// never runs concurrently for the same member. Each request must be completed exactly once, with Answers.Add or
+	// Incoming.Serve.
 	HandleBatch func(from uint64, calls []*Incoming)
 	// Answered receives the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
@@ -96,8 +97,8 @@ type Config struct {
 	// MaxCalls limits the concurrent calls per member and direction. An incoming call counts until its reply is sent.
 	// MaxCalls must not exceed 65536.
 	MaxCalls int
-	// MaxCallBytes limits the total size of the calls from one member that are being handled. The replies queued for
-	// that member have a separate limit of the same size.
+	// MaxCallBytes limits the total size of the incoming calls in progress, per member. The replies queued for each
+	// member have a separate limit of the same size.
 	MaxCallBytes int
 	// MaxIdleWorkers limits the number of idle goroutines that are kept for handling calls.
 	MaxIdleWorkers int
@@ -105,8 +106,8 @@ type Config struct {
 	MaxAsks int
 	// MaxSnapshots limits the concurrent incoming snapshots.
 	MaxSnapshots int
-	// MaxConnections limits the accepted connections. At the limit, a new one evicts one that has not finished its
-	// handshake (see pkg/entrance).
+	// MaxConnections limits the accepted connections. At the limit, a connection with an unfinished handshake is closed
+	// to make room (see pkg/entrance).
 	MaxConnections int
 	// MaxChunkBytes limits the snapshot data in one message.
 	MaxChunkBytes int
@@ -273,11 +274,11 @@ func (t *Transport) SetPeer(id uint64, urls []string) {
 // maxPeers is the number of peers at which addUnknownPeer stops adding new ones.
 const maxPeers = 256
 
-// addUnknownPeer makes it possible to send to a member that has connected to this one, but whose URLs are unknown (see
+// addUnknownPeer lets this member send to a peer that has connected to it, although the peer's URLs are unknown (see
 // callback.go).
 //
-// This is needed when the peer joined and became the leader while this member was down. This member must answer the
-// leader to receive the log entry with the leader's URLs.
+// For example, the peer joined and became the leader while this member was down. The peer's URLs are in the raft log,
+// but this member must answer the peer to receive that log.
 func (t *Transport) addUnknownPeer(id uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

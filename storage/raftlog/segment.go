@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// minCopyAge is the age, counted in segments, at which a segment's remaining entries may be copied to the newest
-	// segment. Copying frees the old file for reuse.
+	// minCopyAge is how many newer segments must exist before a segment counts as old. The live entries of an old
+	// segment may be copied forward, so that its file can be reused.
 	minCopyAge = 4
 	// maxCopyFraction limits the fraction of a new segment that is filled with entries copied from old segments (see
 	// minCopyAge).
@@ -104,8 +104,8 @@ func (f *Files) writeStates() {
 // zeros and leave the file's size unchanged, which makes their syncs twice as fast.
 func (f *Files) fill(s *segment, bytes int64) error {
 	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
-	// Skip preallocation if the record fits, if the record is large, or if the file has its full size. Large records
-	// use up the zeros too quickly to repay the cost of writing them.
+	// Skip preallocation if the record fits, or if the file has reached SegmentBytes. Also skip it for a large record,
+	// because too few such records fit into the new space to repay the cost.
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}
@@ -156,8 +156,9 @@ func (f *Files) beginSegment() error {
 	return nil
 }
 
-// entriesToCopy returns old log entries that should be written again in the new segment. Moving them frees old segments
-// that an idle group is keeping in use. Groups with long logs are skipped, to limit the copying.
+// entriesToCopy returns old log entries that should be written again in the new segment. All groups share the segments,
+// so a few entries of an idle group can keep an old segment from being freed. Groups with long logs are skipped, to
+// limit the copying.
 func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 	left := int64(float64(f.cfg.SegmentBytes) * maxCopyFraction)
 	for _, l := range f.groups {
@@ -203,8 +204,8 @@ func (f *Files) countObsolete() int {
 	return 0
 }
 
-// takeObsolete pops the oldest obsolete segment. The caller must reuse or remove its file. The result is nil if at most
-// maxSpares segments are obsolete.
+// takeObsolete pops the oldest segment if more than maxSpares segments are obsolete, and otherwise returns nil. The
+// caller must reuse or remove the segment's file.
 func (f *Files) takeObsolete(maxSpares int) *segment {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -40,7 +40,7 @@ type Config struct {
 	// MaxHeldBytes limits the memory of the events that are buffered until their revision is closed. If the buffer
 	// overflows, all its events are dropped, and the Sink is told about the gap. The default is 64 MiB.
 	//
-	// The biggest buffered transaction is not counted, so a single transaction of any size fits.
+	// The revision that takes the most memory is not counted, so one huge write cannot overflow the buffer.
 	MaxHeldBytes int
 	// Forgot, if set, is called when unpublished events are dropped for exceeding MaxHeldBytes.
 	Forgot func()
@@ -218,8 +218,8 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	return l.lastRevision
 }
 
-// SetMultiGroupScope declares which groups the multi-group requests in flight may change. Reads of other groups do not
-// wait for these requests, so the set must be complete. Each call replaces the previous set.
+// SetMultiGroupScope declares the groups that may be changed by the multi-group requests in flight. The set must be
+// complete, because only reads of these groups wait for the requests. Each call replaces the previous set.
 func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -306,9 +306,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// appliedAfterEpochLocked handles a write that this member evaluated as the sequencer, but applied after losing that
-// role. It raises the current revision to the write's revision, so that the client never sees the revision go
-// backwards.
+// appliedAfterEpochLocked is called when a former sequencer applies a write from its own epoch. It raises the revision
+// that this member reports to clients, so that the writer never sees the revision go backwards.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)

@@ -154,8 +154,8 @@ type publication struct {
 	// bulk holds the spans of the revision's bulk deletes.
 	bulk     []mvcc.Span
 	revision int64
-	// missingRev, if not 0, is the last revision of a gap in the events. The Sink learns of the gap before it receives
-	// the events.
+	// missingRev, if not 0, is the last revision whose events are missing. The Sink is told about this gap before it
+	// receives the rest of the update.
 	missingRev int64
 }
 

@@ -44,13 +44,13 @@
 //	text.go       the text form in which a Table is stored
 //	prefix.go     the Prefix (--etcd-prefix), and the resource that a key belongs to
 //	resource.go   the path for a resource's name (PathOf); lists of built-in and ephemeral resources
-//	resources.go  the numbering of a Table's resources, for metrics
-//	numbers.go    flags that give a number per resource, such as pods#5000
+//	resources.go  IDs for a Table's resources, used in metrics
+//	numbers.go    per-resource settings, such as --watch-cache-sizes=pods#5000
 //
 // # Invariants
 //
 //  1. Every key has exactly one owner.
 //  2. A Table is immutable, and may be used concurrently.
-//  3. The text form of a table holds the keys themselves, not resource names. So no key changes its owner when
-//     Kubernetes or this package is upgraded.
+//  3. No key changes its owner when Kubernetes or this package is upgraded. To ensure this, a stored Table lists key
+//     prefixes such as /registry/minions/, rather than resource names such as "nodes".
 package route

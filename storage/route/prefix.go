@@ -22,8 +22,8 @@ func ParsePrefix(s string) (Prefix, error) {
 // Join appends a path to the prefix. For example, "/registry" and "pods" give "/registry/pods".
 func (p Prefix) Join(below string) string { return path.Join(string(p), below) }
 
-// ResourceOf returns the path of a key's resource below the prefix, and reports whether the key continues after that
-// path. It does not allocate. With the prefix /registry:
+// ResourceOf returns the part of a key that names its Kubernetes resource, and reports whether the key continues after
+// that part. It does not allocate. With the prefix /registry:
 //
 //	/registry/pods/shop/web             "pods", true
 //	/registry/services/specs/shop/web   "services/specs", true

@@ -7,8 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Resources numbers the Kubernetes resources in the routing [Table], for use in metrics. Resources without a route
-// share one number. A Resources value is immutable.
+// Resources assigns a number to each Kubernetes resource in the routing [Table], for use in metrics. All other
+// resources share one number. The assignment is immutable.
 type Resources struct {
 	table *Table
 	names []string

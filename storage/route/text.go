@@ -16,12 +16,12 @@ const maxTextBytes = 32 << 10
 //
 //	etcd-prefix=/registry core=1 events=2:/registry/events,/registry/events/
 //
-// The first field is for information only. The second is always "core=1". Each further field describes one group, as
+// The etcd-prefix field is for information only, and "core=1" is constant. Each further field describes one group, as
 // NAME=ID:KEY,KEY,... These IDs are at least 2, and increase. A KEY that ends in a slash stands for all keys with that
 // prefix.
 //
-// Each group's keys are listed in byte order. A table without routes is encoded as "core=1". Each table has exactly one
-// encoding. The encoding is part of the file format, and should not be changed.
+// Each group's keys are listed in byte order. Each table has exactly one encoding. As a special case, a table without
+// routes omits the etcd-prefix field. The encoding is part of the file format, and should not be changed.
 const (
 	prefixField = "etcd-prefix="
 	coreField   = CoreName + "=1"

@@ -27,7 +27,7 @@ type Findings struct {
 	// NewestEpoch is the highest epoch in the applied state or the raft log of any of this member's replicas.
 	NewestEpoch uint64
 	// MissingDecision is the log index of the first committed decision that this member lacks, or 0 if none was found.
-	// If this member has entries in core's log at or after that index, they were never committed.
+	// From that index on, this member's copy of core's log has diverged: any entries there were never committed.
 	MissingDecision uint64
 	// Unverified is set if the search for missing decisions was incomplete, because it needed compacted revisions.
 	Unverified bool
@@ -37,8 +37,8 @@ type Findings struct {
 // commit before it was replaced. --force-new-cluster must discard them, because the next sequencer may have given their
 // revisions to other writes. replicas[0] must be core's.
 //
-// NB: it reports only entries that are provably abandoned. An entry above the stored commit index may well be
-// committed, because that index can be stale after a crash.
+// NB: an entry is reported only if there is proof that it was abandoned. Being above the stored commit index is no
+// proof, because that index can be stale after a crash.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
 	s := survey{
 		replicas: replicas, decidedBy: map[int64]uint64{},
@@ -89,13 +89,14 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 type survey struct {
 	Findings
 	replicas []StoredReplica
-	// firstWrites holds the first unapplied write for each pair of group and epoch. Completions are left out, because
-	// their revisions may come from an earlier epoch.
+	// firstWrites holds the first unapplied write for each pair of group and epoch. These writes show which revisions
+	// each sequencer assigned. Completions are left out, because an earlier sequencer may have assigned their
+	// revisions.
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
-	// decision describes the last multi-group change that core has applied. It maps each other group to the revisions
-	// that the change writes there.
+	// decision describes the last multi-group change that core has applied. For each group except core, it lists the
+	// revisions that the change writes in that group.
 	decision map[mvcc.GroupID][]int64
 	// decidedBy maps a revision to the ID of the committed multi-group change that created it, where that is known.
 	decidedBy map[int64]uint64
@@ -121,8 +122,8 @@ type loggedPart struct {
 	effects []byte
 }
 
-// noteCoreEntry records an unapplied entry of core's log. If the entry is a decision that may be uncommitted, it saves
-// the effects, to check later whether the other groups received the same effects.
+// noteCoreEntry records an unapplied entry of core's log. If the entry is a decision that may be uncommitted, its
+// effects are saved. They are later compared with the effects that the other groups received.
 func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	if e.Committed {
 		s.coreCommitted = e.Index
@@ -143,8 +144,8 @@ func (s *survey) noteMismatch(id uint64) {
 	}
 }
 
-// checkAppliedCompletion looks at the last multi-group change that the store has applied. If core's log lacks that
-// change, it records the decision as missing.
+// checkAppliedCompletion checks that core's log has the decision for the store's last multi-group change. A missing
+// decision is recorded in s.MissingDecision.
 func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
@@ -240,9 +241,8 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
 	// A new sequencer builds on everything that was committed. So the candidate is abandoned if a later sequencer
-	// ignored it, in one of two ways. Either that sequencer restarted the numbering at or below the candidate's
-	// revision. Or the candidate spans several groups, and that sequencer wrote to one of them without completing the
-	// candidate there.
+	// ignored it. One sign of this is a later write whose revision is at or below the candidate's. For a multi-group
+	// candidate, another sign is a later write to one of its groups with no completion before that write.
 	for _, first := range s.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index

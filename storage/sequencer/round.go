@@ -137,9 +137,9 @@ func (s *Sequencer) maybeStartRoundLocked() {
 		if c.isPause {
 			break
 		}
-		// NB: look up the request's groups now, because they can change while the request is queued. For example,
-		// revoking a lease touches every group with keys on that lease, and the previous batch may have attached a key
-		// in a new group.
+		// NB: the groups that a request touches can change while it is queued, so look them up only when it leaves the
+		// queue. For example, revoking a lease touches the groups of the lease's keys, and the lease may have gained
+		// keys in the meantime.
 		rd.groups |= s.cfg.MultiGroup.Needs(c.op)
 		size += c.size
 	}
@@ -286,8 +286,8 @@ func (s *Sequencer) proposeLocked(rd *round) {
 	}
 }
 
-// answerUnchangedLocked answers a batch of requests that wrote nothing. It first has raft confirm that this member is
-// still the sequencer, to be sure that the requests read current data.
+// answerUnchangedLocked answers a batch of requests that wrote nothing. To rule out stale reads, it first asks raft to
+// confirm that this member is still the sequencer.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
 	// The batch stays in s.round while raft confirms. If the epoch ends in the meantime, endLocked finds the batch
 	// there and fails its requests.

@@ -59,8 +59,8 @@ type Sequencer struct {
 	completed []uint64
 	// pendingCompletions counts the groups that have yet to apply their part of the last multi-group change.
 	pendingCompletions int
-	// A new sequencer must first finish its predecessor's last multi-group change. completionsProposed is set once all
-	// the missing completions are proposed. Until then, pendingCompletions is not valid.
+	// completionsProposed is set once this sequencer has proposed all entries needed to finish its predecessor's last
+	// multi-group change. Until then, pendingCompletions is not valid.
 	completionsProposed bool
 	queue               []*call
 	round               *round

@@ -22,7 +22,7 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	}
 	before := []int64{m.compacted}
 	// At exactly the compacted revision, etcd may return a hash that it cached while compacting. That hash depends on
-	// which compaction the server had run previously. The model does not know which, so try them all.
+	// the previous compaction that the server finished. A server can skip compactions, so try them all.
 	if revision == m.compacted {
 		before = m.compactions
 	}
@@ -53,8 +53,8 @@ func (m *Model) hashKV(revision, compacted int64) (uint32, error) {
 	sum := crc32.Checksum(row, crc32.MakeTable(crc32.Castagnoli))
 	for _, c := range m.history {
 		at := c.kv.ModRevision
-		// Skip changes after the requested revision. Skip compacted changes as well, unless they are visible at
-		// anchorRev.
+		// Skip changes after the requested revision. Also skip compacted changes, except for the one version per key
+		// that etcd hashes.
 		if at > revision || at <= compacted && m.at(string(c.kv.Key), anchorRev) != c.kv {
 			continue
 		}

@@ -42,7 +42,7 @@ type Model struct {
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
 	// Quirks makes the model reproduce two deviations of etcd 3.7 from its API documentation:
-	//   - Keys-only responses omit leases, unless they are sorted by value.
+	//   - A keys-only range omits leases, unless the range is sorted by value.
 	//   - A range with a sort target, but no sort order or revision filter, sorts only the first limit+1 keys.
 	Quirks bool
 
@@ -162,8 +162,8 @@ func (m *Model) live(key, end []byte, revision int64) []*mvccpb.KeyValue {
 	return kvs
 }
 
-// now returns the revision at which the running transaction reads. This is m.revision before the transaction's first
-// write, and one more afterwards, so that the transaction sees its own writes.
+// now returns the revision at which the running transaction reads. This is m.revision at first. After the transaction's
+// first write it is m.revision+1, so that the transaction sees its own writes.
 func (m *Model) now() int64 {
 	if n := len(m.history); n > 0 {
 		return max(m.revision, m.history[n-1].kv.ModRevision)

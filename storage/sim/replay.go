@@ -237,8 +237,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no recorded call explains the store's events at revision %d:\n%s", revision, want)
 }
 
-// place replays and dequeues the calls that ran at the model's current revision without changing it, such as reads.
-// Later calls stay queued.
+// place advances each queue past the calls that ran at the model's current revision and created no new revision, such
+// as reads. It replays these calls on the model.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
