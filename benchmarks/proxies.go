@@ -114,8 +114,8 @@ func runProxies(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// measureProxy starts a server, and measures puts that reach it through the proxy p. Meanwhile the client makes the
-// calls that u describes, and never reads their responses.
+// measureProxy starts a server, and measures puts that reach it through the proxy p. Meanwhile the client also calls
+// the gRPC method u.method, and never reads the responses to those calls.
 func (t *turn) measureProxy(ctx context.Context, p proxy, u unread) (err error) {
 	server, stop, err := t.start(ctx)
 	if err != nil {

@@ -27,8 +27,8 @@ type admitter struct {
 	longLists *longListSender
 }
 
-// admit runs a unary call once it has its seats. It releases them when the handler returns or, for a wide list, when
-// the answer is sent.
+// admit acquires seats for a unary call, and then runs the handler. The seats are released when the handler returns. A
+// wide list keeps its seats until the answer is sent.
 func (a *admitter) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
 	if a.limiter == nil {
 		return handler(ctx, req)
@@ -107,8 +107,8 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	if !wide {
 		return resp, nil
 	}
-	// Encode the answer here, so that this work counts against the limit on the CPUs that lists may use. gRPC would
-	// encode it later, outside that limit.
+	// Encode the answer here, so that this work counts against the CPU limit for list requests. gRPC would encode it
+	// later, outside that limit.
 	resp, held = holdUntilSent(r, a.buffers, v), true
 	return resp, nil
 }
@@ -135,8 +135,8 @@ func (a *admitter) serveLongList(
 
 // waitForProcessor blocks until a wide list has a CPU slot.
 func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
-	// A serializable list can take a slot at once. A linearizable list first checks with ReadIndex that the cluster has
-	// a quorum. Without a quorum it would hang while holding the slot, and block the serializable lists.
+	// A serializable list can take a slot at once. A linearizable list hangs if the cluster has no quorum, and must not
+	// occupy a slot meanwhile. So it first checks for a quorum with ReadIndex.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return v.AcquireProcessor(ctx)
 	}

@@ -55,8 +55,8 @@ type txnAnswer struct {
 	opPtrs [1]*pb.ResponseOp
 }
 
-// fill builds the response to txn from res. The caller must fill in the response's own header. The inner headers follow
-// etcd: they hold only the revision for an operation, and nothing for a nested transaction.
+// fill builds the response to txn from res. The caller must fill in the top-level header. As in etcd, the header of
+// each operation holds only the revision, and the header of a nested transaction is empty.
 func (a *txnAnswer) fill(txn *evaluate.Txn, res *evaluate.Result) *pb.TxnResponse {
 	a.resp.Header = &a.header
 	a.resp.Succeeded = res.Succeeded

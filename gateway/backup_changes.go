@@ -65,8 +65,8 @@ func (c changesSender) Write(p []byte) (int, error) {
 		if err := c.mayContinue(); err != nil {
 			return 0, err
 		}
-		// Copy the chunk, which may point into Pebble's memory. If Send gives up on a stalled client, the message can
-		// outlive this call.
+		// Copy the chunk, because it may point into Pebble's memory and is valid only during this call. If Send times
+		// out, a background goroutine may go on reading the message after we return.
 		if err := c.stream.Send(&backuppb.ChangesResponse{Chunk: bytes.Clone(chunk)}); err != nil {
 			return 0, err
 		}

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// maxAsyncBytes is the size of the largest request or response that a [callBatch] copies or encodes itself. The calls
-// of a batch share one goroutine, so a larger message would delay them all.
+// maxAsyncBytes is the size of the largest request or response that is copied or encoded inline in a [callBatch]. The
+// calls of a batch share one goroutine, so a larger message would delay them all.
 const maxAsyncBytes = 32 << 10
 
 // A callBatch starts asyncCalls that arrived together, or were admitted together.

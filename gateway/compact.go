@@ -19,8 +19,8 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Co
 		return nil, toGRPC(err)
 	}
 	res, err := s.writer.doAs(ctx, by, &evaluate.Compact{Revision: r.Revision}, users.Admin)
-	// As in etcd, also wait after the error "already compacted". The client may be retrying a compaction that is still
-	// deleting old versions.
+	// A physical compaction waits until the old versions are deleted. As in etcd, it also waits after the error
+	// "already compacted", because the client may be retrying a compaction that has not finished.
 	if r.Physical && (err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted)) {
 		if err := s.store.CompactWait(ctx, r.Revision); err != nil {
 			return nil, toGRPC(err)

@@ -90,7 +90,7 @@ type Config struct {
 	// reads: when kube-apiserver reads a key such as /registry/pods, the watches on pods report their progress at once.
 	Prefix route.Prefix
 	// Authors, if set, returns the users who may have written the version v. The parameter prev is the version that the
-	// History service listed just before v, or nil. It is not always a version of the same key.
+	// History service listed just before v. NB: prev may be nil, or belong to a different key.
 	Authors func(prev, v *historypb.Version) []*historypb.Author
 
 	// Search implements the Search service. If it is nil, searches are refused.

@@ -16,8 +16,9 @@ const maxComparisons = 3
 // for that member. Only the leader of the core group performs the checks.
 type corruptionMonitor struct{ *serviceBase }
 
-// run compares the members' data every CorruptCheckTime, until ctx ends. It also compares them every
-// CompactHashCheckTime if there is a new compaction. Compactions up to checkedRev count as already checked.
+// run compares the members' data periodically, until ctx ends. It uses two timers. The first (CorruptCheckTime)
+// triggers a comparison on every tick. The second (CompactHashCheckTime) does so only after a new compaction.
+// Compactions up to checkedRev count as already checked.
 func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 	always, stopAlways := m.tickEvery(m.cfg.CorruptCheckTime)
 	defer stopAlways()

@@ -115,8 +115,8 @@ func (w *listWriter) ensureRoom() {
 	}
 }
 
-// flush moves the current chunk to the output, w.out. Large values were not copied into the chunk, but noted in
-// w.aliases. So flush splits the chunk where each such value belongs, and puts the value between the parts.
+// flush moves the current chunk to the output, w.out. The chunk lacks the large values, which are held in w.aliases to
+// avoid a copy. So flush splits the chunk where each large value belongs, and puts the value between the parts.
 func (w *listWriter) flush() {
 	if w.chunk == nil {
 		return

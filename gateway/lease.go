@@ -177,7 +177,7 @@ func (s *leaseServer) keepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliv
 			return err
 		}
 		// Build the header before renewing, because the client assumes that the lease was alive at the header's
-		// revision. After the renewal, the lease could be revoked at any time.
+		// revision. A header built later could carry a revision at which the lease was already revoked.
 		resp := &pb.LeaseKeepAliveResponse{Header: s.header(0), ID: r.ID}
 		if err := s.checkPermission(stream.Context(), func(by Caller) error { return s.users.CheckRenewal(by, r.ID) }); err != nil {
 			return err

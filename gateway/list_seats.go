@@ -27,9 +27,8 @@ type heldVisit struct {
 
 // leave releases the admission seats, unless they are already released.
 func (h *heldVisit) leave() {
-	// NB: use an atomic flag, because leave can call itself indirectly, and a mutex would deadlock. Releasing the seats
-	// runs other requests on this goroutine. They may flush the connection and so finish sending this list, which calls
-	// leave again.
+	// NB: a mutex would deadlock here, because this function can be reentered. Releasing the seats runs other requests
+	// on this goroutine. If one of those requests flushes the rest of our response, h.leave is called again.
 	if !h.left.Swap(true) {
 		h.visit.Leave()
 	}
@@ -50,7 +49,7 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 	h.buffers, _ = encodeRange(r, false, pool)
 	// To learn when the answer has been sent, append an empty buffer. gRPC returns this buffer to its pool after
 	// sending, and that pool (markPool) then releases the seats.
-	mark := pool.Get(bufferpool.MinBytes) // gRPC returns a buffer to its pool only if its capacity is large enough.
+	mark := pool.Get(bufferpool.MinBytes) // Ask for MinBytes, because gRPC does not recycle tiny buffers.
 	*mark = (*mark)[:0]
 	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
 	// Release the seats after maxHold at the latest. This timer is essential if the connection breaks, because gRPC
@@ -77,8 +76,10 @@ func (p *markPool) Put(b *[]byte) {
 	p.answer.leave()
 }
 
-// heldStream wraps the stream of a RangeStream call, and counts the keys and bytes sent. A send may block on a slow
-// client, so heldStream lets other lists use the call's CPU slot during each send.
+// heldStream wraps the stream of a RangeStream call, and counts the keys and bytes sent.
+//
+// Wide lists share a limited number of CPU slots. heldStream gives up the call's slot during each send, because a send
+// may block on a slow client.
 type heldStream struct {
 	grpc.ServerStream
 	heldVisit

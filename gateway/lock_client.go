@@ -49,8 +49,8 @@ type retryingKV struct{ clientv3.KV }
 
 // Txn implements clientv3.KV.
 func (kv retryingKV) Txn(ctx context.Context) clientv3.Txn {
-	// NB: a cancelled transaction may leave its lock or election key behind, as in etcd. We deliberately do no cleanup,
-	// because the client may have retried and be using the same key.
+	// NB: a cancelled transaction may leave its lock or election key behind, as in etcd. We deliberately do not delete
+	// the key, because the client may already be using it in a new attempt.
 	return &retryingTxn{Txn: kv.KV.Txn(ctx)}
 }
 

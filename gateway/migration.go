@@ -55,8 +55,8 @@ func newMigrationServer(base *serviceBase, q *quota) *migrationServer {
 	return m
 }
 
-// retry calls fn with the current migrations. If fn fails because they have changed meanwhile, retry calls it again. It
-// refuses a caller that is not an administrator.
+// retry checks that the client is an administrator, and then calls fn with the current migrations. If fn fails because
+// the migrations have changed meanwhile, fn is called again.
 func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, migrations) error) error {
 	if err := s.users.CheckLatest(ctx, users.Admin); err != nil {
 		return toGRPC(err)
@@ -87,8 +87,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
 		switch {
 		case m.running == nil:
-			// Clients cannot write while a migration is running. So check first that the cluster is empty, to avoid
-			// blocking a cluster that is in use.
+			// Check that this cluster is empty before starting the migration. A running migration blocks client writes,
+			// so it would disrupt a cluster that is in use.
 			if what, err := s.contents(ctx); err != nil || what != "" {
 				return cmp.Or(err, errNotEmpty(what))
 			}

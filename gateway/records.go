@@ -16,8 +16,8 @@ func (s *Server) RecordsChanged(table string) {
 	}
 }
 
-// ReloadRecords refreshes the cached alarms and users. Call it at startup, once [Server.RecordsChanged] is hooked up,
-// to pick up earlier changes.
+// ReloadRecords refreshes the cached alarms and users. At startup, first connect [Server.RecordsChanged] to the store.
+// Then call ReloadRecords to pick up any changes that were missed until then.
 func (s *Server) ReloadRecords() {
 	s.alarms.load()
 	s.users.Invalidate()

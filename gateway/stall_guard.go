@@ -61,8 +61,8 @@ type stallGuard struct {
 	method  string
 	// left holds the remaining time that the call may spend waiting for its client.
 	left time.Duration
-	// stopping is closed when the server begins to stop, which aborts the call. It is nil for calls that the server
-	// allows to finish first.
+	// stopping is closed when the server begins to shut down, which aborts the call. It is nil if the call may keep
+	// running during a graceful shutdown.
 	stopping <-chan struct{}
 }
 

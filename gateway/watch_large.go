@@ -20,11 +20,11 @@ import (
 // etcd's protocol requires them in a single response unless the client accepts fragments. The server handles such a
 // response in one of these ways:
 //
-//   - One stream at a time may simply build its response in memory.
-//   - Other streams read the events twice. The first pass computes the length, which gRPC sends first.
+//   - If no other large response is in progress, the server simply builds the response in memory.
+//   - Otherwise, it reads the events twice. The first pass computes the length, which gRPC sends first.
 //     The second pass sends the message in parts.
-//   - Streams that use grpc-go, JSON or compression cannot send in parts. They build their responses in memory,
-//     and share a budget of Config.MaxWatchResponseBytes.
+//   - If the stream cannot send in parts (with grpc-go, JSON or compression), the second pass builds the response in
+//     memory instead. Such responses share a budget of Config.MaxWatchResponseBytes.
 //   - If a response is too large for gRPC clients, the server cancels the watch with a "compacted" error. This error
 //     makes the client list the keys again, instead of retrying the same watch forever.
 //

@@ -129,8 +129,8 @@ func (rw *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// The loop below visits every watch, which is costly. So a busy stream with 100 watches runs it only about once in
-	// 100 calls.
+	// The loop below visits every watch, which is costly. So a busy stream skips the loop on most calls: with N
+	// watches, the loop runs about once in N calls.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}

@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// changePatience is how long to retry a membership change. The store refuses changes while a learner is catching up,
-// and shortly after a member has connected.
+// changePatience is how long to retry a membership change. The store refuses such a change if a learner is catching up
+// or if a member has only just connected.
 const changePatience = 2 * time.Minute
 
 // tool runs an external program, such as etcdctl, and returns its standard output.

@@ -30,7 +30,7 @@ var operations = map[string]operation{
 type step struct {
 	name   string
 	took   time.Duration
-	failed int // failed counts the failed API calls, from this step's start until the next step or the load's end.
+	failed int // failed counts the API calls that failed during this step or in the pause after it.
 }
 
 // step runs and times one step of an operation.
@@ -39,8 +39,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// A step's failure count is (failures after) - (failures before). Store the negative term now. The next call of
-	// settleFailures adds the positive term.
+	// Start the step's failure count at minus the current total. Later, settleFailures adds the new total, which leaves
+	// the number of failures since the step began.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)

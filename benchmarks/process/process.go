@@ -124,7 +124,8 @@ func Environ() []string {
 	return env
 }
 
-// Launch starts a process. The returned channel is closed when the process exits or fails to start.
+// Launch starts a process, and returns a channel that is closed when the process exits. If the process cannot be
+// started, Launch returns an error and closes the channel.
 func Launch(cmd *exec.Cmd) (exited chan struct{}, err error) {
 	exited = make(chan struct{})
 	started := make(chan error)

@@ -160,8 +160,8 @@ func rowsOf(files []*record.File, sheet string) (rows []record.Row, from []strin
 	return rows, from
 }
 
-// charts returns a chart for each metric that has data, and the files that supplied the data. axisTitle names the
-// quantity that varies by row, such as "keys".
+// charts returns a chart for each metric that has data. axisTitle names the quantity that varies by row, such as
+// "keys". fileNames lists the files that supplied the data.
 func (s section) charts(files []*record.File) (charts []*chart, axisTitle string, fileNames []string) {
 	for _, metric := range s.metrics {
 		c := &chart{title: metric}

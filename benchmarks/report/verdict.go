@@ -13,7 +13,7 @@ import (
 // Verdict is the result for a goal.
 type Verdict struct {
 	Goal
-	// Measured summarizes the values or ratios to compare with Bound. Its median is NaN if there are none.
+	// Measured summarizes the values or ratios to compare with Bound. Measured.Median is NaN if nothing was measured.
 	Measured stats.Summary
 	// File names the result file from which Measured was computed.
 	File string

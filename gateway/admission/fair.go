@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// numQueues is the number of queues over which waiting requests are spread. Each gate has this many, as do some
-	// of kube-apiserver's priority levels.
+	// numQueues is the number of queues over which waiting requests are spread. Some of kube-apiserver's priority
+	// levels use the same number.
 	numQueues = 64
 	// handSize is the number of queues that one flow may use, as in kube-apiserver. Two flows share all their queues
 	// with a chance of one in several billion.
@@ -49,8 +49,8 @@ type queue struct {
 	length      int
 	// number is the queue's index in fairQueues.all.
 	number int
-	// start is the queue's virtual start time. Each request that the queue runs advances it by seats * duration. The
-	// queue with the earliest time is served next.
+	// start is the queue's virtual start time. It grows by seats * duration for each request served from this queue.
+	// The queue with the earliest time is served next.
 	start time.Duration
 	// executing is the number of running requests that came from this queue.
 	executing int64

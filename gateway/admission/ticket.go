@@ -75,8 +75,8 @@ func (v *Visit) Ticket(caller any) *Ticket {
 // Enqueue queues the request without blocking. It sets no timer: the caller must call Cancel if the wait exceeds
 // [Limiter.MaxWait].
 //
-// The callback runs when the request is admitted or refused, possibly before Enqueue returns. Tickets that finish
-// together are reported in a single call, so all tickets of a Limiter must use the same callback.
+// The callback runs when the request is admitted or refused, possibly before Enqueue returns. All tickets of a Limiter
+// must use the same callback, because a single call may report several tickets.
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()
@@ -90,10 +90,11 @@ func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	h.Notify()
 }
 
-// Outcome returns the [Visit] that holds an admitted request's seats, or the error for the client. The caller must call
-// [Visit.Leave].
+// Outcome returns the result of waiting for seats. If the request was admitted, the [Visit] holds its seats, and the
+// caller must release them with [Visit.Leave]. If the request was refused, Outcome returns the error for the client,
+// and there is nothing to release.
 //
-// REQUIRES: the ticket has been passed to Enqueue's callback.
+// REQUIRES: the wait is over, which [Ticket.Enqueue] reports through its callback.
 func (t *Ticket) Outcome() (Visit, error) { return t.visit, t.err }
 
 // Cancel ends the wait of a request that has timed out or been canceled. It returns false if the request was already

@@ -25,8 +25,8 @@ type Source interface {
 // Finder finds the Kubernetes users who may have made a change.
 type Finder struct{ Source Source }
 
-// Authors returns the users who may have made the change between two versions of a key. It returns nil if unreadable
-// audit events could make the list incomplete. It implements historyclient.AuthorsFunc.
+// Authors returns the users who may have made the change between two versions of a key. If the necessary audit events
+// cannot be read, it returns nil rather than an incomplete list. It implements historyclient.AuthorsFunc.
 func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	if after.Time == 0 {
 		return nil

@@ -201,8 +201,8 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 		}
 		return noMatch
 	case r.Revision > c.Revision:
-		// A delete with a grace period of 0 writes twice: it sets deletionTimestamp, and then removes the pod. Its
-		// response has the revision of the second write, so this change may be the first write.
+		// The request's response has a later revision than this change. The two can match only if the request wrote
+		// twice. A delete with a grace period of 0 does that: it sets deletionTimestamp, and then removes the pod.
 		if grace := c.cur.GetDeletionGracePeriodSeconds(); grace != nil && *grace == 0 {
 			return maybeMatch
 		}
@@ -213,10 +213,10 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	return c.matchRevision(r)
 }
 
-// isListedBy reports whether r is a deletecollection request whose response lists the changed object. An object that
-// was already terminating does not count, because an earlier request began its deletion.
+// isListedBy reports whether r is a deletecollection request that began the deletion of the changed object. This is the
+// case if the response lists the object, and the object was not already terminating.
 //
-// REQUIRES: the object matches r.UID and r.Selector.
+// REQUIRES: the caller has checked that the object matches r.UID and r.Selector.
 func (c *change) isListedBy(r *auditlog.Request) bool {
 	// A UID without a revision means that r was built from an item of a deletecollection response.
 	return r.Revision == 0 && r.UID != "" && c.prev != nil && !c.wasMarkedForDeletion()
@@ -226,8 +226,8 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// After this request, the terminating object had no finalizers. If it had some before, then the request cleared
-		// them and so caused the removal.
+		// Finalize stands for an update that left a terminating object without finalizers. If the object had finalizers
+		// before, then this update cleared them and so caused the removal.
 		if hadFinalizers {
 			return certainMatch
 		}

@@ -172,11 +172,11 @@ func isOfSuspect(m *backup.Manifest) bool {
 	})
 }
 
-// chooseLine returns the name of the line (unbroken sequence of revisions) for the full backup m. It asks the member
-// whether the previous backup's line is part of the cluster's past. If so, m joins that line. Otherwise m starts a new
-// line.
+// chooseLine returns the name of the line (unbroken sequence of revisions) for the full backup m. Normally m joins the
+// previous backup's line. But the cluster may have diverged from that line, for example through a restore, so
+// chooseLine asks the member. If the cluster has diverged, m starts a new line.
 //
-// If the member gives no clear answer, chooseLine sets m.Unconfirmed.
+// If the member gives no clear answer, chooseLine starts a new line and sets m.Unconfirmed.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
 	// Derive the name of a new line deterministically, so that concurrent backups choose the same name.
 	seed := m.ClusterID
@@ -190,8 +190,8 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 		}
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
-		// The repository may already hold revisions under this name, left by a failed backup. Reuse the name only if
-		// those revisions are part of this cluster's past.
+		// A failed backup may have left a line with this name in the repository. Reuse that line only if the member
+		// confirms that its revisions match the cluster's.
 		tip, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

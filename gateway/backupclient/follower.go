@@ -121,8 +121,8 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.reportFailure(ctx, taskBackup, err)
 			due, pause = pause, min(2*pause, maxBackoff)
 		}
-		// Pruning deletes a failed backup's files, which the next attempt could reuse. So after a failure, prune only
-		// if the disk is full.
+		// After a failed backup, prune only if the disk is full. Pruning would delete the files written so far, and we
+		// want the next attempt to reuse them.
 		if err == nil || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 			f.prune(ctx, repository)
 		}

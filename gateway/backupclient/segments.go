@@ -142,8 +142,9 @@ func (s *segmenter) startOverLocked() {
 	}
 }
 
-// checkLine requests a new backup if another process has pruned all backups on which the current segments build.
-// Segments alone cannot be restored.
+// checkLine checks that the repository has a base backup for the segments being written, because segments cannot be
+// restored without one. Another process may have pruned the backups. If no suitable backup is left, checkLine requests
+// a new one.
 func (s *segmenter) checkLine(ctx context.Context) {
 	s.mu.Lock()
 	from, baseID, restorable := s.next, s.baseID, s.restorable

@@ -13,7 +13,8 @@ import (
 type conn struct {
 	// Wrapper holds the raw connection, or a TLS connection on top of it.
 	//
-	// NB: without TLS, gateway/transport bypasses [conn.Read] after the HTTP/2 preface.
+	// NB: not all input passes through [conn.Read]. Without TLS, gateway/transport reads directly from the socket after
+	// the HTTP/2 preface.
 	entrance.Wrapper
 	raw  net.Conn
 	slot *entrance.Slot

@@ -221,8 +221,8 @@ func (l *lister) isInLast(key []byte) bool {
 	return last.IsFolder && len(key) >= len(last.Key) && string(key[:len(last.Key)]) == last.Key
 }
 
-// A listing shows a subfolder's name but skips the keys inside. maxSkipped is how many keys are skipped one by one
-// before the listing seeks to the end of the subfolder.
+// maxSkipped limits how many keys of a subfolder a listing reads and discards. The listing needs only the subfolder's
+// name, so after this many keys it jumps past the subfolder.
 const maxSkipped = 20
 
 // listAt lists the keys that existed at the past time or revision t.

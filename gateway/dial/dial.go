@@ -79,8 +79,8 @@ func cannotServe(err error) bool { return isUnreachable(err) || isLearner(err) |
 
 func isCorrupt(err error) bool { return errors.Is(err, rpctypes.ErrGRPCCorrupt) }
 
-// CheckNotCorrupt returns an error if the member refuses reads because of a CORRUPT alarm. Returning that error from
-// onConnect makes [First] skip the member.
+// CheckNotCorrupt returns an error if the member refuses reads because of a CORRUPT alarm. To make [First] skip corrupt
+// members, return this error from the callback that you give to First.
 func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) error {
 	ctx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()

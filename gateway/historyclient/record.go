@@ -48,8 +48,8 @@ type Describer struct {
 	Plain func(key, value []byte) string
 	// Authors looks up the users who may have made a change. If it is nil, Describe uses Version.Authors.
 	Authors AuthorsFunc
-	// Object is decoded from the version last passed to Describe. It is nil if that version is a deletion or
-	// unreadable.
+	// Object is decoded from the version last passed to Describe. It is nil if that version is a deletion or cannot be
+	// decoded.
 	Object *unstructured.Unstructured
 	// Before is like Object, but for the key's previous version.
 	Before *unstructured.Unstructured

@@ -41,8 +41,9 @@ func (l *Loopback) OnBehalfOf(ctx context.Context) (outgoing context.Context, re
 	return l.withCaller(ctx, md, p)
 }
 
-// FromAddress is like [Loopback.OnBehalfOf], but the calls carry no token or certificate. They carry only the IP of
-// remoteAddr, if that is a valid IP:port.
+// FromAddress returns a context with which the server can call its own API for the client at remoteAddr. Unlike
+// [Loopback.OnBehalfOf], it forwards only the client's IP address, and no token or certificate. remoteAddr is ignored
+// unless it has the form IP:port. Call release() when the context is no longer needed.
 func (l *Loopback) FromAddress(ctx context.Context, remoteAddr string) (outgoing context.Context, release func()) {
 	var p *peer.Peer
 	if from, err := netip.ParseAddrPort(remoteAddr); err == nil {

@@ -225,7 +225,7 @@ func (b *batch) receive(sendErr error) error {
 		// Check whether the destination refused a batch as too large. Match only the word "batch", because the rest of
 		// the message differs between releases.
 		if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "batch") {
-			// Blame the batch's last revision, because nothing is added to a batch after an oversized revision.
+			// The oversized revision must be the batch's last one, because a batch is sent as soon as it is full.
 			revision := b.sent[0].lastRevision
 			return fmt.Errorf("source revision %d: %w; if that revision deletes many keys, compact the source at "+
 				"revision %d or later (etcdctl compact --physical), then run this command again; "+

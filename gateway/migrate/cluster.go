@@ -102,8 +102,8 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 }
 
 const (
-	// connectLimit is the connect timeout while other URLs remain to be tried. It is short because time spent in
-	// [Finish] is downtime.
+	// connectLimit is the connect timeout while other URLs remain to be tried. It is short because [Finish] connects
+	// while the cluster's clients are stopped, so any delay adds to the downtime.
 	connectLimit = 5 * time.Second
 	// maxTimeouts is how many times a call may time out before the migration attempt fails.
 	maxTimeouts = 6

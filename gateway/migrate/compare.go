@@ -81,8 +81,8 @@ func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (u
 // hash returns the hash of the cluster's stored versions up to the given revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
 	// NB: never pass the compacted revision to HashKV. It would return a hash from before the compaction, which can
-	// differ between the clusters. Ask for the hash of the current state instead. That hash is usable only if the
-	// cluster has not moved past the requested revision.
+	// differ between the clusters. So if revision <= compacted, ask for the hash of the current state. That hash is
+	// usable only if the cluster has not moved past the requested revision.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})

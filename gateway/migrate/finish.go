@@ -19,8 +19,8 @@ var ErrSourceWritten = errors.New("clients may still be writing to the source: s
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash on which both clusters agreed. Compared is the revision at which they were hashed. Expiring
-	// leases may have added revisions afterwards.
+	// Hash is the hash on which both clusters agreed. Compared is the revision at which they were hashed. It can be
+	// below the final revision, if leases expired after the comparison.
 	Hash     uint32
 	Compared int64
 	Leases   int

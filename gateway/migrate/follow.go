@@ -100,8 +100,9 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld updates m.head, the source's latest revision, from the queued watch responses. Progress reports need
-// this when the queue is long, because the source is not polled then.
+// refreshHeadIfOld keeps m.head, the source's latest revision, up to date for the progress display. The source is not
+// polled while the migration works through a backlog. So if queuedAt is more than pollInterval ago, the revision is
+// taken from the newest queued watch response.
 func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
 	if m.cfg.Clock.Since(queuedAt) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())

@@ -12,21 +12,22 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// minDeletions is the lower bound for gap.perRevision, the number of keys to delete in each revision.
+// minDeletions is the smallest chunk size for deleting keys in a [gap]. Each chunk gets its own revision, so that no
+// revision becomes too large to send.
 const minDeletions = 1000
 
 // A gap is a range of revisions that the source compacted before the destination received them.
 //
 // The migration fills a gap from a new snapshot of the source. But the snapshot has no record of the deletions in the
 // gap. So the migration looks for keys that the destination has and the snapshot lacks, and deletes them at revisions
-// inside the gap. The exact revisions do not matter, because the destination is then compacted at the end of the gap.
+// inside the gap. The exact revisions do not matter, because the destination later compacts the whole gap.
 //
 // Invariant: all these deletions are sent before any revision after the gap. A restarted migration relies on this,
 // because it never looks back for missing deletions.
 type gap struct {
 	batch *batch
-	// snapshotKeys holds the keys that the source had at its compacted revision, with their mod revisions. It becomes
-	// nil once all deletions are planned.
+	// snapshotKeys holds the keys that the source had at its compacted revision, with their mod revisions. The
+	// destination must delete all other keys. The map is set to nil once the list of keys to delete is final.
 	snapshotKeys map[string]int64
 	// toDelete lists the keys that remain to be deleted at the destination. They are deleted in chunks of perRevision
 	// keys, one chunk per revision.
@@ -90,8 +91,8 @@ func (g *gap) plan(have map[string]int64) {
 		}
 	}
 	slices.Sort(g.toDelete)
-	// Try to delete enough keys per revision to finish before g.end. The destination will be compacted at g.end, which
-	// drops the tombstones. A leftover tombstone would make the clusters' hashes differ.
+	// Try to fit all deletions into the revisions below g.end, so that the compaction at g.end drops their tombstones.
+	// The source has already compacted its own tombstones, so any left at the destination would make the hashes differ.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
@@ -131,7 +132,8 @@ func (g *gap) replan(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// deleteBefore adds pending deletions to the batch, one chunk of keys per revision. It stops before the given revision.
+// deleteBefore adds pending deletions to the batch, at revisions below the given one. Each revision deletes at most
+// g.perRevision keys, so that it does not become too large to send.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	for ; len(g.toDelete) > 0 && g.nextRev < revision; g.nextRev++ {
 		n := min(g.perRevision, len(g.toDelete))

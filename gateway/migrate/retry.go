@@ -67,8 +67,8 @@ func isTransient(err error) bool {
 	}
 }
 
-// destinationOf chooses the destination URL for attempt n, so that retries cover every combination of source and
-// destination. Use the result modulo the number of destination URLs.
+// destinationOf returns the index of the destination URL for attempt n. The caller must take the index modulo the
+// number of destination URLs. Successive attempts cover every combination of source and destination.
 func destinationOf(n, sources int) int { return n%sources + n/sources }
 
 func attempt(ctx context.Context, cfg Config, n int, needsSnapshot bool, fn func(context.Context, *mirror) error) (err error) {

@@ -48,8 +48,8 @@ func (m *mirror) newSnapshot(ctx context.Context) (*snapshot.File, error) {
 	return snapshot.Open(ctx, m.snapshotPath(), false)
 }
 
-// openSavedSnapshot opens an earlier attempt's snapshot and watches the changes after it. It returns nil if there is no
-// usable snapshot.
+// openSavedSnapshot opens the snapshot file that an interrupted migration has left behind, and starts watching the
+// source for later changes. It returns nil if there is no usable snapshot.
 func (m *mirror) openSavedSnapshot(ctx context.Context, dstRevision int64) *snapshot.File {
 	file, err := snapshot.Open(ctx, m.snapshotPath(), false)
 	if err != nil {
@@ -131,8 +131,7 @@ func readSnapshot[T any](ctx context.Context, m *mirror, read func(*snapshot.Fil
 	return result, errors.Join(err, file.Close())
 }
 
-// lockWorkDir locks the work directory, so that a second migration does not overwrite a snapshot file or fetch a
-// snapshot needlessly.
+// lockWorkDir locks the work directory, so that two migrations do not overwrite each other's snapshot file.
 func (m *mirror) lockWorkDir() (unlock func(), err error) {
 	dir, err := os.Open(m.cfg.WorkDir)
 	if err != nil {

@@ -35,8 +35,9 @@ func managerOf(e metav1.ManagedFieldsEntry) Manager {
 const (
 	// placeholderManager is a dummy field manager. Kubernetes uses it for fields that predate an object's first apply.
 	placeholderManager = "before-first-apply"
-	// maxCreateDelay is the longest time that a create request is assumed to take. If a managedFields entry predates
-	// its object by more than this, the entry was probably copied from a manifest, and is ignored.
+	// maxCreateDelay is how much earlier than an object's creationTimestamp the time in a managedFields entry may be. A
+	// small difference is normal, because a create request takes time. Older entries are ignored, because they were
+	// probably copied from a manifest.
 	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.
@@ -110,7 +111,8 @@ func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstruc
 	return changedIn(&owned, before.Object, after.Object)
 }
 
-// changedIn compares two versions of a value, and reports whether any owned leaf field has changed.
+// changedIn compares two versions of a value, and reports whether any leaf field in the given set has changed. The set
+// holds the fields of one field manager.
 func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	old, _ := before.([]any)
 	items, _ := after.([]any)

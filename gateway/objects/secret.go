@@ -35,7 +35,8 @@ func hide(value any) any {
 	return hidden
 }
 
-// secretFields returns the maps in a Secret that may hold confidential values: data, stringData and the annotations.
+// secretFields returns a Secret's data, stringData and annotations, in that order. All three may hold confidential
+// values. The returned maps are part of obj, not copies.
 func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	var all [3]map[string]any
 	if !IsSecret(obj) {

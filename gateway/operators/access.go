@@ -51,9 +51,9 @@ func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 // credentials.
 func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Skip the Origin check for requests that kube-apiserver has proxied, because they were addressed to its host,
-		// not ours. We recognize them by the X-Remote-User header. This is safe, because browsers do not let a foreign
-		// page set that header.
+		// The Origin header must match the request's host. Requests proxied by kube-apiserver are exempt, because the
+		// browser sent them to a different host. We recognize them by the X-Remote-User header. This is safe, because
+		// browsers do not let a foreign page set that header.
 		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
@@ -84,8 +84,9 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes. It lets the reads of Pebbledash users pass, because the
-// handlers check their permissions. Kubernetes users may read only if a fallback authorizer is given and allows it.
+// readOnly returns an authorizer that denies all writes. Reads depend on the kind of user. A Pebbledash user is let
+// through, because the handlers check that user's permissions later. A Kubernetes user may read only if a fallback
+// authorizer is given and allows it.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {

@@ -23,8 +23,8 @@ type object interface {
 // maxGone limits how many deletions a [collection] remembers for watches.
 const maxGone = 64
 
-// collection holds the objects of one kind. Each request rereads them, and gives the changed ones a new resource
-// version.
+// collection holds the objects of one kind. On each request, it calls load() for the current objects, and gives the
+// changed ones a new resource version.
 type collection struct {
 	// load returns the current objects, without resource versions.
 	load func(context.Context) ([]object, error)

@@ -28,7 +28,7 @@ const (
 )
 
 // The rate limit toward kube-apiserver, in requests per second. It is high because reading a namespace's history takes
-// one request for each resource.
+// one authorization request for each resource.
 const (
 	kubeRate  = 200
 	kubeBurst = 400

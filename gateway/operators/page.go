@@ -29,7 +29,8 @@ const (
 	pageVersions = 500
 	// pageBytes limits the size of the values in one page. A page that reaches the limit ends early.
 	pageBytes = 8 << 20
-	// scanBytes limits the bytes read for one page, including objects that the label selector rejects.
+	// scanBytes limits how many bytes are read to fill one page. It bounds the work when a label selector matches few
+	// objects.
 	scanBytes = 64 << 20
 	// fewVersions is the largest page size for which the history is read in small batches (see
 	// member.VersionsRequest.Few).
@@ -144,8 +145,8 @@ func microTime(t time.Time) *metav1.MicroTime {
 	return &metav1.MicroTime{Time: t}
 }
 
-// add appends v to the page, unless alreadyListed is set or the label selector excludes v. Either way, it remembers v
-// in order to describe what the key's next version changed.
+// add appends v to the page, unless alreadyListed is set or the label selector excludes v. It always remembers v, so
+// that the key's next version can be compared with v.
 func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
 	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.prefix, v.Key))

@@ -20,7 +20,7 @@ func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {
 }
 
 // Shares returns two rankings for the given resources: the namespaces that store the most bytes, and the field managers
-// that write most often. The figures come from the latest count of the stored keys.
+// with the most writes since the last compaction. The figures come from the latest scan of all stored versions.
 //
 // REQUIRES: the user is permitted to see these resources.
 func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Share) {

@@ -130,7 +130,7 @@ func (f *finder) addResult(plain []byte) {
 		o.Created = metadata.Created.UnixMilli()
 	}
 	// If a search word was found in the value rather than the key, show an excerpt of the value. This cannot expose a
-	// Secret, because words never match a Secret's value.
+	// Secret, because the values of Secrets are excluded from text search.
 	if missing := f.matcher.missingWords; len(missing) > 0 && f.explainedBytes+len(plain) <= maxExplainedBytes {
 		f.explainedBytes += len(plain)
 		o.Match = text([]byte(explain(plain, missing[0].text)))

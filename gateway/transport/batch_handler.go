@@ -35,7 +35,7 @@ func (s *Call) Len() int { return len(s.body) - messagePrefix }
 // REQUIRES: the call is unanswered, and the batch handler has not returned.
 func (s *Call) Serve() { s.conn.server.assign(s) }
 
-// ErrTimeLimit means that a call has exceeded the time limit that was passed to [Call.OnEnd].
+// ErrTimeLimit means that a call has run out of time. [Call.OnEnd] sets the limit.
 var ErrTimeLimit = errors.New("transport: the call exceeded its time limit")
 
 // OnEnd registers a callback that runs once, when the call's context ends or timeLimit passes, whichever comes first.

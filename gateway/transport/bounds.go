@@ -15,15 +15,15 @@ const (
 	maxHeaderList  = 64 << 10
 	// maxUploads limits the concurrent uploads. An upload is a request that is larger than a stream's window.
 	maxUploads = 64
-	// maxUploadBytes limits the total size of the active uploads. Further uploads must wait. It is below
+	// maxUploadBytes limits the total size of the active uploads. Further uploads must wait. The limit is below
 	// maxIncompleteBytes, to leave room for the data that waiting uploads have already sent.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
 	// maxIncompleteBytes limits the memory of all incomplete messages.
 	maxIncompleteBytes = 128 << 20
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// uploadStallTicks is how many clock ticks an upload may take to deliver its next 16 KiB. After that, another
-	// upload may start in its place. A value of 1 would be too low, because the first tick can come immediately.
+	// uploadStallTicks is how many clock ticks an upload may take to deliver its next 16 KiB. A slower upload loses its
+	// turn. Waiting for two ticks ensures that at least one full tick interval has passed.
 	uploadStallTicks = 2
 	// callBytes estimates how much memory a call uses, excluding its message.
 	callBytes = 1 << 10

@@ -23,15 +23,16 @@ type budget struct {
 
 func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 
-// These are the kinds of answers. Each kind has a separate memory [budget], so that large unread lists cannot block
-// writes and small reads. This matters when several clients share one connection through a proxy.
+// These are the kinds of answers. Each kind has a separate memory [budget]. So if a client stops reading its large list
+// responses, writes and small reads can continue. This matters when several clients share one connection through a
+// proxy.
 const (
 	// keptAnswers covers small answers and answers to writes. When their budget is full, new calls must wait.
 	keptAnswers = iota
 	// fittingReads covers large read results that fit into the stream's flow-control window.
 	fittingReads
-	// wideReads covers large read results that exceed the stream's flow-control window. They stay in memory until the
-	// client consumes them.
+	// wideReads covers large read results that exceed the stream's flow-control window. The server cannot finish
+	// sending such a result until the client starts to read it.
 	wideReads
 	answerKinds
 )

@@ -77,8 +77,8 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 	if c.writing || c.backlogBytes > 0 {
 		cl.waitStart = now // Keep waiting for pending output; conn.tick detects a stall.
 	}
-	// Give the client at least lingerTime to close its side. The factor 2 makes up for the coarse clock, which can
-	// overstate the elapsed time by one tick.
+	// Give the client at least lingerTime to close its side. Double the wait as a safety margin, because the clock is
+	// coarse.
 	if now-cl.waitStart >= c.server.inTicks(2*lingerTime) {
 		go c.close(errDrained)
 	}

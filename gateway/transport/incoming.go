@@ -15,8 +15,8 @@ import (
 type incoming struct {
 	call *Call
 
-	// current[at:] is the data that the handler reads next. These three fields need no lock, because only the handler
-	// uses them.
+	// current[at:] is the data that the handler reads next. Only the handler uses the fields from here to mu, so they
+	// need no lock.
 	current []byte
 	at      int
 	// charged is how many bytes this stream counts against maxIncompleteBytes, the connection's memory limit for

@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// maxOutput is the approximate size of one write.
+	// maxOutput is a soft limit on the bytes that are buffered for one socket write.
 	maxOutput = 256 << 10
 	// firstFrames is how many frames a call may send before it must take turns with other calls.
 	firstFrames = 4
@@ -53,7 +53,7 @@ type sender struct {
 	sentSincePing bool
 	// probePending is set while the server delays its ack of a [windowProbe] ping.
 	probePending bool
-	// probeAckEnd is how many bytes the server had output when it last acked one of grpc-go's bandwidth pings.
+	// probeAckEnd is the offset in the connection's output just after the last ack of a [windowProbe] ping.
 	probeAckEnd int64
 	corks       corks
 
@@ -88,8 +88,8 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may send right away, ahead of any waiting calls. Half of the output buffer
-// is reserved for the waiting calls, so that they do not starve.
+// maySkipLineLocked reports whether a call may send right away, ahead of any waiting calls. If calls are waiting, this
+// is allowed only until the output buffer is half full, so that they do not starve.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2

@@ -107,8 +107,7 @@ func (ss *serverStream) SendMsg(m any) error {
 	return nil
 }
 
-// Readier lets a handler check whether a send would block, so that it can skip setting up a timeout when none is
-// needed. All streams of a Server implement it.
+// Readier lets a handler check whether a send would block. All streams of a Server implement it.
 type Readier interface {
 	// Ready reports whether SendMsg would return without blocking.
 	Ready() bool

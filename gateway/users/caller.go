@@ -104,8 +104,8 @@ func (c Caller) Recheck(may Rule) error {
 	return may(c)
 }
 
-// PredatesUsers reports whether the caller's permission must be checked again: this member knew of no users or roles
-// when it identified the caller, but it may have some now.
+// PredatesUsers reports whether the first users or roles may have reached this member after the caller was identified.
+// If so, the caller's permission must be checked again.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && mayBeNewer(a.Current(), by.State)
 }

@@ -84,8 +84,8 @@ func isAddress(host string) bool {
 func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn LogIn) (string, error) {
 	key := sha256.Sum256([]byte(name + "\x00" + password))
 	if token, ok := a.logins.get(key); ok {
-		// Check the cached token's revision as well. After a change of users or roles, an older JSON Web Token passes
-		// Verify but no longer grants any permissions.
+		// Reuse the cached token only if it is valid and has the current auth revision. After a change of users or
+		// roles, an older JSON Web Token passes Verify but no longer grants any permissions.
 		st := a.Current()
 		if who, good := a.cfg.Tokens.Verify(st, token); good && who.Revision >= st.Revision() {
 			return token, nil

@@ -53,7 +53,7 @@ type bulk struct {
 
 	// mu guards the fields below. resources.startMu and the store's locks may be taken while it is held.
 	mu sync.Mutex
-	// view keeps the delete's events readable in the store while they are not yet in memory.
+	// view protects the bulk delete's events from compaction until they are loaded into memory.
 	view    *view
 	loading bool
 	// waiting holds the streams to wake when the bulk delete's events have finished loading (bulk.ready).
@@ -102,8 +102,8 @@ func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision in
 	h.maybeWake()
 }
 
-// detachWatchersLocked stops live delivery to the watchers whose keys the bulk delete b overlaps, because b's events
-// are not in memory yet. These watchers get the events later, by catching up as slow watchers do.
+// detachWatchersLocked stops live delivery to the watchers affected by the bulk delete b, because b's events are not in
+// memory yet. These watchers get the events later, by catching up as slow watchers do.
 func (h *Hub) detachWatchersLocked(b *bulk) {
 	end := func(sp *span) {
 		if !b.touches(sp.key, sp.end) {

@@ -48,8 +48,9 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// lostPrevious checks whether a compaction has removed a PrevKv that w needs for s.events. If so, it returns the
-// compacted revision, and the caller must end the watch, as etcd would. Otherwise it returns 0.
+// lostPrevious checks whether a compaction has removed the PrevKv of an event that is about to be delivered. If so, and
+// if the watcher asked for PrevKv, it returns the compacted revision. The caller must then end the watch, as etcd
+// would. Otherwise it returns 0.
 func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	if !w.previous {
 		return 0
@@ -103,7 +104,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 	var last, visited int64
 	defer func() { clear(s.hits) }() // Clear the scratch slice, so that it does not keep old events in memory.
 	for {
-		next = max(next, p.seg.base+1) // No events exist between two segments, so skip ahead.
+		next = max(next, p.seg.base+1) // Skip any revisions between two segments, because they have no events.
 		following := p.seg.next.Load() // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.
 		batches := p.seg.batches[p.i:p.seg.n.Load()]
 		if b := bulkOf(p.seg, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {

@@ -15,10 +15,11 @@ type eventBuffer struct {
 	// bufferTotal points to a shared counter: the size of all buffers.
 	bufferTotal *atomic.Int64
 
-	// mu guards the fields below, but the atomics may be read without it. No other lock is taken while it is held.
+	// mu guards the fields below. Those with an atomic type may be read without the lock. No other lock is taken while
+	// mu is held.
 	mu sync.Mutex
-	// events[head:] are the retained events. They have consecutive numbers, which can be negative for preloaded events.
-	// eventBuffer.first is the number of events[head].
+	// events[head:] are the retained events. They have consecutive sequence numbers, starting at eventBuffer.first. The
+	// numbers can be negative, because older events can be prepended to the buffer.
 	events []*Event
 	head   int
 	first  int64

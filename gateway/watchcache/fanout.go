@@ -203,8 +203,8 @@ func (h *Hub) dropOldLocked(n int) {
 	}
 }
 
-// overrunLocked recovers after the hub fell so far behind that events left the window before it read them. It stops
-// live delivery to all watchers. Each watcher then catches up on the missed events by itself.
+// overrunLocked recovers when the window has dropped events that were not yet distributed to watchers. It stops live
+// delivery to all watchers. Each watcher then catches up on the missed events by itself.
 func (h *Hub) overrunLocked() {
 	h.overruns.Add(1)
 	end := func(sp *span) {

@@ -20,9 +20,9 @@ type Source interface {
 	Compacted() int64
 	// Bytes returns the total size of all versions of all keys.
 	Bytes() int64
-	// Changes calls fn for every change of [key, end) in the revisions [from, to], in order. The events come from one
-	// consistent view and have no PrevKv. fn may keep them. Changes returns fn's first error. It also fails if the
-	// first revision is below the compacted revision.
+	// Changes calls fn for every change of [key, end) in the revisions [from, to], in order. It fails if from <
+	// Compacted(), or if fn returns an error. The events come from one consistent view and have no PrevKv. fn may keep
+	// them.
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.
@@ -123,8 +123,8 @@ type Hub struct {
 	// already dropped.
 	resources resources
 
-	// fanned is the revision up to which the fan-out is complete: every watcher has been notified of its events
-	// (invariant 4 in doc.go). It is written only under mu.
+	// fanned is the revision up to which the fan-out is complete: watchers have been notified of all events up to this
+	// revision (invariant 4 in doc.go). It is written only under mu.
 	fanned atomic.Int64
 	// asleep is set while the hub's goroutine waits for a wake-up.
 	asleep atomic.Bool
@@ -170,8 +170,8 @@ type Hub struct {
 	previousWanted int
 	// previous is the cache that supplies PrevKv. It is updated only while at least one watcher wants PrevKv.
 	previous previousValues
-	// Each watched key range has a log of events. logs[logsAt:] lists all logs that hold events, in the order in which
-	// the hub will drop their old events. No log appears twice.
+	// logs[logsAt:] is a queue of the watched key ranges (spans) that hold events. The hub visits them in this order to
+	// drop their old events. No span appears twice.
 	logs   []*span
 	logsAt int
 
@@ -214,10 +214,11 @@ func NewHub(cfg Config) *Hub {
 	return h
 }
 
-// Publish passes events, if any, to the hub, and reports that the store has reached revision. It never waits for
-// watchers. The events must be whole revisions, in order, and must not be modified afterwards.
+// Publish tells the hub that the store has reached the given revision, and hands over any new events. It never waits
+// for watchers. The events must be whole revisions, in order, and must not be modified afterwards.
 //
 // REQUIRES: the changes can already be read from the Source.
+//
 // REQUIRES: Publish is called after every increase of Source.Closed.
 func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	h.publishMu.Lock()
@@ -239,8 +240,8 @@ func (h *Hub) Publish(events []*mvccpb.Event, revision int64) {
 	}
 }
 
-// Restored tells the hub that the store has jumped to revision, for example after a snapshot. Watchers read the skipped
-// events from the store.
+// Restored tells the hub that the store has jumped to the given revision, for example after a snapshot. Watchers read
+// the skipped events from the store.
 func (h *Hub) Restored(revision int64) {
 	h.publishMu.Lock()
 	h.resetLocked(max(revision, h.window.published.Load()))

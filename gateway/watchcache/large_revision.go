@@ -9,11 +9,11 @@ import (
 )
 
 // This file handles revisions whose events are too large for memory, such as a deletion of ten million keys. For such a
-// revision, the hub delivers only a placeholder with Delivery.Large set. The caller then reads the events from the
+// revision, the hub delivers only a placeholder with Delivery.Large set. The gateway then reads the events from the
 // store in chunks, with [Stream.ReadLarge].
 //
-// The hub measures events without their PrevKv. If adding PrevKv makes a revision too large, the caller must notice
-// this itself and call [Delivery.AsLarge].
+// The hub measures events without their PrevKv, which the gateway adds later. If this makes a revision too large, the
+// gateway must call [Delivery.AsLarge].
 
 // MaxRevisionBytes returns Config.MaxRevisionBytes, or its default.
 func (h *Hub) MaxRevisionBytes() int { return h.cfg.MaxRevisionBytes }

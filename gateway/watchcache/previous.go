@@ -51,8 +51,8 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if e.plain.Type == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
-	// PrevKv must be a version from before the event's revision. Returning nil is safe, and costs at most a read from
-	// the store.
+	// Use the cached version as PrevKv only if it is older than the event. Otherwise return nil, so that PrevKv is read
+	// from the store if needed.
 	if e.creates() || previous == nil || previous.ModRevision >= e.revision {
 		return nil
 	}
@@ -140,7 +140,8 @@ const previousLocks = 64
 // WithPrevious is like Event.Wire, but includes PrevKv. PrevKv is omitted if the key is new or its previous value is
 // compacted. WithPrevious may read from the store.
 func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
-	// As in etcd, omit a compacted PrevKv. NB: do so even if it is cached, or the answer would depend on the cache.
+	// As in etcd, omit a compacted PrevKv. NB: check this before looking in the cache, so that the answer does not
+	// depend on what is cached.
 	if e.creates() || e.revision-1 < h.source.Compacted() {
 		return e.wire, nil
 	}

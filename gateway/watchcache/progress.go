@@ -8,9 +8,9 @@ import (
 // to R. The client may resume from R after a reconnect. So the stream must not have sent any event above R, or the
 // client would get that event twice.
 //
-// This means that all watchers must be at the same revision, which may never happen by chance under constant load. So
-// the stream sets a barrier: if the fastest watcher is at revision 15, it pauses there until the others reach 15. The
-// stream sets no barrier while a watcher is catching up on old events, because the pause could be long.
+// This means that all watchers must be at the same revision. Under constant load they rarely are, so the stream sets a
+// barrier: if the fastest watcher is at revision 15, it pauses there until the others reach 15. The stream sets no
+// barrier while a watcher is catching up on old events, because the pause could be long.
 
 // RequestProgress asks the stream to deliver a progress notification once its watchers have reached the current
 // revision. One notification may answer several requests.
@@ -40,8 +40,8 @@ func (s *Stream) allBegun(revision int64) bool {
 // Synced reports whether w is up to date, and returns the revision to report as its progress. As in
 // etcd, a watcher that starts in the future is not synced.
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
-	// Read the hub's revision before w.queued. Otherwise an event could arrive between the two reads, and we would
-	// report its revision before delivering it.
+	// First read the hub's revision, and then read w.queued. In the opposite order, an event could arrive between the
+	// two reads, and we would report its revision before delivering it.
 	fanned := s.hub.fanned.Load()
 	s.mu.Lock()
 	queued := w.queued
@@ -73,7 +73,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		return false
 	}
 	need := max(s.minProgress, s.maxShown)
-	// Read the hub's revision before looking for undelivered events, so that we find all of them up to that revision.
+	// First read the hub's revision, and then look for undelivered events. In the opposite order, an event could arrive
+	// in between, and we would report its revision before delivering it.
 	fanned := s.hub.fanned.Load()
 	if fanned < need {
 		s.hub.wakeAtRevision(s, need)

@@ -27,8 +27,7 @@ const (
 	maxPathBytes = 1024
 	// loadAfter is how many lists must miss the cache before a resource's objects are loaded.
 	loadAfter = 2
-	// retryAfter delays the next attempt after a resource's objects failed to load: this many lists must miss the cache
-	// first.
+	// retryAfter is how many lists must miss the cache before a failed load is tried again.
 	retryAfter = 100
 	// objectsShare keeps large resources out of the cache. The size limit for loading a resource's objects is
 	// Config.MaxBytes/objectsShare. Once loaded, the objects may grow to twice that limit.
@@ -46,8 +45,8 @@ type resource struct {
 
 	// hits counts the reads that were served from memory. misses counts the reads that had to use the store.
 	hits, misses atomic.Int64
-	// missedLists counts the lists that have missed the cache since the last load. A failed load makes it negative, to
-	// delay the retry.
+	// missedLists counts the lists that have missed the cache. When it reaches loadAfter, the resource's objects are
+	// loaded. A failed load makes the count negative, to delay the next attempt.
 	missedLists atomic.Int64
 	// lastRead is the logical time (resources.clock) of this resource's last cache hit. It is used for LRU eviction.
 	lastRead atomic.Int64
@@ -81,10 +80,10 @@ type resources struct {
 	// byPath maps each resource's key prefix to its cache. The map is copy-on-write, and mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the start revision for new event buffers. A buffer must hold all of its resource's events after its
-	// start revision.
+	// origin is the revision at which new event buffers start.
 	//
-	// Invariant: every cacheable resource that changed after this revision already has a buffer.
+	// Invariant: every cacheable resource that changed after this revision already has a buffer. So a new, empty buffer
+	// has missed no events.
 	origin int64
 	// created is the serial number of the newest resource.
 	created int64
@@ -123,8 +122,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil
 	}
-	// Load the map once for both the lookup and the size check. With two loads, another goroutine could add this
-	// resource in between and fill the map. We would then wrongly return nil, and lose an event.
+	// Use the same version of the map for the lookup and for the maxResources check. Otherwise another goroutine could
+	// add this resource in between, and bring the map to its limit. We would then return nil for a cached resource, and
+	// its buffer would miss the event being published.
 	all := *rs.byPath.Load()
 	if r := all[string(path)]; r != nil {
 		return r

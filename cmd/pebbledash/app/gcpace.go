@@ -49,8 +49,9 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	p.elapsed += elapsed
 	p.collections += collections
 	p.live = live
-	// Double the headroom if the garbage collector is busy, and halve it if the collector is calm. Doubling requires at
-	// least two collections, because a single one says little about the rate.
+	// The headroom is how many bytes the heap may grow between collections. Double it if the garbage collector is busy,
+	// and halve it if the collector is mostly idle. Wait for two collections before doubling, because a single one says
+	// little about the rate.
 	seconds := max(p.elapsed, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds
@@ -62,8 +63,8 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	case p.collections > 1 && p.elapsed >= calmTime:
 		p.set(p.headroom)
 	}
-	// Convert the headroom to a percentage of the live heap. Count a tiny heap as minLiveBytes, because a huge
-	// percentage would waste much memory if the heap suddenly grew.
+	// Convert the headroom to a percentage of the live heap. A tiny heap would give a huge percentage, which wastes
+	// memory if the heap suddenly grows. So divide by at least minLiveBytes.
 	return int(max(p.headroom, p.headroomFloor()) * 100 / max(live, minLiveBytes))
 }
 

@@ -19,8 +19,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// plan works out the changes that "history apply" will make. If a needed namespace or CRD is terminating, plan waits
-// until it is gone or its deletion stalls.
+// plan computes the changes that "history apply" will make.
+//
+// An object cannot be recreated while its namespace or CRD is being deleted. So this function waits for such deletions
+// to finish or stall.
 func (u *undoRun) plan() (*undo.Plan, error) {
 	prefix, err := route.ParsePrefix(u.flags.etcdPrefix)
 	if err != nil {
@@ -137,8 +139,8 @@ func refOf(prefix route.Prefix, key string) undo.Ref {
 	return undo.Ref{Resource: schema.ParseGroupResource(t.resource), Namespace: t.kubeNamespace, Name: cmp.Or(t.object, key)}
 }
 
-// changes calls fn for each object in the range t that has changed since hr.from. If t selects a single object by name,
-// that object is included whether or not it has changed.
+// changes calls fn for each object that has changed since hr.from. It considers only the objects that t selects. If t
+// names a single object, that object is included whether or not it has changed.
 func (hr *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Change)) error {
 	hr.onlyChanged = t.specificity() != undo.ByName
 	root := strings.TrimSuffix(string(prefix), "/") + "/"

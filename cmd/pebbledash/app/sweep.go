@@ -8,8 +8,8 @@ import (
 )
 
 // sweepInterval is how often the member frees the memory that it holds for unused Kubernetes resources, such as deleted
-// CRDs. A resource counts as unused after a whole interval without requests. This spares live resources, because
-// kube-apiserver queries each of them about once a minute.
+// CRDs. A resource counts as unused after a whole interval without requests. Existing resources are not affected,
+// because kube-apiserver queries each of them about once a minute.
 const sweepInterval = 30 * time.Minute
 
 // sweep calls the given functions every sweepInterval until ctx is done.

@@ -5,7 +5,7 @@
 //	plan_test.go     generates the requests
 //	step_test.go     one request, and how it is sent
 //	answer_test.go   removes the deliberate differences from responses
-//	system_test.go   a system: etcd or Pebbledash, with one member or three
+//	system_test.go   a system under test, which is etcd or Pebbledash with one or three members
 //	watch_test.go    a system's watch streams, and their responses
 //	runner_test.go   sends the requests, and reports the first difference
 //	lost_test.go     a compaction that cancels a new watch (exception 11 below)
@@ -42,7 +42,7 @@
 //     The test skips such requests.
 //  7. The seconds that a lease has left may differ, and so may the order of leases and of a lease's keys.
 //     No lease expires during the test.
-//  8. If one nested transaction puts a key and a later one deletes it, Pebbledash refuses the request, while etcd
+//  8. Pebbledash refuses a request that puts a key in one nested transaction and deletes it in a later one. etcd
 //     accepts it. The test does not send such requests.
 //  9. If a compaction cancels a watch, the header of that response may differ. etcd's header is empty.
 //  10. A member may lag when it answers from its own state (serializable reads, leases, hashes, the start

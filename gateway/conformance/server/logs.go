@@ -1,7 +1,7 @@
 package server
 
-// LogArgs returns the flags that set the length of a member's raft logs. Short logs provoke flushes of the state, and
-// snapshots for lagging members.
+// LogArgs returns the flags that set the length of a member's raft logs. With short logs, the state is flushed more
+// often, and lagging members need snapshots sooner.
 func LogArgs(target Target, short bool) []string {
 	if !short {
 		return []string{"--snapshot-count=1000"}

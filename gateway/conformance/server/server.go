@@ -111,8 +111,8 @@ type Server struct {
 	startup time.Duration
 }
 
-// New returns a member that is not running. Until Restart or Begin starts it, methods that use the process must not be
-// called, except for Kill.
+// New returns a member that is not running. Start it with [Server.Restart] or [Server.Begin] before calling any method
+// that uses its process. Only [Server.Kill] is safe to call earlier.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err

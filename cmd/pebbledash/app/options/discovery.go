@@ -10,8 +10,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// passwordFlag is the name of the flag for the discovery service's password. Values from the environment or a
-// configuration file are normally trimmed, but the password is used exactly as given.
+// passwordFlag is the name of the flag for the discovery service's password.
 const passwordFlag = "discovery-password"
 
 // DiscoveryOptions configure how a new cluster finds its members through DNS or a discovery service.

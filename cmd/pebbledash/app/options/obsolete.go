@@ -9,7 +9,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// obsoleteFlag describes a flag of etcd 3.4 or later that etcd 3.7 has removed or ignores. Pebbledash still accepts it.
+// obsoleteFlag describes an old etcd flag that etcd 3.7 has removed or ignores. Pebbledash accepts such flags back to
+// etcd 3.4.
 type obsoleteFlag struct {
 	name string
 	// successor is the name of the flag that replaces the obsolete flag. It may include a fixed value: the successor of

@@ -60,9 +60,9 @@ func (us *URLs) checkAdvertised(flag string) []error {
 	return errs
 }
 
-// replaceLocalhost makes the default advertised URL reachable from other machines, as etcd does. If the first listen
-// URL is on 0.0.0.0, the advertised URL gets the given host and that listener's port. URLs other than the default stay
-// unchanged.
+// replaceLocalhost changes the advertised URL from localhost to the given host, so that other machines can reach the
+// member. As in etcd, this happens only if the advertised URL is the default and the first listener is on 0.0.0.0. The
+// new URL gets that listener's port.
 func (us *URLs) replaceLocalhost(host string, listen URLs, defaultURL string) {
 	if us.String() == defaultURL && len(listen) > 0 && listen[0].Hostname() == net.IPv4zero.String() {
 		(*us)[0].Host = net.JoinHostPort(host, listen[0].Port())

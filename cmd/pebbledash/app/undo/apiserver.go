@@ -24,7 +24,7 @@ const (
 	// pollInterval is the time between two polls of kube-apiserver.
 	pollInterval = 500 * time.Millisecond
 	// catchUpTimeout is how long to retry writes that fail because an earlier write, such as a new CRD, has not taken
-	// effect yet. All objects of one resource share this time.
+	// effect yet. The timeout starts once per resource, not once per object.
 	catchUpTimeout = 30 * time.Second
 	// stalledDeletionTimeout is how long to wait for a deletion that makes no progress. It exceeds the pods' default
 	// grace period of 30 seconds.

@@ -48,8 +48,8 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
-			// The user is restoring only part of the namespace, which might not include this StatefulSet's
-			// PersistentVolumeClaims. Warn that its new pods may get empty volumes.
+			// If the user restores only part of the namespace, the StatefulSet's PersistentVolumeClaims may be left
+			// out. In that case, warn that new pods may get empty volumes.
 			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) {
 				s.addRisk(riskMaybeEmptyClaims)
 			}
@@ -90,8 +90,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// s.onDemand marks the claim as optional. The claim becomes required if the plan restores its namespace or a
-		// workload that uses it. Skip the claims that remain optional.
+		// A claim with s.onDemand set is restored only together with its namespace or with a workload that uses it. If
+		// the plan restores one of these, clear the flag. Otherwise skip the claim.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -119,9 +119,11 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 	return p.guardUnselectedClaims(ctx, users)
 }
 
-// guardUnselectedClaims protects the disks of terminating PersistentVolumeClaims that the user did not select for the
-// undo. Kubernetes keeps a terminating claim only while pods use it. Updating a workload can replace those pods, and
-// Kubernetes would then delete the claim and perhaps erase its disk. So such updates are refused.
+// guardUnselectedClaims refuses workload updates that could erase the disk of a terminating PersistentVolumeClaim. It
+// checks the claims that the user did not select for the undo.
+//
+// Kubernetes keeps a terminating claim only while pods use it. An update can replace those pods, and Kubernetes would
+// then delete the claim and perhaps its disk.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
 	atRisk := map[string][]*Step{} // atRisk holds the plan's updates of workloads with volume claims, by namespace.
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
@@ -185,9 +187,9 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 	}
 }
 
-// guardDeletingClaim checks whether a terminating PersistentVolumeClaim is about to lose its disk. If so, it puts an
-// urgent warning in the claim's step. It then also refuses to update the workloads that use the claim, because
-// restarting their pods would let the deletion finish.
+// guardDeletingClaim checks whether a terminating PersistentVolumeClaim is about to lose its disk. If so, it adds an
+// urgent warning to the plan, and refuses to update the workloads that use the claim. Restarting their pods would let
+// the deletion finish.
 func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
 	name := text(claim.newest, "spec", "volumeName")
 	// Return if the claim has no valid volume name. This check also makes the name safe for the shell command below.
@@ -213,8 +215,8 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 // keepVolumeBinding adjusts the update of a PersistentVolumeClaim so that Kubernetes will accept it. It returns an
 // error if the update would switch volumes.
 //
-// Volumes cannot shrink, so the claim may have to keep its current size request. isGrowing reports that the request was
-// kept and that the volume is being expanded to that size.
+// Volumes cannot shrink, so the claim may have to keep its current size. In that case, isGrowing reports whether the
+// volume is being expanded to that size.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.keepsVolume = was == "" || was == is; !s.keepsVolume {

@@ -124,15 +124,15 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 	})
 }
 
-// restoreFieldManagers repairs an object's managedFields after the undo has written the object. The write made the undo
-// the manager of every restored field, so this function hands the fields back to their former managers.
+// restoreFieldManagers repairs the managedFields of a restored object. Kubernetes has recorded this program as the
+// manager of every restored field, so this function hands the fields back to their former managers.
 //
 // Without this repair, the next server-side apply would report conflicts. Also, a later undo could not tell which
 // fields belong to controllers.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
 	former := s.old.GetManagedFields()
-	// If the undo recreated the object, the controllers must get their fields back. Collect their managedFields entries
-	// from s.newest, the last version before the deletion.
+	// If the undo recreated the object, the controllers must regain ownership of their fields. Collect the controllers'
+	// managedFields entries from s.newest, the last version before the deletion.
 	var kept []metav1.ManagedFieldsEntry
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)

@@ -37,8 +37,8 @@ type Config struct {
 	// Selector filters the objects by their labels at the undo's target time. If an object did not exist then, its
 	// newest labels are used.
 	Selector labels.Selector
-	// Managers holds name patterns for extra field managers to treat like kubectl. Their changes count as made by a
-	// person rather than a controller, and so are undone.
+	// Managers lists additional field managers that count as people rather than controllers, as kubectl does. Their
+	// changes are therefore undone. Each entry is a name pattern.
 	Managers []string
 }
 

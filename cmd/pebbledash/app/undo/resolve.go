@@ -77,7 +77,8 @@ func (p *Plan) finish() {
 }
 
 // leaveHelmRecords skips the Helm release records that are unsafe to restore. Restoring the record of an unfinished
-// operation would block Helm. Restoring a superseded record could mark two revisions of a release as deployed.
+// operation would block Helm. Setting a superseded record back to "deployed" could leave the release with two deployed
+// revisions.
 func (p *Plan) leaveHelmRecords() {
 	for _, s := range p.writeSteps() {
 		release := helmRelease(s.old)
@@ -187,7 +188,8 @@ func (s *Step) parents() (refs []Ref) {
 	return refs
 }
 
-// checkParent refuses to create the object of s if its parent is being deleted, or is gone (liveParent is nil).
+// checkParent refuses to create an object if its parent (its namespace or CRD) is gone or is being deleted. liveParent
+// is nil if the parent is gone.
 func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructured) {
 	switch {
 	case liveParent == nil:
@@ -199,8 +201,8 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 	case p.owners(liveParent).names(true) != fieldManager:
 		s.addRisk("its namespace was recreated, so users of the new namespace can read this object")
 	case s.Resource == claims:
-		// An earlier undo recreated the namespace, but stopped before it reached this claim. Mark the claim as
-		// required, so that this undo restores it.
+		// An earlier undo recreated the namespace, but stopped before it reached this PersistentVolumeClaim. So restore
+		// the claim now, whether or not another object needs it.
 		s.onDemand = false
 	}
 }

@@ -91,8 +91,8 @@ var (
 	leaving = rule{reason: "it was being deleted at the requested time", override: ByName}
 )
 
-// schedulerKinds matches the kinds that only schedule jobs, such as CronJob. Their names resemble those of
-// one-off jobs, which an undo skips, but they are safe to restore.
+// schedulerKinds matches the kinds that only schedule jobs, such as CronJob. These kinds are safe to restore. The list
+// keeps them from being mistaken for one-off jobs, which an undo skips.
 var schedulerKinds = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
 // ruleFor returns the [rule] that excludes an object from a plan, if any. current is nil for a deleted object.
@@ -224,9 +224,9 @@ func helmRelease(obj *unstructured.Unstructured) string {
 	return ""
 }
 
-// applyRules decides whether the object of s should be restored, and marks s as skipped if not. It skips objects that a
-// controller wrote, and objects that a [rule] excludes, such as Jobs. The user can override most of these decisions by
-// naming the object on the command line.
+// applyRules marks the step s as skipped if its object should not be restored. Examples are Jobs and objects that a
+// controller wrote (see [rule] for more). The user can override most of these decisions by naming the object on the
+// command line.
 //
 // current is nil for a deleted object.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {

@@ -150,7 +150,8 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 		return nil, fmt.Errorf("the volume is being reclaimed (reclaim policy %s); to keep any remaining data, "+
 			"set the policy to Retain", policy)
 	case liveVolume != nil || named:
-		// Either the volume exists, or the user asked for it by name. Trust that such a user has checked the disk.
+		// Accept a volume that exists. Also accept a deleted volume that the user asked for by name, and trust the user
+		// that its disk is intact.
 	case !isRetained(last):
 		return nil, fmt.Errorf("the volume was deleted with the reclaim policy %s: %w", policy, errDiskErased)
 	case last.GetAnnotations()["pv.kubernetes.io/provisioned-by"] != "":
