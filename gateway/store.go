@@ -96,8 +96,8 @@ type Store interface {
 	Bytes() int64
 	// GroupBytes is like Bytes, for one group.
 	GroupBytes(group mvcc.GroupID) int64
-	// Snapshot writes a backup in etcd's file format. It calls begin(size) to get the writer. If a quorum is reachable,
-	// the backup includes every write acknowledged before Snapshot was called.
+	// Snapshot writes a snapshot file in etcd's format. It calls begin(size) to get the writer. If a quorum is
+	// reachable, the file includes every write acknowledged before Snapshot was called.
 	Snapshot(ctx context.Context, begin func(size int64) io.Writer) error
 	// Checkpoint pins the state's files for a backup. It includes the same writes as Snapshot.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)

@@ -20,8 +20,8 @@ import (
 // etcd's protocol requires them in a single response unless the client accepts fragments. The server handles such a
 // response in one of these ways:
 //
-//   - If no other large response is in progress, the server simply builds the response in memory.
-//   - Otherwise, it reads the events twice. The first pass computes the length, which gRPC sends first.
+//   - One stream at a time may simply build its response in memory.
+//   - Meanwhile, other streams read their events twice. The first pass computes the length, which gRPC sends first.
 //     The second pass sends the message in parts.
 //   - If the stream cannot send in parts (with grpc-go, JSON or compression), the second pass builds the response in
 //     memory instead. Such responses share a budget of Config.MaxWatchResponseBytes.

@@ -176,7 +176,8 @@ func isOfSuspect(m *backup.Manifest) bool {
 // previous backup's line. But the cluster may have diverged from that line, for example through a restore, so
 // chooseLine asks the member. If the cluster has diverged, m starts a new line.
 //
-// If the member gives no clear answer, chooseLine starts a new line and sets m.Unconfirmed.
+// If the member gives no clear answer, "backup create" starts a new line and sets m.Unconfirmed. For "backup follow",
+// chooseLine returns the error instead.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
 	// Derive the name of a new line deterministically, so that concurrent backups choose the same name.
 	seed := m.ClusterID

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// minDeletions is the smallest chunk size for deleting keys in a [gap]. Each chunk gets its own revision, so that no
-// revision becomes too large to send.
+// minDeletions is the smallest chunk size for deleting keys in a [gap]. Each chunk gets its own revision. The chunks
+// are larger if the gap has too few revisions.
 const minDeletions = 1000
 
 // A gap is a range of revisions that the source compacted before the destination received them.
@@ -133,7 +133,7 @@ func (g *gap) replan(ctx context.Context, revision int64) error {
 }
 
 // deleteBefore adds pending deletions to the batch, at revisions below the given one. Each revision deletes at most
-// g.perRevision keys, so that it does not become too large to send.
+// g.perRevision keys.
 func (g *gap) deleteBefore(ctx context.Context, revision int64) error {
 	for ; len(g.toDelete) > 0 && g.nextRev < revision; g.nextRev++ {
 		n := min(g.perRevision, len(g.toDelete))

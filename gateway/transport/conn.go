@@ -83,10 +83,10 @@ type conn struct {
 	forgotten  recentStreams
 	deadlines  deadlines
 	closing    closing
+	// pingedAt is when the unanswered keepalive ping was sent, in Server.ticks. It is 0 if there is no such ping.
+	pingedAt uint32
 	// lastAnswers is the batch of answers that last scheduled a flush of this connection, or nil. [Answers.Add] checks
 	// it to avoid scheduling the flush twice.
-	pingedAt uint32
-	// lastAnswers lets [Answers.Add] detect that it has already scheduled this connection for a flush.
 	lastAnswers *Answers
 
 	sender

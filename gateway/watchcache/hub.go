@@ -20,9 +20,9 @@ type Source interface {
 	Compacted() int64
 	// Bytes returns the total size of all versions of all keys.
 	Bytes() int64
-	// Changes calls fn for every change of [key, end) in the revisions [from, to], in order. It fails if from <
-	// Compacted(), or if fn returns an error. The events come from one consistent view and have no PrevKv. fn may keep
-	// them.
+	// Changes calls fn for every change of [key, end) in the revisions [from, to], in order. The events come from one
+	// consistent view and have no PrevKv. fn may keep them. If fn returns an error, Changes stops and returns that
+	// error. Changes also fails if from < Compacted().
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.

@@ -112,7 +112,7 @@ type Server struct {
 }
 
 // New returns a member that is not running. Start it with [Server.Restart] or [Server.Begin] before calling any method
-// that uses its process. Only [Server.Kill] is safe to call earlier.
+// that uses its process. The only exception is [Server.Kill].
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err

@@ -215,8 +215,8 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 // keepVolumeBinding adjusts the update of a PersistentVolumeClaim so that Kubernetes will accept it. It returns an
 // error if the update would switch volumes.
 //
-// Volumes cannot shrink, so the claim may have to keep its current size. In that case, isGrowing reports whether the
-// volume is being expanded to that size.
+// Volumes cannot shrink, so the claim may have to keep its current storage request. In that case, isGrowing reports
+// whether the volume is being expanded to the requested size.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
 	if s.keepsVolume = was == "" || was == is; !s.keepsVolume {
