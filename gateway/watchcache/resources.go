@@ -45,8 +45,8 @@ type resource struct {
 
 	// hits counts the reads that were served from memory. misses counts the reads that had to use the store.
 	hits, misses atomic.Int64
-	// missedLists counts the lists that have missed the cache. When it reaches loadAfter, the resource's objects are
-	// loaded. A failed load makes the count negative, to delay the next attempt.
+	// missedLists counts the lists that have missed the cache since the last load or eviction. When it reaches
+	// loadAfter, the resource's objects are loaded. A failed load makes the count negative, to delay the next attempt.
 	missedLists atomic.Int64
 	// lastRead is the logical time (resources.clock) of this resource's last cache hit. It is used for LRU eviction.
 	lastRead atomic.Int64

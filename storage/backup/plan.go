@@ -111,7 +111,7 @@ func newestEnd(lines []*Line) (newest lineEnd) {
 // lineEnd describes the newest backed-up revision of a [Line].
 type lineEnd struct {
 	Point
-	// plan restores the line up to its end, or up to the hole if there is one.
+	// plan restores the line up to its end. If lineEnd.hole is set, the plan stops before that hole.
 	plan *Plan
 	// hole is set if the newest revision cannot be restored because earlier revisions are missing.
 	hole *Hole

@@ -7,8 +7,8 @@ import (
 
 // Retention selects the backups that Prune keeps. A backup is kept if any field selects it.
 //
-// Prune always keeps the newest backup. If that backup holds stale data, Prune also keeps the earlier backup that
-// "restore latest" would use.
+// Prune always keeps the newest backup, and the backup that "restore latest" would use. The two can differ, for example
+// if the newest backup holds stale data.
 type Retention struct {
 	// Last is the number of recent backups to keep. The segments that follow these backups are kept with them.
 	Last int

@@ -14,8 +14,8 @@ type seqState struct {
 	hold func()
 	// held is set while evaluation is paused by [Group.Hold].
 	held bool
-	// queueFirst is set if the group must serve its own queue before it pauses for the next multi-group request. This
-	// keeps the queued requests from starving.
+	// queueFirst is set if the group must evaluate one batch of its queued requests before it pauses for the next
+	// multi-group request. This keeps the queued requests from starving.
 	queueFirst bool
 	// drain pauses evaluation until all entries in flight are applied (see [evaluate.ErrDrain]).
 	drain bool

@@ -9,8 +9,8 @@ import (
 // because raft drops all proposals while that follower catches up.
 const MaxLeadLag = 1000
 
-// yieldTimeouts is how many election timeouts a member delays its campaign if it lags in another group. The delay lets
-// an up-to-date member win. It is limited because, in this group, the other members' logs may be too old to win.
+// yieldTimeouts is how many election timeouts a member delays its campaign in core if it lags in any group. The delay
+// lets an up-to-date member win. It is limited because, in core, the other members' logs may be too old to win.
 const yieldTimeouts = 5
 
 // isNearlyCaughtUp reports whether the given follower's log is recent enough for a leadership transfer.

@@ -211,8 +211,9 @@ func (g *Group) evaluateEntry() {
 			break
 		}
 		taken++
-		// Return at once an internal error such as "retry as a multi-group request". Other errors reach the client, and
-		// may reveal uncommitted writes. So they are held back, like results, until those writes commit.
+		// Return the error at once if it only asks for a retry, for example as a multi-group request. Other errors
+		// reach the client, and may reveal uncommitted writes. So they are held back, like results, until those writes
+		// commit.
 		if err != nil && isRedirect(err) {
 			g.queue[i] = nil
 			p.fail(err)

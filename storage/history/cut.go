@@ -356,8 +356,8 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// cutRevision picks a cutoff revision. Deleting the versions up to the cutoff frees the given fraction of s.total. The
-// result is 0 if there is no such cutoff, or if all versions would be deleted.
+// cutRevision picks a cutoff revision. Deleting the versions that were replaced up to the cutoff frees at least the
+// given fraction of s.total. The result is 0 if there is no such cutoff, or if all versions would be deleted.
 func (s *sizes) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

@@ -46,7 +46,7 @@ func (st *Store) updateForgotten() error {
 	keeps := func(class string, does bool) {
 		t, known := st.forgotten[class]
 		if !known {
-			// This resource has used the default limits so far. So its history reaches as far back as the default entry
+			// This resource has used the default limits so far. So its history reaches as far back as the default row
 			// ("") says.
 			t = st.forgotten[""]
 		}

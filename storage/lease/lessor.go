@@ -161,8 +161,8 @@ func (le *Lessor) Granted(id, ttl int64) {
 	le.Load(id, ttl, 0)
 }
 
-// Load adds a lease from the store. The argument "remaining" is the number of seconds left at the lease's last
-// checkpoint, or 0 if there is no checkpoint.
+// Load adds a lease from the store. The last argument is the number of seconds left at the lease's last checkpoint, or
+// 0 if there is no checkpoint.
 func (le *Lessor) Load(id, ttl, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()

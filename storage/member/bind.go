@@ -81,7 +81,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 }
 
 // checkNewTimeout is how long a new member waits for its peers to report an existing cluster. It is short because it
-// delays the start of a new cluster, where no peer can answer yet.
+// delays the start of a new cluster: members that start together cannot answer each other yet.
 const checkNewTimeout = time.Second
 
 // checkNew asks the other initial members whether it is safe to bootstrap this member. It catches three problems: this
