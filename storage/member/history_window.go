@@ -41,8 +41,8 @@ type window struct {
 
 	// lastKey is the key that the scan visited last.
 	lastKey []byte
-	// sawNewer is set once the scan has seen a version of lastKey within the requested range of revisions. sawOlder is
-	// set once it has seen a version from before that range.
+	// sawNewer is set once the scan has seen a version of lastKey in the revisions (head.From, head.To]. sawOlder is
+	// set once it has seen a version at or below head.From.
 	sawNewer, sawOlder bool
 }
 

@@ -89,7 +89,8 @@ func (m *Member) RangeStream(
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
 	// The read must fail if users or roles have changed since the caller checked permissions. Wrap w.Begin, which
-	// starts the response, so that the read fails before anything is sent.
+	// starts the response, so that the read fails before anything is sent. If w.Begin is never called, check after the
+	// read.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {

@@ -68,8 +68,8 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the checksum at revision t.To, including the versions that the compaction at t.To has freed.
-// compactedRev must return the current compacted revision.
+// HashKV returns the checksum that revision t.To had before the compaction at t.To. compactedRev must return the
+// current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {
 	if t.isFullHash {
 		return t.sum, nil

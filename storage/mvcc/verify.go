@@ -47,7 +47,7 @@ type verifier struct {
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
-	// attachFound counts the attachments found. An attachment is a row that links a key to its lease.
+	// attachFound counts the keys with a lease that have their row in the lease index (an 'a' row).
 	attachFound int64
 	keyBuf      []byte
 
@@ -63,8 +63,8 @@ type version struct {
 	tombstone bool
 }
 
-// ErrUnfinished means that the member stopped partway through applying a large change. The member finishes the change
-// after its next start.
+// ErrUnfinished means that the member stopped partway through applying a large change or a multi-group change. The
+// member finishes the change after its next start.
 var ErrUnfinished = errors.New("mvcc: cannot verify the data while a change is only partly applied; " +
 	"start the member to finish the change, then stop the member and try again")
 

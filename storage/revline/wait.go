@@ -131,7 +131,7 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 }
 
 // HasAppliedOwnChanges reports whether this member, as a former sequencer, can read the groups at the given revision
-// without waiting. The revision must be from this member's last epoch or earlier, and the groups must have applied all
+// without waiting. It can if the revision is from this member's last epoch or earlier, and the groups have applied all
 // writes up to that revision. The result is always false on the current sequencer.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()

@@ -27,7 +27,7 @@ type Findings struct {
 	// NewestEpoch is the highest epoch in the applied state or the raft log of any of this member's replicas.
 	NewestEpoch uint64
 	// MissingDecision is the log index of the first committed decision that this member lacks, or 0 if none was found.
-	// From that index on, this member's copy of core's log has diverged: any entries there were never committed.
+	// Any entries that this member has in core's log from that index on were never committed.
 	MissingDecision uint64
 	// Unverified is set if the search for missing decisions was incomplete, because it needed compacted revisions.
 	Unverified bool
@@ -241,8 +241,9 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
 	// A new sequencer builds on everything that was committed. So the candidate is abandoned if a later sequencer
-	// ignored it. One sign of this is a later write whose revision is at or below the candidate's. For a multi-group
-	// candidate, another sign is a later write to one of its groups with no completion before that write.
+	// ignored it. One sign is that the later sequencer assigned a revision at or below the candidate's. For a
+	// multi-group candidate, a second sign is that it wrote to one of the candidate's other groups without first
+	// completing the candidate there.
 	for _, first := range s.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index
