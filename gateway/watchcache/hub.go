@@ -319,6 +319,11 @@ func (h *Hub) join(w *Watcher) bool {
 	w.span = sp
 	sp.parkLocked(w)
 	w.idle = true
+	// Publish does not wake the hub while h.watchers is 0. Such events were not skipped above if the last watchers have
+	// yet to leave the index.
+	if h.pos.more() {
+		h.maybeWake()
+	}
 	return true
 }
 

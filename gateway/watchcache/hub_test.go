@@ -447,6 +447,25 @@ func TestNobodyWatches(t *testing.T) {
 	require.Zero(t, hub.overruns.Load())
 }
 
+// A write does not wake the hub while the last watcher is leaving. A watcher that joins then must wake it.
+func TestJoinWhileLastWatcherLeaves(t *testing.T) {
+	r := newRig(t, Config{})
+	old, s := r.hub.NewStream(), r.hub.NewStream()
+	last := r.add(old, "k", "", 0)
+	r.hub.asleep.Store(true)
+
+	old.forget(last) // Stream.Close and Stream.Remove call forget, and then leave.
+	r.put("a=1")
+	r.add(s, "a", "", 2)
+	s.RequestProgress()
+	require.Empty(t, r.drain(s))
+	r.hub.leave(last)
+
+	require.Len(t, r.hub.wake, 1, "the hub must be woken")
+	r.pass()
+	require.Equal(t, []string{"a@2: 2:a=1", "progress 2"}, r.drain(s))
+}
+
 // In an overrun, events arrive so fast that the hub evicts some before distributing them to watchers. Every watcher
 // must then catch up from its last position.
 func TestOverrun(t *testing.T) {
