@@ -23,6 +23,9 @@ import (
 //  3. Once the events are loaded, these watchers catch up from the window, as slow watchers do.
 //
 // If the events exceed Config.MaxRevisionBytes, each watcher reads them from the store instead (large_revision.go).
+//
+// NB: the hub releases the view in step 2 if no live watcher needs the events. So a compaction can cancel a watcher
+// that is behind, even if it is behind only because of an earlier bulk delete.
 
 // view gives access to one revision's events in the store, and protects them from compaction.
 type view struct {
