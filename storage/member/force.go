@@ -153,6 +153,9 @@ func (m *Member) warnIfGroupLagged() error {
 var errHalfRestored = errors.New("cannot use --force-new-cluster on this member: its raft groups are inconsistent " +
 	"with each other; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
 
+var errNeverReplicated = errors.New("cannot use --force-new-cluster: this member has never received data, or its disk " +
+	"was wiped; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
+
 var errNotSole = errors.New("cannot use --force-new-cluster: this member was removed from the cluster, " +
 	"or was still joining or leaving; " +
 	"use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")

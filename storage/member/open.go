@@ -57,6 +57,10 @@ func (m *Member) open(ctx context.Context) error {
 		return err
 	}
 	m.history.open()
+	if m.cfg.ForceNewCluster && m.amnesia.looksNew() && m.backend.origin == emptyOrigin() {
+		// The disk may have been wiped. Forcing this member would replace the cluster's data with an empty store.
+		return errNeverReplicated
+	}
 	if err := m.backend.forceNewCluster(ctx); err != nil {
 		return err
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // startedName is the name of an empty marker file, which is created once core's state is on disk. If the marker exists
-// but the log and state are missing, the member is not new: its data is lost or not mounted. Older releases ignore the
+// but the raft log is missing, the member is not new: its data is lost or not mounted. Older releases ignore the
 // file.
 const startedName = "STARTED"
 
@@ -33,7 +33,7 @@ func (d *DataDir) markStarted() error {
 // CheckNotLost returns an error if the directory once held data that is now missing. The caller passes core's applied
 // position, and whether core has a raft log.
 func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
-	if err := d.checkNotEmptied(applied, hasLog); err != nil {
+	if err := d.checkLogNotLost(hasLog); err != nil {
 		return err
 	}
 	o, _, err := d.readOrigin()
@@ -44,10 +44,10 @@ func (d *DataDir) CheckNotLost(applied mvcc.Applied, hasLog bool) error {
 		"check that all volumes are mounted, or restore again", d.dir, o, d.StateDir())
 }
 
-// checkNotEmptied refuses a member that has run before, but has neither a log nor a state. Such a member has
-// forgotten its votes and the writes that it acknowledged.
-func (d *DataDir) checkNotEmptied(applied mvcc.Applied, hasLog bool) error {
-	if hasLog || applied.Index > 0 || applied.Revision > mvcc.FirstRevision {
+// checkLogNotLost refuses a member that has run before, but has no raft log. Even if its state is intact, such a member
+// has forgotten its votes and its latest writes.
+func (d *DataDir) checkLogNotLost(hasLog bool) error {
+	if hasLog {
 		return nil
 	}
 	switch _, err := d.readFile(startedName); {
@@ -56,6 +56,6 @@ func (d *DataDir) checkNotEmptied(applied mvcc.Applied, hasLog bool) error {
 	case err != nil:
 		return fmt.Errorf("member: cannot read %s: %w", d.path(startedName), err)
 	}
-	return fmt.Errorf("the member in %s has run before, but its log and state are empty: check that all volumes are "+
+	return fmt.Errorf("the member in %s has run before, but its raft log is missing: check that all volumes are "+
 		"mounted; if the data is lost, remove the member and add it again with an empty data directory", d.dir)
 }

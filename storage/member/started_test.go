@@ -27,7 +27,7 @@ func TestEmptiedMemberIsRefused(t *testing.T) {
 			require.NoError(t, n.fs.RemoveAll(dir))
 			require.NoError(t, n.fs.MkdirAll(dir, 0o700))
 		}
-		n.refused("has run before, but its log and state are empty")
+		n.refused("has run before, but its raft log is missing")
 	}
 
 	// A directory without a VERSION file counts as new, even if it still has a STARTED file.
@@ -37,6 +37,30 @@ func TestEmptiedMemberIsRefused(t *testing.T) {
 	}
 	c.nodes = c.nodes[:1]
 	c.open(founder)
+}
+
+// A young member has its writes only in the raft log, because its state has not been flushed yet. If it loses that log,
+// it must not start with a new one.
+func TestMemberWithoutLogIsRefused(t *testing.T) {
+	c := newCluster(t, 0, nil)
+	founder := c.add(false)
+	founder.fs = engine.NewCrashableMem()
+	c.open(founder)
+	joined := c.add(true)
+	joined.fs = engine.NewCrashableMem()
+	founder.put("k", "acknowledged")
+	disks := map[*node]*engine.MemFS{founder: founder.fs.CrashClone(engine.CrashCloneCfg{})}
+	_, _, err := founder.MemberAdd(t.Context(), []string{joined.url}, true)
+	require.NoError(t, err)
+	c.open(joined)
+	disks[joined] = joined.fs.CrashClone(engine.CrashCloneCfg{})
+
+	for _, n := range c.nodes {
+		n.close()
+		n.fs = disks[n]
+		require.NoError(t, errors.Join(n.fs.RemoveAll("data/raft"), n.fs.MkdirAll("data/raft", 0o700)))
+		n.refused("has run before, but its raft log is missing")
+	}
 }
 
 // A restored member must not start as an empty store if its state is gone.
@@ -101,21 +125,38 @@ func TestUnconfirmedFounderIgnoresRaft(t *testing.T) {
 	require.ErrorContains(t, refusal, "confirm that it is new")
 }
 
-// An initial member of a cluster normally waits for its peers to confirm that it has never run before. ForceNewCluster
-// must end this wait, because those peers may never start.
-func TestForcedFounderAcceptsMembers(t *testing.T) {
+// A member with a wiped disk initializes its directory if it starts while its peers are down. ForceNewCluster must
+// refuse that directory, which has no data.
+func TestForcedFounderNeedsData(t *testing.T) {
 	force := false
-	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = force && !cfg.Join })
+	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = force })
 	founder, absent := c.add(false), c.add(false)
 	require.NoError(t, absent.listener.Close())
 	absent.listener = nil
 	require.NoError(t, founder.open())
 	founder.close()
-	force, c.nodes = true, c.nodes[:1]
+	force = true
+	founder.refused("has never received data")
+}
+
+// A restored member normally waits for its peers to confirm that it has never run before. ForceNewCluster must end this
+// wait, because those peers may never start.
+func TestForcedFounderAcceptsMembers(t *testing.T) {
+	source := newCluster(t, 1, nil).nodes[0]
+	source.put("k", "restored")
+	c := newCluster(t, 0, func(cfg *member.Config) { cfg.ForceNewCluster = !cfg.Join })
+	founder, absent := c.add(false), c.add(false)
+	require.NoError(t, absent.listener.Close())
+	cfg := restoreConfig(t, save(t, source.Member), founder.fs, c.routes)
+	cfg.PeerURLs, cfg.InitialCluster = []string{founder.url}, founder.config().InitialCluster
+	_, err := member.Restore(t.Context(), cfg)
+	require.NoError(t, err)
+	c.nodes = c.nodes[:1]
 	c.open(founder)
+	require.Equal(t, "restored", founder.get("k"))
 
 	added := c.add(true)
-	_, _, err := founder.MemberAdd(t.Context(), []string{added.url}, true)
+	_, _, err = founder.MemberAdd(t.Context(), []string{added.url}, true)
 	require.NoError(t, err)
 	c.open(added)
 }
