@@ -52,7 +52,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 	c := creator{to: to, cancel: cancel, Options: opts}
 	var err error
 	if p := to.Previous; p != nil && p.Line != "" {
-		if c.tip, err = to.Tip(ctx, p.Line, p); err != nil {
+		if c.tip, _, err = to.Tip(ctx, p.Line, p); err != nil {
 			return nil, err
 		}
 	}
@@ -193,7 +193,7 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
 		// A failed backup may have left a line with this name in the repository. Reuse that line only if the member
 		// confirms that its revisions match the cluster's.
-		tip, err := c.to.Tip(ctx, line, nil)
+		tip, _, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err
 		}

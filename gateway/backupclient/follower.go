@@ -156,9 +156,12 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	if newest.Line == "" || isOfSuspect(newest) {
 		return 0, nil
 	}
-	tip, err := r.Tip(ctx, newest.Line, newest)
+	tip, damage, err := r.Tip(ctx, newest.Line, newest)
 	if err != nil {
 		return 0, err
+	}
+	for _, err := range damage {
+		f.cfg.Logger.Warn("a segment is damaged; taking a new backup", "error", err)
 	}
 	spans := c.Lines[len(c.Lines)-1].Spans()
 	end := spans[len(spans)-1].To
@@ -170,8 +173,9 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	// reported lag.
 	now := f.cfg.Clock.Now()
 	f.coveredAt, f.backedUpAt = now.Add(-max(now.Sub(end.Time), 0)), now.Add(-max(now.Sub(newest.Time), 0))
-	f.next, f.restorable, f.end = &position{newest.Line, tip}, end.Revision == tip.Revision, end
-	f.baseID = newest.ID
+	f.next, f.baseID, f.end = &position{newest.Line, tip}, newest.ID, end
+	// A damaged segment makes a restore fail even if the segment adds no revision.
+	f.restorable = end.Revision == tip.Revision && len(damage) == 0
 	if !f.restorable {
 		return 0, nil
 	}

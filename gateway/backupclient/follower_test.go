@@ -3,7 +3,9 @@ package backupclient
 import (
 	"bytes"
 	"crypto/sha256"
+	"fmt"
 	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -100,4 +102,75 @@ func TestUnconfirmedBackup(t *testing.T) {
 		require.NoError(t, f.backUp(t.Context(), clock.Real{}.Now()))
 		require.Equal(t, !unconfirmed, f.HasCaughtUp())
 	}
+}
+
+// If a restore of the latest state would read a damaged last segment, a starting Follower must log the segment's name,
+// and take a backup at once.
+func TestResumeAfterDamagedSegment(t *testing.T) {
+	// The backup is at revision 2 and second 0.
+	type segment struct {
+		after, to, second int64
+		damaged           bool
+	}
+	for name, tc := range map[string]struct {
+		segments    []segment
+		needsBackup bool
+	}{
+		"intact":                    {[]segment{{2, 6, 1, false}, {6, 6, 2, false}}, false},
+		"with changes":              {[]segment{{2, 6, 1, true}}, true},
+		"idle":                      {[]segment{{2, 6, 1, false}, {6, 6, 2, true}}, true},
+		"two segments":              {[]segment{{2, 6, 1, true}, {6, 6, 2, true}}, true},
+		"idle after the backup":     {[]segment{{2, 2, 1, true}}, true},
+		"idle at the backup's time": {[]segment{{2, 2, 0, true}}, true},
+		"idle before the backup":    {[]segment{{2, 2, -1, true}}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var log strings.Builder
+			now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+			f := followerOf(t, "")
+			f.cfg.Clock, f.cfg.Repository.Clock = clock.NewManual(now), clock.NewManual(now)
+			f.cfg.IncrementalEvery, f.cfg.Logger = time.Hour, slog.New(slog.NewTextHandler(&log, nil))
+			r, err := backup.OpenOrCreate(t.Context(), f.cfg.Repository)
+			require.NoError(t, err)
+			line := addBackup(t, r, 2, now).Line
+			var damaged []string
+			for _, s := range tc.segments {
+				head := backup.ChangesHead{Time: now.Add(time.Duration(s.second) * time.Second)}
+				head.After.Revision, head.To.Revision = s.after, s.to
+				var set bytes.Buffer
+				w, err := backup.NewChangesWriter(&set, head, &backup.State{}, nil)
+				require.NoError(t, err)
+				require.NoError(t, w.Finish())
+				if s.damaged {
+					set.Bytes()[set.Len()-1] ^= 1
+					damaged = append(damaged, fmt.Sprintf("changes/%s/%019d-%d-%d", line, s.to, head.Time.UnixMilli(), s.after))
+				}
+				_, err = r.AddSegment(t.Context(), line, head, &set)
+				require.NoError(t, err)
+			}
+
+			due, err := f.resume(t.Context(), r)
+			require.NoError(t, err)
+			require.Equal(t, tc.needsBackup, due == 0)
+			require.Equal(t, tc.needsBackup, !f.restorable)
+			for _, file := range damaged {
+				require.Equal(t, tc.needsBackup, strings.Contains(log.String(), file), log.String())
+			}
+		})
+	}
+}
+
+// addBackup adds a full backup of one empty file.
+func addBackup(t *testing.T, r *backup.Repository, revision int64, at time.Time) *backup.Manifest {
+	t.Helper()
+	to, err := r.Create(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, to.Write(t.Context(), backup.File{Name: "empty", SHA: sha256.Sum256(nil)}, strings.NewReader("")))
+	m := &backup.Manifest{
+		Line: backup.LineName(""), Revision: revision, Mark: backup.Mark{Revision: revision}, MemberTime: at,
+		Routes: route.CoreOnly().String(),
+	}
+	require.NoError(t, to.Finish(t.Context(), m))
+	require.NoError(t, to.Close())
+	return m
 }

@@ -77,14 +77,17 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 
 // Tip returns the [Mark] of the newest backed-up revision, or the zero Mark if there is none. It considers the
 // undamaged segments of the named [Line], and the backup m, which may be nil.
-func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, err error) {
+//
+// Tip reads the segments after m, newest first, until one is intact. For each damaged segment on the way, it returns an
+// error that names the file.
+func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, damage []error, err error) {
 	if m != nil {
 		tip = m.Mark
 	}
 	segments, err := r.Segments(ctx, line)
 	for _, s := range slices.Backward(segments) {
-		// A segment counts only if it has a higher revision than the backup.
-		if s.To <= tip.Revision {
+		// A restore also applies the segments that have the backup's revision, unless they are older than the backup.
+		if m != nil && m.Point().Compare(Point{s.To, s.Time}) > 0 {
 			break
 		}
 		err := r.readSegment(ctx, s, func(changes *ChangesReader) error {
@@ -92,14 +95,17 @@ func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mar
 			if err := changes.Versions(func(*mvcc.Version, int64) error { return nil }); err != nil {
 				return damagedError{err}
 			}
-			tip = changes.Head.To
+			if s.To > tip.Revision {
+				tip = changes.Head.To
+			}
 			return nil
 		})
 		if !isDamage(err) {
-			return tip, err
+			return tip, damage, err
 		}
+		damage = append(damage, err)
 	}
-	return tip, err
+	return tip, damage, err
 }
 
 // AddSegment durably stores a change set as a segment, and returns its stored size.

@@ -38,7 +38,7 @@ func TestSegmentsAfterClockWentBack(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
-// TestTipSkipsDamagedTail checks that Tip ignores a segment whose header is intact, but whose checksum is wrong.
+// TestTipSkipsDamagedTail checks that Tip skips and reports a segment with an intact header and a wrong checksum.
 func TestTipSkipsDamagedTail(t *testing.T) {
 	cfg, line := backup.Config{Dir: "r", FS: engine.NewMem()}, backup.LineName("a")
 	addToLine(t, cfg, "a", 5, epoch)
@@ -54,7 +54,8 @@ func TestTipSkipsDamagedTail(t *testing.T) {
 	_, err = r.AddSegment(t.Context(), line, head, &changes)
 	require.NoError(t, err)
 
-	tip, err := r.Tip(t.Context(), line, nil)
+	tip, damage, err := r.Tip(t.Context(), line, nil)
 	require.NoError(t, err)
 	require.Equal(t, head.After, tip)
+	require.Len(t, damage, 1)
 }
