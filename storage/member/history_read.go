@@ -38,7 +38,7 @@ type VersionsRequest struct {
 	// Few makes [Member.Versions] read in small batches. Set it if you expect to stop after a few results.
 	Few bool
 	// Visible reports whether the caller may see a key; nil allows all keys. It may be called several times for a key,
-	// and must not retain the key.
+	// and must not retain the key. NB: after history.ErrFailed is returned, another goroutine may still call it.
 	Visible func(key []byte) (bool, error)
 }
 
@@ -71,7 +71,7 @@ var (
 	ErrNoTimestamps = errors.New("pebbledash: this member has no timestamps for its revisions; specify a revision instead of a time (timestamps are recorded once all members are upgraded)")
 	// ErrFromAfterTo means that From is after To.
 	ErrFromAfterTo = errors.New("pebbledash: the start of the interval is after its end")
-	// ErrVersionsDropped means that requested versions were dropped while they were being read.
+	// ErrVersionsDropped means that requested versions were dropped, or the history failed, during the read.
 	ErrVersionsDropped = errors.New("pebbledash: the oldest versions were dropped from the history during the read; retry the request")
 )
 
@@ -110,7 +110,17 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		oldExtent = kh.extentOf(kh.usableFor(whole))
 		return errors.Join(kh.setSince(whole, &h), kh.noteUnknownTime(r.From.Time, &h))
 	}
-	err = kh.withDatabases(ctx, func(ctx context.Context) (err error) {
+	// step runs one part of the read. The parts skip a history that has failed, so their results are incomplete if the
+	// read began with the history and it has failed since.
+	hadHistory := kh.usableFor(whole) != nil
+	step := func(fn func(context.Context) error) error {
+		err := kh.withDatabases(ctx, fn)
+		if err == nil && hadHistory && kh.usable() == nil {
+			return ErrVersionsDropped
+		}
+		return err
+	}
+	err = step(func(ctx context.Context) (err error) {
 		if h.From, err = kh.revisionAt(r.From, 0, head); err == nil {
 			h.To, err = kh.revisionAt(r.To, head, head)
 		}
@@ -145,7 +155,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		}
 		w := window{head: h, changed: r.Changed, visible: r.Visible, limit: limit, lo: versionPosition{key: span.Key}}
 		for more := true; more; {
-			err := kh.withDatabases(ctx, func(ctx context.Context) error {
+			err := step(func(ctx context.Context) error {
 				if !r.Few && !span.Single() {
 					// This scan reads many blocks. Keep them from filling the block cache.
 					defer kh.backend.cache.LimitGrowth()()

@@ -109,6 +109,17 @@ func TestStartFreesSpaceFirst(t *testing.T) {
 	c.open(n)
 }
 
+// failHistoryWrites makes writes to the history's directory fail while broken is true.
+func failHistoryWrites(cfg *member.Config, broken *atomic.Bool) {
+	cfg.FS = engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		isWrite := op.Kind.ReadOrWrite() == errorfs.OpIsWrite
+		if broken.Load() && isWrite && strings.HasPrefix(op.Path, "data/history/") {
+			return syscall.EIO
+		}
+		return nil
+	}))
+}
+
 // If the history cannot write to its disk, a metric must report the failure, and the member must stay ready.
 func TestHistoryFailureMetric(t *testing.T) {
 	for _, when := range []string{"off", "never", "at the start", "later"} {
@@ -121,13 +132,7 @@ func TestHistoryFailureMetric(t *testing.T) {
 					withHistory(cfg)
 				}
 				cfg.Registerer = reg
-				cfg.FS = engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
-					isWrite := op.Kind.ReadOrWrite() == errorfs.OpIsWrite
-					if broken.Load() && isWrite && strings.HasPrefix(op.Path, "data/history/") {
-						return syscall.EIO
-					}
-					return nil
-				}))
+				failHistoryWrites(cfg, &broken)
 			})
 			n := c.nodes[0]
 			c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
@@ -143,6 +148,48 @@ func TestHistoryFailureMetric(t *testing.T) {
 			for _, check := range n.Checks() {
 				require.NoError(t, check.Run(t.Context()), check.Name)
 			}
+		})
+	}
+}
+
+// A read that began with the history must fail if the history fails. The retry reports that versions are missing.
+func TestHistoryFailsBetweenPages(t *testing.T) {
+	const key = "/registry/pods/a/b"
+	for name, r := range map[string]*member.VersionsRequest{
+		"key":       {Key: []byte(key), Few: true},
+		"range":     {Key: []byte("/registry/pods/"), End: []byte("/registry/pods0"), Few: true},
+		"namespace": {Key: []byte("/registry/"), End: []byte("/registry0"), Namespace: "a", Few: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var broken atomic.Bool
+			c := newCluster(t, 1, func(cfg *member.Config) {
+				withHistory(cfg)
+				failHistoryWrites(cfg, &broken)
+			})
+			n := c.nodes[0]
+			c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
+			var rev int64
+			for range 40 {
+				rev = n.put(key, strings.Repeat("v", 10<<10))
+			}
+			n.compact(rev)
+
+			err := n.Versions(t.Context(), r, func(h *member.VersionsHead) error {
+				require.Zero(t, h.Since)
+				return nil
+			}, func(*member.PastVersion) error {
+				if !broken.Swap(true) {
+					rev = n.put(key, "last")
+					n.compact(rev)
+				}
+				return nil
+			})
+			require.ErrorIs(t, err, member.ErrVersionsDropped)
+
+			h, got, err := n.versions(r)
+			require.NoError(t, err)
+			require.Equal(t, rev, h.Since)
+			require.Equal(t, []string{fmt.Sprintf("%s@%d last", key, rev)}, got)
 		})
 	}
 }
