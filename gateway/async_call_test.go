@@ -27,6 +27,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/transport"
+	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -547,4 +548,47 @@ func TestReusedAnswers(t *testing.T) {
 	second := resetOrNew(&reuse.put).fill(&evaluate.Result{})
 	require.Same(t, first, second)
 	require.Nil(t, second.PrevKv)
+}
+
+// A call obeys a CORRUPT alarm that was raised while it waited for a seat.
+func TestCorruptAlarmWhileQueued(t *testing.T) {
+	get := &pb.RangeRequest{Key: []byte("k")}
+	for name, c := range map[string]struct {
+		method    string
+		req, resp any
+		isSuspect bool
+		want      error
+	}{
+		"put":              {pb.KV_Put_FullMethodName, putOf("k"), new(pb.PutResponse), false, rpctypes.ErrGRPCCorrupt},
+		"txn":              {pb.KV_Txn_FullMethodName, kubeTxn("k", 0), new(pb.TxnResponse), false, rpctypes.ErrGRPCCorrupt},
+		"delete":           {pb.KV_DeleteRange_FullMethodName, &pb.DeleteRangeRequest{Key: get.Key}, new(pb.DeleteRangeResponse), false, rpctypes.ErrGRPCCorrupt},
+		"get":              {pb.KV_Range_FullMethodName, get, new(pb.RangeResponse), false, nil},
+		"get on a suspect": {pb.KV_Range_FullMethodName, get, new(pb.RangeResponse), true, rpctypes.ErrGRPCCorrupt},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := limiter(t, time.Minute)
+			r := newAsyncRig(t, Config{Admission: l}, func(s *Server) { s.users.Current() })
+			ctx, conn, before := within(t), dial(t, r.addr), r.member.Revision()
+			var seats []admission.Visit
+			for v := l.Arrive(c.method, c.req); v.Admitted(); v = l.Arrive(c.method, c.req) {
+				seats = append(seats, v)
+				require.Less(t, len(seats), 100)
+			}
+			ended := make(chan error, 1)
+			go func() { ended <- conn.Invoke(ctx, c.method, c.req, c.resp) }()
+			require.Eventually(t, func() bool { return r.asyncCalls.Load() == 1 }, 20*time.Second, time.Millisecond)
+
+			raised := alarm.Alarm{Kind: alarm.Corrupt, Member: 99}
+			if c.isSuspect {
+				raised.Member = r.server.headers.memberID
+			}
+			require.True(t, r.server.alarms.raise(ctx, raised))
+			r.server.alarms.load()
+			for i := range seats {
+				seats[i].Leave()
+			}
+			requireRefusal(t, c.want, <-ended)
+			require.Equal(t, before, r.member.Revision())
+		})
+	}
 }

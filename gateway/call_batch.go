@@ -92,14 +92,15 @@ func (b *callBatch) add(c *asyncCall) {
 	}
 }
 
-// addWrite adds a write to the batch. It returns false if the write exceeds a quota or cannot be batched.
+// addWrite adds a write to the batch. It returns false if an alarm or a quota forbids the write, or if the write cannot
+// be batched.
 func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
 	// On a panic, return false. The write is then retried outside the batch, where panics are logged.
 	defer func() { _ = recover() }()
 	p := &c.proposal
 	p.Set(c.ctx, p.Op, writeListener{b.server})
 	fits, _ := b.server.writer.quota.fits(p.Op)
-	return fits && b.writes.Add(p, c.authVersion)
+	return fits && !b.server.alarms.isCorrupt() && b.writes.Add(p, c.authVersion)
 }
 
 // start starts the calls of the batch.

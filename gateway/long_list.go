@@ -7,6 +7,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -71,6 +72,10 @@ type longListSender struct {
 
 // send reads the range r from the store, and sends it to the client in parts.
 func (s *longListSender) send(ctx context.Context, r *pb.RangeRequest, share *cpuShare) (*longList, error) {
+	// A CORRUPT alarm may have been raised while the list waited for a seat.
+	if s.isSuspect() {
+		return nil, rpctypes.ErrGRPCCorrupt
+	}
 	by, err := s.users.Identify(ctx)
 	if err != nil {
 		return nil, toGRPC(err)

@@ -36,6 +36,10 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 
 // read runs a range or a read-only transaction, if the given rule permits it.
 func (s *kvServer) read(ctx context.Context, op evaluate.Op, serializable bool, may users.Rule) (res evaluate.Result, err error) {
+	// A CORRUPT alarm may have been raised while the read waited for a seat.
+	if s.isSuspect() {
+		return res, rpctypes.ErrGRPCCorrupt
+	}
 	by, err := s.users.Identify(ctx)
 	if err == nil {
 		err = s.users.Read(ctx, by, serializable, may, func(checked member.TableVersion) (err error) {

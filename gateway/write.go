@@ -16,7 +16,7 @@ import (
 //
 //  1. prepareWrite checks the request, identifies the caller and translates the request.
 //  2. users.Authority.CheckRequest checks the caller's permissions.
-//  3. quota.fits checks the quotas.
+//  3. The CORRUPT alarm and the quotas (quota.fits) are checked.
 //  4. The store evaluates, logs and applies the operation.
 //  5. writeResponse builds the response.
 //
@@ -101,8 +101,13 @@ func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.
 	return res, toGRPC(err)
 }
 
-// do checks the quotas, and passes a write to the store. The caller must convert the error for the client, with toGRPC.
+// do checks the CORRUPT alarm and the quotas, and passes a write to the store. The caller must convert the error for
+// the client, with toGRPC.
 func (w *writer) do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (res evaluate.Result, err error) {
+	// The alarm may have been raised while the write waited for a seat.
+	if w.alarms.isCorrupt() {
+		return evaluate.Result{}, rpctypes.ErrGRPCCorrupt
+	}
 	if err := w.quota.check(ctx, op); err != nil {
 		return evaluate.Result{}, err
 	}
