@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -54,7 +55,7 @@ func (s *Server) Caller(r *http.Request) (Caller, error) {
 func (s *Server) logIn(ctx context.Context, remoteAddr, name, password string) (string, error) {
 	conn, err := s.loopback.Trusted()
 	if err != nil {
-		return "", err
+		return "", rpctypes.ErrGRPCStopped
 	}
 	// Attach the HTTP client's address, because admission control queues logins by address. Without it, all HTTP
 	// clients would share their queues, and one client could block the others with a flood of wrong passwords.

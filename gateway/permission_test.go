@@ -64,3 +64,11 @@ func TestBasicLoginHasTheClientsAddress(t *testing.T) {
 		require.Empty(t, metadata.ValueFromIncomingContext(login, rpctypes.TokenFieldNameGRPC))
 	}
 }
+
+// A password that a stopping server cannot check must not look like a wrong password.
+func TestBasicLoginAfterStop(t *testing.T) {
+	s, _ := serve(t, Config{}, newFakeStore())
+	s.Close()
+	_, err := s.logIn(within(t), "127.0.0.1:1", "alice", "alice")
+	requireRPC(t, rpctypes.ErrGRPCStopped, err)
+}

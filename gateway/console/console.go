@@ -184,6 +184,10 @@ func (c *console) guard(next http.Handler) http.Handler {
 			return
 		}
 		who, err := c.Caller(r)
+		if isLoginUnavailable(err) {
+			http.Error(w, "this member cannot check credentials now: "+failureOf(err).Text, http.StatusServiceUnavailable)
+			return
+		}
 		if err != nil {
 			h.Set("WWW-Authenticate", `Basic realm="Pebbledash", charset="UTF-8"`)
 			http.Error(w, "the console requires client credentials: "+failureOf(err).Text, http.StatusUnauthorized)

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"errors"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -8,6 +9,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -55,4 +58,33 @@ func TestStrangers(t *testing.T) {
 	pages.ServeHTTP(w, r)
 	require.Equal(t, http.StatusOK, w.Code)
 	require.Contains(t, w.Header().Get("Content-Security-Policy"), "frame-ancestors 'none'")
+}
+
+// The console prompts for a password only if the credentials are missing or wrong.
+func TestFailedLogin(t *testing.T) {
+	for cause, want := range map[error]int{
+		rpctypes.ErrGRPCUserEmpty:              http.StatusUnauthorized,
+		rpctypes.ErrGRPCAuthFailed:             http.StatusUnauthorized,
+		rpctypes.ErrGRPCInvalidAuthToken:       http.StatusUnauthorized,
+		rpctypes.ErrGRPCAuthOldRevision:        http.StatusUnauthorized,
+		rpctypes.ErrGRPCUserNotFound:           http.StatusUnauthorized,
+		errors.New("bad certificate"):          http.StatusUnauthorized,
+		rpctypes.ErrGRPCNoLeader:               http.StatusServiceUnavailable,
+		rpctypes.ErrGRPCTimeout:                http.StatusServiceUnavailable,
+		rpctypes.ErrGRPCDeadlineExceeded:       http.StatusServiceUnavailable,
+		rpctypes.ErrGRPCRequestTooManyRequests: http.StatusServiceUnavailable,
+		rpctypes.ErrGRPCNotSupportedForLearner: http.StatusServiceUnavailable,
+	} {
+		c := new(console)
+		c.Caller = func(*http.Request) (gateway.Caller, error) {
+			// Return a copy of the error, as a gRPC call does.
+			return gateway.Caller{}, status.ErrorProto(status.Convert(cause).Proto())
+		}
+		w := httptest.NewRecorder()
+		// The nil handler panics if the request is let in.
+		c.guard(nil).ServeHTTP(w, httptest.NewRequest(http.MethodGet, Path, http.NoBody))
+		require.Equal(t, want, w.Code, "%v", cause)
+		require.Equal(t, want == http.StatusUnauthorized, w.Header().Get("WWW-Authenticate") != "", "%v", cause)
+		require.Contains(t, w.Body.String(), failureOf(cause).Text)
+	}
 }

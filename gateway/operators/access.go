@@ -73,9 +73,9 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 	switch status.Code(err) {
 	case codes.OK:
 	case codes.Unavailable, codes.DeadlineExceeded:
-		return nil, false, err
+		return nil, false, err // k8s.io/apiserver logs the error, and still answers 401.
 	default:
-		return nil, false, nil // The store does not know the user.
+		return nil, false, nil // The credentials are bad, or this member refused to check them.
 	}
 	name := who.User()
 	if name == "" {
