@@ -17,6 +17,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 func requireRefusal(t *testing.T, want, err error) {
@@ -287,4 +288,40 @@ func TestRaiseEndsWithItsRequest(t *testing.T) {
 	cancel()
 	s.alarms.raise(ctx, alarm.Alarm{Kind: alarm.NoSpace, Member: fakeMember})
 	require.False(t, s.alarms.quotaReached())
+}
+
+// A group's quota counts only the bytes that a transaction adds to that group.
+func TestGroupQuotaCountsItsOwnBytes(t *testing.T) {
+	const event, other = "/registry/events/a/b", "other"
+	routes, err := route.Parse("events#events", "/registry")
+	require.NoError(t, err)
+	put := func(key string, size int) *pb.RequestOp {
+		op := opPut(key)
+		op.GetRequestPut().Value = make([]byte, size)
+		return op
+	}
+	nested := func(inner ...*pb.RequestOp) *pb.RequestOp {
+		return &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: &pb.TxnRequest{Success: inner}}}
+	}
+	groupFull := []alarm.Alarm{{Kind: alarm.NoSpace, Member: fakeMember, Group: "events"}}
+	storeFull := []alarm.Alarm{{Kind: alarm.NoSpace, Member: fakeMember}}
+	for name, c := range map[string]struct {
+		success, failure ops
+		want             []alarm.Alarm
+	}{
+		"much for another group": {success: ops{put(other, 20_000), put(event, 1)}},
+		"only one branch runs":   {success: ops{put(other, 20_000), put(event, 6000)}, failure: ops{put(event, 6000)}},
+		"the smaller branch":     {success: ops{put(other, 20_000)}, failure: ops{put(event, 10_000)}, want: groupFull},
+		"nested puts add up":     {success: ops{put(event, 6000), nested(put(event+"2", 6000))}, want: groupFull},
+		"the store counts all":   {success: ops{put(other, 45_000), put(event, 6000)}, want: storeFull},
+	} {
+		t.Run(name, func(t *testing.T) {
+			store := newFakeStore()
+			s, _ := serve(t, Config{Routes: routes, QuotaBytes: 50_000, GroupQuotaBytes: map[string]int64{"events": 10_000}}, store)
+			store.changed = s.RecordsChanged
+			err := s.writer.quota.check(within(t), &toTxn(&pb.TxnRequest{Success: c.success, Failure: c.failure}).txn)
+			require.Equal(t, c.want, s.alarms.now.Load().list)
+			require.Equal(t, c.want == nil, err == nil, "%v", err)
+		})
+	}
 }

@@ -64,6 +64,24 @@ func cost(op evaluate.Op) int64 {
 	return 0
 }
 
+// groupCost returns the bytes that a request may add to one group.
+func (q *quota) groupCost(op evaluate.Op, id mvcc.GroupID) int64 {
+	if txn, ok := op.(*evaluate.Txn); ok {
+		var success, failure int64
+		for _, o := range txn.Success {
+			success += q.groupCost(o, id)
+		}
+		for _, o := range txn.Failure {
+			failure += q.groupCost(o, id)
+		}
+		return max(success, failure)
+	}
+	if groupsGrownBy(op, q.routes).Has(id) {
+		return cost(op)
+	}
+	return 0
+}
+
 // fits reports whether a request stays within the quotas, and returns the alarm to raise, if any. It does not block.
 func (q *quota) fits(op evaluate.Op) (ok bool, raise *alarm.Alarm) {
 	n := cost(op)
@@ -80,7 +98,11 @@ func (q *quota) fits(op evaluate.Op) (ok bool, raise *alarm.Alarm) {
 			return false, nil
 		}
 		for id, most := range q.groupBytes {
-			if groups.Has(id) && q.store.GroupBytes(id)+n >= most {
+			if !groups.Has(id) {
+				continue
+			}
+			// Count the group's share of the request only if the whole request would not fit.
+			if room := most - q.store.GroupBytes(id); n >= room && q.groupCost(op, id) >= room {
 				return false, &alarm.Alarm{Kind: alarm.NoSpace, Member: q.member, Group: q.name(id)}
 			}
 		}
