@@ -319,8 +319,8 @@ func (h *Hub) join(w *Watcher) bool {
 	w.span = sp
 	sp.parkLocked(w)
 	w.idle = true
-	// Publish does not wake the hub while h.watchers is 0. Such events were not skipped above if the last watchers have
-	// yet to leave the index.
+	// Publish does not wake the hub while nobody watches. So events may be pending if the previous watcher has just
+	// closed. Wake the hub to deliver them.
 	if h.pos.more() {
 		h.maybeWake()
 	}

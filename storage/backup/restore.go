@@ -239,8 +239,8 @@ func (rs *Restore) apply(ctx context.Context, changes *ChangesReader, upTo int64
 		return err
 	}
 	if sum != from.Sum {
-		return fmt.Errorf("cannot apply the changes to this backup: the changes and the backup disagree about "+
-			"revision %d; the cluster was replaced or restored after the backup was taken", from.Revision)
+		return fmt.Errorf("cannot apply the changes after revision %d, because the cluster was replaced or restored "+
+			"after the backup was taken", from.Revision)
 	}
 	if partial {
 		rs.position = Mark{Revision: upTo}
