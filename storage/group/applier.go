@@ -280,7 +280,7 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) er
 		applied.piece = e.id
 		whole, ok, err := addPiece(batch, e)
 		if err != nil {
-			return fmt.Errorf("cannot store log entry %d, which is part of a split entry: %w", index, err)
+			return fmt.Errorf("cannot store a piece of a large entry (log index %d): %w", index, err)
 		}
 		if !ok {
 			a.entries = append(a.entries, applied)

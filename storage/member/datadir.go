@@ -51,8 +51,8 @@ const (
 	checkpointsName = "checkpoints"
 	historyName     = "history"
 
-	// etcdName is the directory in which etcd keeps its data. etcdSnapName is a subdirectory that etcd needs in
-	// order to start.
+	// etcdName is the directory in which etcd keeps its data. etcd needs a directory at etcdSnapName, so we put a
+	// file there to keep etcd from starting by mistake.
 	etcdName     = "member"
 	etcdSnapName = "member/snap"
 

@@ -33,7 +33,7 @@ type window struct {
 	// limit is the approximate size of a full page of results, in bytes.
 	limit int
 	lo    versionPosition
-	// hi is where the next page begins. It is valid only if hasHi is set.
+	// hi is this page's exclusive upper bound. It is valid only if hasHi is set.
 	hi    versionPosition
 	hasHi bool
 	all   []PastVersion

@@ -91,7 +91,7 @@ func toRemote(err error) error {
 	return &peer.RemoteError{Message: err.Error()}
 }
 
-// fromRemote decodes the result of toRemote, and maps transport failures to errors of package group.
+// fromRemote decodes the result of toRemote, and maps transport failures to errors such as group.ErrStopped.
 func fromRemote(err error) error {
 	var remote *peer.RemoteError
 	switch {

@@ -19,7 +19,7 @@ type outbox struct {
 	// wake wakes the idle writer goroutine. It has a buffer of one.
 	wake chan struct{}
 
-	// The total size and the number of the queued [record] values. Both fields are written under mu.
+	// These counters hold the size and the length of the queue. They are written under mu.
 	bytes, messages atomic.Int64
 
 	// mu guards the fields below. It also guards pendingCall.sent and pendingCall.withdrawn of the queued calls. No

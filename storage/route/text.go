@@ -106,7 +106,7 @@ func decodeGroup(field string) (routed, error) {
 	for i, n := range names {
 		if !strings.HasPrefix(n, "/") || !isPlain(n) || i > 0 && names[i-1] >= n {
 			return routed{}, fmt.Errorf("invalid key %q: a group's keys must start with a slash, "+
-				"contain only letters, digits and ._-~:@+/, and be listed in ascending order", n)
+				"be in ascending order, and contain only letters, digits and these characters: ._-~:@+/", n)
 		}
 	}
 	return routed{Group{mvcc.GroupID(id), name}, names}, nil
