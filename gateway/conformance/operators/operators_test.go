@@ -116,7 +116,7 @@ func TestKubectl(t *testing.T) {
 	require.True(t, strings.HasPrefix(stored["pods"], "pods 1 "), stored)
 	require.Equal(t, "core 1 5 0 1 0", stored["other"])
 
-	require.Contains(t, kubectl(t, api, "explain", "storedresources.status.noOpWrites"), "left the value the same")
+	require.Contains(t, kubectl(t, api, "explain", "storedresources.status.noOpWrites"), "the number of writes since historySince")
 }
 
 // A watch that starts at a list's resource version delivers the later changes.
