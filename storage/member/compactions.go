@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -28,17 +29,30 @@ type compactions struct {
 	// scrubDue wakes the [scrubber], which deletes compacted versions.
 	scrubDue chan struct{}
 
-	mu      sync.Mutex // guards pending; held while a compaction takes effect in the stores
+	mu      sync.Mutex // guards the fields below; held while a compaction takes effect in the stores
 	pending keyspace.PendingCompactions
+	// recent holds the revisions of the last maxPending compactions.
+	recent []int64
 }
 
 // decide queues a committed compaction at rev. Repeating the call has no effect.
 func (c *compactions) decide(rev int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if rev > c.pending.Decided {
+		c.recent = append(c.recent, rev)
+		c.recent = c.recent[max(0, len(c.recent)-maxPending):]
+	}
 	c.pending.Add(rev, maxPending)
 	c.decided.Store(c.pending.Decided)
 	c.next.Store(c.pending.First())
+}
+
+// isRecent reports whether one of the last compactions was at rev.
+func (c *compactions) isRecent(rev int64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Contains(c.recent, rev)
 }
 
 // advance puts pending compactions into effect once their revisions have been published to watchers.

@@ -98,3 +98,25 @@ func TestHashAtTheCompactedRevision(t *testing.T) {
 		require.NoError(t, m.Close())
 	})
 }
+
+// HashKV must not mistake the position of an interrupted scrub for a compaction.
+func TestHashAfterInterruptedScrub(t *testing.T) {
+	m := start(t, engine.NewMem(), nil)
+	for i := range 10 {
+		do(t, m, &evaluate.Put{Key: []byte("k"), Value: fmt.Append(nil, i)})
+	}
+	const interruptedAt = 5
+	m.CompactUnnoticed(interruptedAt)
+	require.NoError(t, m.CompactWait(t.Context(), interruptedAt))
+	require.EqualValues(t, interruptedAt, m.Scrubbed())
+
+	rev := m.Revision()
+	do(t, m, &evaluate.Compact{Revision: rev})
+	got, err := m.HashKV(t.Context(), rev)
+	require.NoError(t, err)
+	require.Equal(t, rev, got.CompactRevision)
+	want, _, err := m.Hash(t.Context())
+	require.NoError(t, err)
+	require.Equal(t, want, got.Hash)
+	require.NoError(t, m.Close())
+}

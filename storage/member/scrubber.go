@@ -91,7 +91,9 @@ func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	if err != nil && ctx.Err() == nil {
 		return fmt.Errorf("member: cannot hash the compacted versions before deleting them: %w", err)
 	}
-	if tail != nil && err == nil {
+	// A restart or a raft snapshot can leave a scrub half done. The checksum is then useless, because it does not start
+	// at a compaction.
+	if tail != nil && err == nil && (tail.From == 0 || s.compactions.isRecent(tail.From)) {
 		s.tail.Store(tail)
 	}
 	return nil
