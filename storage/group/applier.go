@@ -202,6 +202,10 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	// Call the observer before Line.Applied, which wakes the goroutines that are waiting for this index.
 	a.g.cfg.Observer.Applied(last.GetIndex(), &out)
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
+	// Report compactions only now. Otherwise a read could see a compaction, but miss a write that preceded it.
+	for _, rev := range out.Compactions {
+		a.g.cfg.Observer.Compacted(rev)
+	}
 	answered := 0
 	var later []*Proposal
 	// Answer the requests only after the entries' effects are readable, so that a client can always read its own

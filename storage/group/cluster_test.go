@@ -229,6 +229,9 @@ func (n *node) Applied(index uint64, out *mvcc.Outcome) {
 	}
 }
 
+// Compacted implements Observer.
+func (n *node) Compacted(int64) {}
+
 // Restoring implements Observer.
 func (n *node) Restoring(int64) { n.c.tally.Snapshots++ }
 

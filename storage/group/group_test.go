@@ -226,6 +226,26 @@ func TestBatching(t *testing.T) {
 	require.EqualValues(t, n+1, r.store.Revision())
 }
 
+// A compaction must not take effect before reads can see the writes that precede it in its entry.
+func TestCompactionFollowsEarlierWrites(t *testing.T) {
+	r := startReplica(t, engine.NewMem())
+	defer r.stop(t)
+	first := r.do(t, put("k", 1)).Revision
+	var visible int64
+	r.seen.onCompacted = func() { visible = r.line.Present() }
+	release := r.block(t)
+	before := r.AppliedIndex()
+	var wg sync.WaitGroup
+	for i, op := range []evaluate.Op{put("k", 2), &evaluate.Compact{Revision: first}} {
+		wg.Go(func() { r.do(t, op) })
+		r.waitQueued(i + 1)
+	}
+	release()
+	wg.Wait()
+	require.Equal(t, before+1, r.AppliedIndex(), "the requests must share one entry")
+	require.Equal(t, first+1, visible)
+}
+
 // TestEntriesAreBounded queues more requests than fit in one entry.
 func TestEntriesAreBounded(t *testing.T) {
 	r := startReplica(t, engine.NewMem())

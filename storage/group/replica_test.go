@@ -79,6 +79,9 @@ func idleWriter(logs Logs) *LogWriter {
 
 // seen is an Observer that records its calls and tracks which leases exist.
 type seen struct {
+	// onCompacted is an optional hook that runs in Compacted.
+	onCompacted func()
+
 	mu     sync.Mutex // guards the fields below
 	events []*mvccpb.Event
 	// batches counts the calls of Applied.
@@ -107,6 +110,13 @@ func (s *seen) eventCount() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.events)
+}
+
+// Compacted implements Observer.
+func (s *seen) Compacted(int64) {
+	if s.onCompacted != nil {
+		s.onCompacted()
+	}
 }
 
 // Restoring implements Observer.

@@ -591,11 +591,13 @@ func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	if o.place == 0 {
 		m.leases.applied(out.Leases)
 	}
-	if out.Compacted > 0 {
-		m.compactions.Add(out.Compacted, maxPending)
-		m.compact()
-	}
 	m.c.between(m, o.place)
+}
+
+// Compacted implements group.Observer.
+func (o observer) Compacted(rev int64) {
+	o.m.compactions.Add(rev, maxPending)
+	o.m.compact()
 }
 
 // expandBulk returns out with its bulk deletes expanded into one delete event per key.

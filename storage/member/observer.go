@@ -32,10 +32,12 @@ func (o observer) Applied(index uint64, out *mvcc.Outcome) {
 	if len(out.Bulk) > 0 {
 		o.m.tombstones.wake()
 	}
-	for _, rev := range out.Compactions {
-		o.m.compactions.decide(rev)
-		o.m.compactions.advance()
-	}
+}
+
+// Compacted implements group.Observer.
+func (o observer) Compacted(rev int64) {
+	o.m.compactions.decide(rev)
+	o.m.compactions.advance()
 }
 
 // Restoring implements group.Observer.
@@ -62,8 +64,7 @@ func (o observer) Restored(at mvcc.Applied) {
 	}
 	o.m.seq.recordsIndex.Store(at.Index)
 	o.m.recordsChanged(nil)
-	o.m.compactions.decide(store.DecidedCompaction())
-	o.m.compactions.advance()
+	o.Compacted(store.DecidedCompaction())
 }
 
 // LeadershipChanged implements group.Observer.

@@ -72,6 +72,9 @@ func (l *lagging) apply(groupIndex int, revision int64, out *mvcc.Outcome) {
 	a.Revision = max(a.Revision, revision)
 	observer{l.Member, groupIndex}.Applied(a.Index, out)
 	l.backend.line.Applied(mvcc.CoreGroup+mvcc.GroupID(groupIndex), *a, out)
+	for _, rev := range out.Compactions {
+		observer{l.Member, groupIndex}.Compacted(rev)
+	}
 }
 
 // decide applies a compaction in the core group for each of the given revisions.

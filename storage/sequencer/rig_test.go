@@ -178,6 +178,9 @@ func (o observer) Applied(_ uint64, out *mvcc.Outcome) {
 	}
 }
 
+// Compacted implements group.Observer.
+func (o observer) Compacted(int64) {}
+
 // Restoring implements group.Observer.
 func (o observer) Restoring(int64) {}
 
