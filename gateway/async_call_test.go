@@ -580,7 +580,7 @@ func TestCorruptAlarmWhileQueued(t *testing.T) {
 
 			raised := alarm.Alarm{Kind: alarm.Corrupt, Member: 99}
 			if c.isSuspect {
-				raised.Member = r.server.headers.memberID
+				raised.Member = r.server.memberID
 			}
 			require.True(t, r.server.alarms.raise(ctx, raised))
 			r.server.alarms.load()

@@ -89,7 +89,7 @@ func (s *clusterServer) MemberPromote(ctx context.Context, r *pb.MemberPromoteRe
 }
 
 func (s *clusterServer) memberHeader() *pb.ResponseHeader {
-	return s.headers.fillMember(new(pb.ResponseHeader))
+	return &pb.ResponseHeader{ClusterId: s.clusterID, MemberId: s.memberID, RaftTerm: s.store.Term()}
 }
 
 func memberOf(m member.Info) *pb.Member {

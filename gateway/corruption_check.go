@@ -36,7 +36,7 @@ func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 				continue // There is no new compaction to check.
 			}
 		}
-		if m.store.Leader() != m.headers.memberID {
+		if m.store.Leader() != m.memberID {
 			continue
 		}
 		if now := m.store.Compacted(); now != lastSeen {

@@ -6,33 +6,20 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/pbencode"
 )
 
-// headers fills in the response header of every answer.
-type headers struct {
-	clusterID, memberID uint64
-	store               Store
-}
-
-func newHeaders(store Store) headers {
-	st := store.Status()
-	return headers{clusterID: st.ClusterID, memberID: st.MemberID, store: store}
-}
-
-// fill sets all fields of h, and returns h. A revision of 0 means the current revision. Any other revision must come
-// from the store's answer to the request, so that a header never shows a revision that clients cannot read yet.
-func (hs *headers) fill(h *pb.ResponseHeader, revision int64) *pb.ResponseHeader {
-	if revision == 0 {
-		revision = hs.store.Revision()
-	}
-	h.Revision = revision
-	return hs.fillMember(h)
-}
-
-// fillMember sets all fields of h except the revision.
-func (hs *headers) fillMember(h *pb.ResponseHeader) *pb.ResponseHeader {
-	h.ClusterId = hs.clusterID
-	h.MemberId = hs.memberID
-	h.RaftTerm = hs.store.Term()
+// header returns a new response header with the given revision. 0 means the store's current revision.
+func (s *serviceBase) header(revision int64) *pb.ResponseHeader {
+	h := new(pb.ResponseHeader)
+	s.fillHeader(h, revision)
 	return h
+}
+
+// fillHeader sets all fields of h. A revision of 0 means the current revision. Any other revision must come
+// from the store's answer to the request, so that a header never shows a revision that clients cannot read yet.
+func (s *serviceBase) fillHeader(h *pb.ResponseHeader, revision int64) {
+	if revision == 0 {
+		revision = s.store.Revision()
+	}
+	h.ClusterId, h.MemberId, h.Revision, h.RaftTerm = s.clusterID, s.memberID, revision, s.store.Term()
 }
 
 func sizeHeader(h *pb.ResponseHeader) int {
@@ -44,9 +31,12 @@ func appendAnswerHeader(b []byte, h *pb.ResponseHeader) []byte {
 	if h == nil {
 		return b
 	}
-	b = pbencode.AppendHead(b, respHeader, sizeHeader(h))
+	b = append(b, respHeader, 0)
+	start := len(b)
 	b = pbencode.AppendNum(b, headCluster, h.ClusterId)
 	b = pbencode.AppendNum(b, headMember, h.MemberId)
 	b = pbencode.AppendNum(b, headRevision, uint64(h.Revision))
-	return pbencode.AppendNum(b, headTerm, h.RaftTerm)
+	b = pbencode.AppendNum(b, headTerm, h.RaftTerm)
+	b[start-1] = byte(len(b) - start) // A header has at most 44 bytes, so its length fits into one byte.
+	return b
 }

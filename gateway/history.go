@@ -94,7 +94,7 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 	err = s.store.Versions(ctx, req,
 		func(h *member.VersionsHead) error {
 			return theirs(begin(&historypb.Head{
-				ClusterId: s.headers.clusterID, MemberId: s.headers.memberID,
+				ClusterId: s.clusterID, MemberId: s.memberID,
 				Revision: h.Revision, From: h.From, To: h.To, Since: h.Since, SinceTime: toMillis(h.SinceTime),
 				Partly: h.Partly, NotKept: h.NotKept,
 			}))

@@ -78,9 +78,6 @@ type listEnd struct {
 	count  int64
 }
 
-// appendPrefix appends the part of a RangeResponse that precedes the key-value pairs: the header.
-func (e *listEnd) appendPrefix(b []byte) []byte { return appendAnswerHeader(b, e.header) }
-
 // appendSuffix appends the part of a RangeResponse that follows the key-value pairs: More and Count.
 func (e *listEnd) appendSuffix(b []byte) []byte {
 	if e.more {
@@ -105,7 +102,7 @@ func (c *rangeChunk) WireBuffers() mem.BufferSlice { return c.buffers }
 // chunk builds one RangeStream message from the keys in p, and empties p.
 func (p *listPart) chunk(end listEnd) *rangeChunk {
 	c := &rangeChunk{keys: p.keys, bytes: p.bytes, count: end.count}
-	prefix, suffix := end.appendPrefix(nil), end.appendSuffix(nil)
+	prefix, suffix := appendAnswerHeader(nil, end.header), end.appendSuffix(nil)
 	head := pbencode.AppendHead(make([]byte, 0, 2*maxVarintFieldBytes+len(prefix)), streamRange, len(prefix)+len(p.b)+len(suffix))
 	c.buffers = append(make(mem.BufferSlice, 0, 3), mem.SliceBuffer(append(head, prefix...)))
 	if list := p.take(); list != nil {

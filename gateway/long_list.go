@@ -107,7 +107,7 @@ func (s *longListSender) send(ctx context.Context, r *pb.RangeRequest, share *cp
 func (l *longList) begin(e evaluate.Extent) (err error) {
 	l.end = listEnd{l.sender.header(e.Revision), e.Count > e.Keys, e.Count}
 	l.part.grow(firstPart)
-	l.part.b = l.end.appendPrefix(l.part.b)
+	l.part.b = appendAnswerHeader(l.part.b, l.end.header)
 	l.bytesLeft, l.keysLeft = e.Bytes+minPadding, e.Keys
 	size := len(l.part.b) + int(l.bytesLeft) + len(l.appendSuffix(nil))
 	l.paddingTooLarge = size > grpcDefaultLimit && int64(size)-minPadding-e.Keys*evaluate.MaxExcess <= grpcDefaultLimit

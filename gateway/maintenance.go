@@ -105,7 +105,7 @@ func (s *maintenanceServer) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 		return nil, err
 	}
 	leader := s.store.Leader()
-	if leader != s.headers.memberID {
+	if leader != s.memberID {
 		return nil, rpctypes.ErrGRPCNotLeader
 	}
 	isVoter := slices.ContainsFunc(s.store.Members(), func(m member.Info) bool { return m.ID == r.TargetID && !m.IsLearner })

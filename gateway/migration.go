@@ -81,7 +81,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: invalid request to begin a migration: "+
 			"the source cluster ID is missing, the source name is too long, or the base revision is negative")
 	}
-	if from.ClusterId == s.headers.clusterID {
+	if from.ClusterId == s.clusterID {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: the source of the migration is this cluster itself")
 	}
 	err := s.retry(ctx, func(ctx context.Context, m migrations) error {

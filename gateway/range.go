@@ -30,7 +30,7 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	s.maybeWantProgress(r, res.Revision)
 	a := new(rangeAnswer)
 	a.fill(&res)
-	s.headers.fill(&a.header, res.Revision)
+	s.fillHeader(&a.header, res.Revision)
 	return &a.resp, nil
 }
 

@@ -79,8 +79,10 @@ func New(cfg Config, store Store) *Server {
 	cfg = cfg.withDefaults()
 	s := &Server{codec: new(codec), health: health.NewServer()}
 	s.lifetime, s.endLifetime = context.WithCancel(context.Background())
+	self := store.Status()
 	s.serviceBase = &serviceBase{
-		cfg: cfg, store: store, headers: newHeaders(store), log: cfg.Logger, clock: cfg.Clock, stopping: s.lifetime.Done(),
+		cfg: cfg, store: store, clusterID: self.ClusterID, memberID: self.MemberID,
+		log: cfg.Logger, clock: cfg.Clock, stopping: s.lifetime.Done(),
 	}
 	s.loopback = loopback.New(
 		func(l net.Listener) { s.background.Go(func() { _ = s.inner.Serve(l) }) },

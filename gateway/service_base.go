@@ -4,21 +4,20 @@ import (
 	"context"
 	"log/slog"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // serviceBase holds the dependencies that most services need. Its fields do not change after [New].
 type serviceBase struct {
-	cfg     Config
-	store   Store
-	users   *users.Authority
-	alarms  *alarms
-	headers headers
-	log     *slog.Logger
-	clock   clock.Clock
+	cfg       Config
+	store     Store
+	users     *users.Authority
+	alarms    *alarms
+	clusterID uint64
+	memberID  uint64
+	log       *slog.Logger
+	clock     clock.Clock
 	// stopping is closed when the server begins to stop. Long-lived calls, such as watches, must then end.
 	stopping <-chan struct{}
 }
@@ -34,12 +33,7 @@ func (s *serviceBase) isStopping() bool {
 }
 
 // isSuspect reports whether a CORRUPT alarm names this member. Such a member refuses reads.
-func (s *serviceBase) isSuspect() bool { return s.alarms.now.Load().suspects(s.headers.memberID) }
-
-// header returns a new response header with the given revision. 0 means the store's current revision.
-func (s *serviceBase) header(revision int64) *pb.ResponseHeader {
-	return s.headers.fill(new(pb.ResponseHeader), revision)
-}
+func (s *serviceBase) isSuspect() bool { return s.alarms.now.Load().suspects(s.memberID) }
 
 // streamFailed logs and counts the failure of a stream, unless the client has merely disconnected.
 func (s *serviceBase) streamFailed(ctx context.Context, err error, failures interface{ Inc() }) {

@@ -21,7 +21,7 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 		return nil, err
 	}
 	a := new(txnAnswer)
-	s.headers.fill(&a.header, res.Revision)
+	s.fillHeader(&a.header, res.Revision)
 	return a.fill(&call.txn, &res), nil
 }
 

@@ -85,18 +85,13 @@ func (m *eventsMessage) WireBuffers() mem.BufferSlice {
 func (m *eventsMessage) appendTo(b []byte) []byte {
 	b = m.appendBare(b)
 	for _, ev := range m.events {
-		b = append(pbencode.AppendHead(b, respEvents, len(ev)), ev...)
+		b = appendEvent(b, ev)
 	}
 	return b
 }
 
 func (m *eventsMessage) appendBare(b []byte) []byte {
-	h := &m.header
-	b = pbencode.AppendHead(b, respHeader, sizeHeader(h))
-	b = pbencode.AppendNum(b, headCluster, h.ClusterId)
-	b = pbencode.AppendNum(b, headMember, h.MemberId)
-	b = pbencode.AppendNum(b, headRevision, uint64(h.Revision))
-	b = pbencode.AppendNum(b, headTerm, h.RaftTerm)
+	b = appendAnswerHeader(b, &m.header)
 	b = pbencode.AppendNum(b, respID, uint64(m.id))
 	if m.fragment {
 		b = pbencode.AppendNum(b, respFragment, 1)

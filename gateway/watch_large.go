@@ -85,7 +85,7 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 
 func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchcache.Delivery) (compacted int64, err error) {
 	m := eventsMessage{id: w.id, fragment: true}
-	ws.server.headers.fill(&m.header, d.Revision)
+	ws.server.fillHeader(&m.header, d.Revision)
 	limit, bare := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeBare()
 	size := bare
 	client := guardedStream{ws.rpc, ws.stallGuard()}
@@ -136,7 +136,7 @@ func (ws *watchStream) eventEncoder(w *watch, emit func(ev []byte) error) func([
 func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.Delivery) (compacted int64, err error) {
 	s := ws.server
 	head := &eventsMessage{id: w.id}
-	s.headers.fill(&head.header, d.Revision)
+	s.fillHeader(&head.header, d.Revision)
 	select {
 	case s.largeResponse <- struct{}{}:
 		defer func() { <-s.largeResponse }()

@@ -91,7 +91,7 @@ func (ws *watchStream) flushAndDeliverLarge(ctx context.Context, w *watch, d *wa
 func (ws *watchStream) flushEvents(w *watch, revision int64) (err error) {
 	m := &ws.message
 	m.id, m.fragment = w.id, false
-	ws.server.headers.fill(&m.header, revision)
+	ws.server.fillHeader(&m.header, revision)
 	if w.fragment {
 		err = m.sendFragments(ws.server.cfg.MaxRequestBytes+recvOverhead, ws.sendMsg)
 	} else {

@@ -79,15 +79,15 @@ func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reus
 	switch op := op.(type) {
 	case *evaluate.Txn:
 		a := resetOrNew(&reuse.txn)
-		w.headers.fill(&a.header, res.Revision)
+		w.fillHeader(&a.header, res.Revision)
 		return a.fill(op, res)
 	case *evaluate.DeleteRange:
 		a := new(deleteAnswer)
-		w.headers.fill(&a.header, res.Revision)
+		w.fillHeader(&a.header, res.Revision)
 		return a.fill(res)
 	default:
 		a := resetOrNew(&reuse.put)
-		w.headers.fill(&a.header, res.Revision)
+		w.fillHeader(&a.header, res.Revision)
 		return a.fill(res)
 	}
 }
