@@ -109,9 +109,6 @@ func (s *alarmSet) suspects(id uint64) bool {
 	})
 }
 
-// isCorrupt reports whether a CORRUPT alarm is raised, for any member.
-func (a *alarms) isCorrupt() bool { return a.now.Load().corrupt }
-
 // quotaReached reports whether a NOSPACE alarm is raised, for the store or for a group.
 func (a *alarms) quotaReached() bool {
 	now := a.now.Load()
@@ -238,6 +235,3 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 // QuotaReached reports whether a NOSPACE alarm is raised. During this alarm, admission control favours deletes and
 // compactions, because they free space.
 func (s *Server) QuotaReached() bool { return s.alarms.quotaReached() }
-
-// IsCorrupt reports whether a CORRUPT alarm is raised, for any member.
-func (s *Server) IsCorrupt() bool { return s.alarms.isCorrupt() }

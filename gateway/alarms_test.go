@@ -16,6 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -319,7 +320,7 @@ func TestGroupQuotaCountsItsOwnBytes(t *testing.T) {
 			store := newFakeStore()
 			s, _ := serve(t, Config{Routes: routes, QuotaBytes: 50_000, GroupQuotaBytes: map[string]int64{"events": 10_000}}, store)
 			store.changed = s.RecordsChanged
-			err := s.writer.quota.check(within(t), &toTxn(&pb.TxnRequest{Success: c.success, Failure: c.failure}).txn)
+			_, err := s.writer.do(within(t), &toTxn(&pb.TxnRequest{Success: c.success, Failure: c.failure}).txn, member.TableVersion{})
 			require.Equal(t, c.want, s.alarms.now.Load().list)
 			require.Equal(t, c.want == nil, err == nil, "%v", err)
 		})

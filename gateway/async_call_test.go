@@ -32,6 +32,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // openMember opens a single-member cluster. The prepare functions may change its configuration.
@@ -257,7 +258,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	r.requireTaken(t, 1)
 	_, err = s.alarms.change(ctx, false, s.alarms.now.Load().list[0])
 	require.NoError(t, err)
-	s.writer.quota.bytes = 0
+	s.cfg.QuotaBytes = -1
 
 	// alice may change the key "a" until her role is revoked.
 	conn := dial(t, r.addr)
@@ -306,13 +307,16 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	refused(alice, "a", rpctypes.ErrGRPCPermissionDenied)
 }
 
+// breakQuotas makes the quota check of a put panic, with a quota for a group that does not exist.
+func breakQuotas(s *Server) { s.writer.groupQuotas = map[route.Group]int64{{ID: 63}: 1} }
+
 // A panic while a call is being checked fails only that call.
 func TestAsyncCallsPanic(t *testing.T) {
 	limiter, err := admission.New(admission.Config{QuotaReached: func() bool { panic("in prepare") }})
 	require.NoError(t, err)
 	r := newAsyncRig(t, Config{Admission: limiter}, func(s *Server) {
 		s.users.Current() // Load the users, because asynchronous writes need them in memory.
-		s.writer.quota = nil
+		breakQuotas(s)
 	})
 	_, err = r.DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k")})
 	requireRPC(t, errInternal, err)
@@ -337,7 +341,7 @@ func TestAsyncCallsPanicLater(t *testing.T) {
 		ended <- err
 	}()
 	require.Eventually(t, func() bool { return r.asyncCalls.Load() == 1 }, 20*time.Second, time.Millisecond)
-	r.server.writer.quota = nil
+	breakQuotas(r.server)
 	v.Leave() // This starts the waiting call.
 	requireRPC(t, errInternal, <-ended)
 	v = limiter.Arrive("", putOf("k"))

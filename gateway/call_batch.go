@@ -98,9 +98,9 @@ func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
 	// On a panic, return false. The write is then retried outside the batch, where panics are logged.
 	defer func() { _ = recover() }()
 	p := &c.proposal
-	p.Set(c.ctx, p.Op, writeListener{b.server})
-	fits, _ := b.server.writer.quota.fits(p.Op)
-	return fits && !b.server.alarms.isCorrupt() && b.writes.Add(p, c.authVersion)
+	p.Set(c.ctx, p.Op, b.server.writer)
+	_, err := b.server.writer.refusal(p.Op)
+	return err == nil && b.writes.Add(p, c.authVersion)
 }
 
 // start starts the calls of the batch.
@@ -111,27 +111,24 @@ func (b *callBatch) start() {
 	}
 }
 
-// writeListener receives the outcomes of asynchronous writes from the store.
-type writeListener struct{ server *Server }
-
 // Finished implements group.Listener. It answers the writes of one commit, and does not block.
-func (l writeListener) Finished(proposals []*group.Proposal) {
+func (w *writer) Finished(proposals []*group.Proposal) {
 	var answers transport.Answers
 	var handoff admission.Handoff
 	var reuse reusedAnswers
-	now := l.server.clock.Now()
+	now := w.clock.Now()
 	for _, p := range proposals {
 		c := p.Caller.(*asyncCall)
 		if c.settled.Swap(true) {
 			continue
 		}
-		l.server.store.ObserveWrite(p)
+		w.store.ObserveWrite(p)
 		took := now.Sub(c.began)
 		res, err := p.Outcome()
 		switch {
 		case member.MustRetry(err):
 			go c.finishBlocking()
-		case c.traced != nil, took >= l.server.cfg.SlowRequest, res.Bytes() > maxAsyncBytes:
+		case c.traced != nil, took >= w.cfg.SlowRequest, res.Bytes() > maxAsyncBytes:
 			// This call needs extra work: a trace, a log line or a large response. Use a new goroutine, so that the
 			// other writes are not delayed.
 			go func() { c.answerNow(c.response(new(reusedAnswers))) }()

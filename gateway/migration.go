@@ -42,17 +42,9 @@ const (
 type migrationServer struct {
 	*serviceBase
 	migrationpb.UnsafeMigrationServer
-	quota *quota
+	writer *writer
 	// mirrors is a semaphore that limits the Mirror streams.
 	mirrors chan struct{}
-}
-
-func newMigrationServer(base *serviceBase, q *quota) *migrationServer {
-	m := &migrationServer{serviceBase: base, quota: q, mirrors: make(chan struct{}, maxMirrors)}
-	for range maxMirrors {
-		m.mirrors <- struct{}{}
-	}
-	return m
 }
 
 // retry checks that the client is an administrator, and then calls fn with the current migrations. If fn fails because
@@ -185,7 +177,7 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 	of := m.finished
 	if m.running != nil {
 		of, resp.On = m.running, true
-		resp.NoRoom = s.quota.lowSpaceWarning()
+		resp.NoRoom = s.writer.lowSpaceWarning()
 	}
 	if of != nil {
 		resp.Source = &migrationpb.Source{ClusterId: of.ClusterID, Name: of.Name}
@@ -201,8 +193,8 @@ func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.Mir
 		return err
 	}
 	select {
-	case token := <-s.mirrors:
-		defer func() { s.mirrors <- token }()
+	case s.mirrors <- struct{}{}:
+		defer func() { <-s.mirrors }()
 	default:
 		return status.Errorf(codes.ResourceExhausted, "pebbledash: too many migration streams (limit %d)", maxMirrors)
 	}
@@ -222,7 +214,7 @@ func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.Mir
 		if err == nil {
 			err = m.checkSource(clusterID)
 		}
-		if err == nil && s.alarms.isCorrupt() {
+		if err == nil && s.IsCorrupt() {
 			err = rpctypes.ErrGRPCCorrupt
 		}
 		if err == nil && op.Check() != nil {
@@ -302,10 +294,10 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 		if err == nil && revision != r.Revision {
 			err = status.Errorf(codes.FailedPrecondition, "pebbledash: cannot finish the migration: the destination is at revision %d, but the request expects revision %d", revision, r.Revision)
 		}
-		if err == nil && s.alarms.isCorrupt() {
+		if err == nil && s.IsCorrupt() {
 			err = rpctypes.ErrGRPCCorrupt
 		}
-		if why := s.quota.lowSpaceWarning(); err == nil && why != "" {
+		if why := s.writer.lowSpaceWarning(); err == nil && why != "" {
 			err = status.Error(codes.ResourceExhausted, "pebbledash: not enough free quota: "+why)
 		}
 		if err == nil {

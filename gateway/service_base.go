@@ -32,6 +32,9 @@ func (s *serviceBase) isStopping() bool {
 	}
 }
 
+// IsCorrupt reports whether a CORRUPT alarm is raised, for any member.
+func (s *serviceBase) IsCorrupt() bool { return s.alarms.now.Load().corrupt }
+
 // isSuspect reports whether a CORRUPT alarm names this member. Such a member refuses reads.
 func (s *serviceBase) isSuspect() bool { return s.alarms.now.Load().suspects(s.memberID) }
 

@@ -15,11 +15,10 @@ import (
 // registerServices builds the services, and registers them with the gRPC servers s.grpc and s.inner.
 func (s *Server) registerServices() {
 	base := s.serviceBase
-	quota := newQuota(&s.cfg, s.store, s.alarms)
 	refusals := &refusalLog{log: s.log, clock: s.clock}
 	resourceWatches := &resourceWatches{prefix: s.cfg.Prefix}
 	clients := loopbackClients{loopback: s.loopback, lifetime: s.lifetime}
-	s.writer = &writer{serviceBase: base, quota: quota}
+	s.writer = newWriter(base)
 	s.admitter = &admitter{
 		limiter: s.cfg.Admission, store: s.store, tracer: s.tracer, refusals: refusals, buffers: &s.codec.buffers,
 		longLists: &longListSender{serviceBase: base, codec: s.codec, stalls: s.stalls},
@@ -32,7 +31,7 @@ func (s *Server) registerServices() {
 	s.search = &searchServer{serviceBase: base}
 	lease := &leaseServer{serviceBase: base, writer: s.writer, failures: s.metrics.keepAliveFailures}
 	maintenance := &maintenanceServer{serviceBase: base, stalls: s.stalls}
-	migration := newMigrationServer(base, quota)
+	migration := &migrationServer{serviceBase: base, writer: s.writer, mirrors: make(chan struct{}, maxMirrors)}
 	var watch pb.WatchServer = pb.UnimplementedWatchServer{}
 	if s.cfg.Hub != nil {
 		ws := &watchServer{

@@ -10,13 +10,14 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // A write is a Put, a DeleteRange, or a Txn that may change keys. Every write takes the same steps:
 //
 //  1. prepareWrite checks the request, identifies the caller and translates the request.
 //  2. users.Authority.CheckRequest checks the caller's permissions.
-//  3. The CORRUPT alarm and the quotas (quota.fits) are checked.
+//  3. writer.refusal checks the alarms and the quotas.
 //  4. The store evaluates, logs and applies the operation.
 //  5. writeResponse builds the response.
 //
@@ -26,7 +27,18 @@ import (
 // writer runs the writes of the KV and Lease services.
 type writer struct {
 	*serviceBase
-	quota *quota
+	// groupQuotas holds the quotas of individual groups, in bytes.
+	groupQuotas map[route.Group]int64
+}
+
+func newWriter(base *serviceBase) *writer {
+	w := &writer{serviceBase: base, groupQuotas: map[route.Group]int64{}}
+	for name, n := range w.cfg.GroupQuotaBytes {
+		if g, ok := w.cfg.Routes.Lookup(name); ok && n > 0 {
+			w.groupQuotas[g] = n
+		}
+	}
+	return w
 }
 
 // write runs a write and waits for its response.
@@ -104,12 +116,11 @@ func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.
 // do checks the CORRUPT alarm and the quotas, and passes a write to the store. The caller must convert the error for
 // the client, with toGRPC.
 func (w *writer) do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (res evaluate.Result, err error) {
-	// The alarm may have been raised while the write waited for a seat.
-	if w.alarms.isCorrupt() {
-		return evaluate.Result{}, rpctypes.ErrGRPCCorrupt
-	}
-	if err := w.quota.check(ctx, op); err != nil {
-		return evaluate.Result{}, err
+	if raise, err := w.refusal(op); err != nil {
+		if raise != nil {
+			w.alarms.raise(ctx, *raise)
+		}
+		return res, err
 	}
 	bounded := ctx
 	deadline, ok := ctx.Deadline()
