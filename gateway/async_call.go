@@ -8,7 +8,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/codes"
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/transport"
@@ -158,10 +157,8 @@ func (c *asyncCall) handle() (resp any, err error) {
 	}
 	ctx, cancel := context.WithDeadline(c.ctx, c.deadline)
 	defer cancel()
-	if resp, err = c.server.writer.write(ctx, c.req); codeOf(err) == codes.DeadlineExceeded && c.ctx.Err() == nil {
-		err = rpctypes.ErrGRPCTimeout
-	}
-	return resp, err
+	resp, err = c.server.writer.write(ctx, c.req)
+	return resp, translateTimeout(c.ctx, err)
 }
 
 // finishBlocking executes the request and sends the response. It may block, so it needs a goroutine of its own.

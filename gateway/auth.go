@@ -3,11 +3,9 @@ package gateway
 import (
 	"context"
 	"encoding/base64"
-	"errors"
 
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -260,8 +258,5 @@ func (s *authServer) changeAuth(ctx context.Context, change func(st *auth.State)
 		}
 		return change(st)
 	})
-	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		return rpctypes.ErrGRPCTimeout // Do not return DeadlineExceeded: etcd's client would retry the change.
-	}
-	return toGRPC(err)
+	return toGRPC(translateTimeout(ctx, err))
 }

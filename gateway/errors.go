@@ -109,6 +109,9 @@ func toGRPC(err error) error {
 	if err == nil {
 		return nil
 	}
+	if sending, ok := errors.AsType[streamError](err); ok {
+		return sending.error
+	}
 	for i := range translations {
 		if errors.Is(err, translations[i].storage) {
 			return translations[i].grpc
@@ -119,6 +122,15 @@ func toGRPC(err error) error {
 		return s.GRPCStatus().Err()
 	}
 	return status.Error(codes.Unknown, err.Error())
+}
+
+// translateTimeout returns etcd's timeout error if Config.RequestTimeout has caused err, and otherwise err. ctx is the
+// call's context, without that timeout.
+func translateTimeout(ctx context.Context, err error) error {
+	if codeOf(err) == codes.DeadlineExceeded && ctx.Err() == nil {
+		return rpctypes.ErrGRPCTimeout // After DeadlineExceeded, etcd's client would retry the write.
+	}
+	return err
 }
 
 // unimplemented returns the error for a request that this server does not support.
@@ -148,7 +160,7 @@ func codeOf(err error) codes.Code {
 	}
 }
 
-// streamError wraps an error from sending to the client, to distinguish it from the store's errors.
+// streamError wraps an error from sending to the client, so that toGRPC does not translate it.
 type streamError struct{ error }
 
 func (e streamError) Unwrap() error { return e.error }

@@ -3,7 +3,6 @@ package gateway
 import (
 	"cmp"
 	"context"
-	"errors"
 	"strings"
 	"time"
 
@@ -100,10 +99,6 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 			}))
 		},
 		func(v *member.PastVersion) error { return theirs(emit(fromVersion(v))) })
-	var sending streamError
-	if errors.As(err, &sending) {
-		return sending.error
-	}
 	return toGRPC(err)
 }
 

@@ -42,11 +42,7 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	resp, err := s.grant(bounded, by, r)
-	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		// RequestTimeout has expired, but the client's deadline has not.
-		return nil, rpctypes.ErrGRPCTimeout
-	}
-	return resp, err
+	return resp, translateTimeout(ctx, err)
 }
 
 // grant creates a lease. If the client specified no ID, grant picks a random ID. In that case it also retries if the ID

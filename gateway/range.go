@@ -2,7 +2,6 @@ package gateway
 
 import (
 	"context"
-	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -101,10 +100,6 @@ func (s *kvServer) sendChunks(r *pb.RangeRequest, stream grpc.ServerStream) erro
 	}
 	if err == nil && by.Identity.Revision != 0 && by.Identity.Revision != s.users.Current().Revision() {
 		err = rpctypes.ErrGRPCAuthOldRevision // As in etcd, fail if users or roles changed during the stream.
-	}
-	var sending streamError
-	if errors.As(err, &sending) {
-		return sending.error
 	}
 	return toGRPC(err)
 }

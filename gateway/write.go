@@ -5,7 +5,6 @@ import (
 	"errors"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -135,9 +134,5 @@ func (w *writer) do(ctx context.Context, op evaluate.Op, checked member.TableVer
 	if errors.Is(err, evaluate.ErrMirroring) {
 		return res, migratingError(w.store)
 	}
-	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		// RequestTimeout has expired, but the client's deadline has not.
-		return res, rpctypes.ErrGRPCTimeout
-	}
-	return res, err
+	return res, translateTimeout(ctx, err)
 }
