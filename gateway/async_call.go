@@ -57,10 +57,17 @@ func (c *asyncCall) prepare() (ok bool) {
 	// On a panic, return false. The ordinary gRPC handler then serves the call, and logs any further panic.
 	defer func() { _ = recover() }()
 	s := c.server
-	if !c.decode() || s.checkAvailable(c.req) != nil {
+	req, err := decodeShort(c.call.Method(), c.call.Message(), &c.put)
+	if err != nil || s.checkAvailable(req) != nil {
 		return false
 	}
-	if _, isRead := c.req.(*pb.RangeRequest); !isRead {
+	c.req = req
+	read, isRead := req.(*pb.RangeRequest)
+	txn, isTxn := req.(*pb.TxnRequest)
+	if isRead && len(read.RangeEnd) > 0 || isTxn && isReadOnly(txn) {
+		return false // The request is neither a write nor a single-key read.
+	}
+	if !isRead {
 		op, by, err := s.writer.prepareWrite(c.ctx, c.req, s.users.TryIdentify)
 		if err != nil || s.users.CheckRequest(c.ctx, by, c.req) != nil {
 			return false
@@ -71,28 +78,6 @@ func (c *asyncCall) prepare() (ok bool) {
 		c.visit = s.cfg.Admission.Arrive(c.call.Method(), c.req)
 	}
 	return true
-}
-
-// decode decodes the request into c.req. It returns true if it has decoded a write or a single-key read, the only
-// requests that an asyncCall serves.
-func (c *asyncCall) decode() bool {
-	switch c.call.Method() {
-	case pb.KV_Put_FullMethodName:
-		c.req = &c.put
-		return decodePut(c.call.Message(), &c.put) == nil
-	case pb.KV_DeleteRange_FullMethodName:
-		r := new(pb.DeleteRangeRequest)
-		c.req = r
-		return decodeDelete(c.call.Message(), r) == nil
-	case pb.KV_Txn_FullMethodName:
-		r, err := decodeTxn(c.call.Message())
-		c.req = r
-		return err == nil && !isReadOnly(r)
-	default:
-		r := new(pb.RangeRequest)
-		c.req = r
-		return decodeRange(c.call.Message(), r) == nil && len(r.RangeEnd) == 0
-	}
 }
 
 // enqueue queues the call until the admission limiter lets it run.

@@ -15,43 +15,34 @@ import (
 // reader.
 var errNeedsGoroutine = errors.New("gateway: the request is too large to decode inline, and needs its own goroutine")
 
-// The decode functions return requests that may point into the input. They reject any input that protobuf rejects, and
-// may also return errNeedsGoroutine.
-
-func decodePut(b []byte, r *pb.PutRequest) error {
+// decodeShort decodes the request of a Put, DeleteRange, Txn or Range. It decodes a Put into put. The request may point
+// into b. decodeShort rejects any input that protobuf rejects, and may also return errNeedsGoroutine.
+func decodeShort(method string, b []byte, put *pb.PutRequest) (req any, err error) {
 	f := fieldDecoder{b: b}
-	f.put(r)
-	return f.finish(b, r)
-}
-
-func decodeRange(b []byte, r *pb.RangeRequest) error {
-	f := fieldDecoder{b: b}
-	f.get(r)
-	return f.finish(b, r)
-}
-
-func decodeDelete(b []byte, r *pb.DeleteRangeRequest) error {
-	f := fieldDecoder{b: b}
-	f.delete(r)
-	return f.finish(b, r)
-}
-
-func decodeTxn(b []byte) (*pb.TxnRequest, error) {
-	t := new(shortTxn)
-	f := fieldDecoder{b: b}
-	f.txn(t)
-	return &t.txn, f.finish(b, &t.txn)
-}
-
-// finish falls back to proto.Unmarshal if the fieldDecoder met a field that it does not support.
-func (f *fieldDecoder) finish(b []byte, into proto.Message) error {
+	switch method {
+	case pb.KV_Put_FullMethodName:
+		f.put(put)
+		req = put
+	case pb.KV_DeleteRange_FullMethodName:
+		r := new(pb.DeleteRangeRequest)
+		f.delete(r)
+		req = r
+	case pb.KV_Txn_FullMethodName:
+		t := new(shortTxn)
+		f.txn(t)
+		req = &t.txn
+	default:
+		r := new(pb.RangeRequest)
+		f.get(r)
+		req = r
+	}
 	if !f.unsupported {
-		return nil
+		return req, nil
 	}
 	if len(b) > maxAsyncBytes {
-		return errNeedsGoroutine
+		return req, errNeedsGoroutine
 	}
-	return proto.Unmarshal(b, into) // Unmarshal resets the message first.
+	return req, proto.Unmarshal(b, req.(proto.Message)) // Unmarshal resets the message first.
 }
 
 // unmarshalSharing implements transport.Config.Sharing. It tries to decode b into v without copying, and reports

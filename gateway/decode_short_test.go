@@ -10,13 +10,12 @@ import (
 
 // decodeBothWays decodes b as each of four kinds of request, once with our decoders and once with protobuf.
 func decodeBothWays(b []byte) (ours, theirs [4]proto.Message, errs [4][2]error) {
-	put, get, del := new(pb.PutRequest), new(pb.RangeRequest), new(pb.DeleteRangeRequest)
-	errs[0][0] = decodePut(b, put)
-	errs[1][0] = decodeRange(b, get)
-	errs[2][0] = decodeDelete(b, del)
-	txn, err := decodeTxn(b)
-	errs[3][0] = err
-	ours = [4]proto.Message{put, get, del, txn}
+	for i, method := range []string{
+		pb.KV_Put_FullMethodName, pb.KV_Range_FullMethodName, pb.KV_DeleteRange_FullMethodName, pb.KV_Txn_FullMethodName,
+	} {
+		req, err := decodeShort(method, b, new(pb.PutRequest))
+		ours[i], errs[i][0] = req.(proto.Message), err
+	}
 	theirs = [4]proto.Message{new(pb.PutRequest), new(pb.RangeRequest), new(pb.DeleteRangeRequest), new(pb.TxnRequest)}
 	for i, m := range theirs {
 		errs[i][1] = proto.Unmarshal(b, m)
@@ -66,7 +65,7 @@ func TestDecodeShort(t *testing.T) {
 	b, err := proto.Marshal(kubeTxn("k", 7))
 	require.NoError(t, err)
 	require.LessOrEqual(t, testing.AllocsPerRun(100, func() {
-		if _, err := decodeTxn(b); err != nil {
+		if _, err := decodeShort(pb.KV_Txn_FullMethodName, b, nil); err != nil {
 			t.Error(err)
 		}
 	}), 1.)
@@ -89,6 +88,6 @@ func TestDecodeLong(t *testing.T) {
 	txn.Success = append(txn.Success, txn.Success[0])
 	b, err := proto.Marshal(txn)
 	require.NoError(t, err)
-	_, err = decodeTxn(b)
+	_, err = decodeShort(pb.KV_Txn_FullMethodName, b, nil)
 	require.ErrorIs(t, err, errNeedsGoroutine)
 }
