@@ -37,7 +37,7 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 	}
 	if err != nil {
 		m.started.Inc()
-		m.finish(status.Code(err))
+		m.handled[status.Code(err)].Inc()
 	}
 	return ctx, err
 }

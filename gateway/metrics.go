@@ -311,14 +311,13 @@ func firstKeyOf(op *pb.RequestOp) []byte {
 	return nil // Ignore the keys of a nested transaction.
 }
 
-func (m *methodMetrics) finish(code codes.Code) {
+// finish counts a call that has ended, and observes its duration. req is nil for a stream.
+func (m *methodMetrics) finish(req any, took time.Duration, err error) {
+	code := codeOf(err)
 	if int(code) >= len(m.handled) {
 		code = codes.Unknown
 	}
 	m.handled[code].Inc()
-}
-
-func (m *methodMetrics) observe(req any, took time.Duration, err error) {
 	if m.handlingSeconds != nil {
 		m.handlingSeconds.Observe(took.Seconds())
 	}

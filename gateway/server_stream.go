@@ -28,7 +28,6 @@ func (s *Server) stream(srv any, ss grpc.ServerStream, info *grpc.StreamServerIn
 type serverStream struct {
 	grpc.ServerStream
 	server  *Server
-	method  string
 	metrics *methodMetrics
 	ctx     context.Context
 	began   time.Time
@@ -39,10 +38,10 @@ type serverStream struct {
 
 func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream {
 	wrapped := &serverStream{
-		ServerStream: s.stalls.guardStream(method, ss), server: s, method: method, metrics: s.metrics.methods[method], ctx: ss.Context(), began: s.clock.Now(),
+		ServerStream: s.stalls.guardStream(method, ss), server: s, metrics: s.metrics.methods[method], ctx: ss.Context(), began: s.clock.Now(),
 	}
 	wrapped.metrics.started.Inc()
-	if s.tracer != nil && traced(method) {
+	if s.tracer != nil && method == pb.KV_RangeStream_FullMethodName {
 		wrapped.ctx, wrapped.traced = s.tracer.begin(wrapped.ctx, method)
 	}
 	if md, ok := metadata.FromIncomingContext(wrapped.ctx); ok && requiresLeader(md) {
@@ -56,16 +55,13 @@ func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream 
 func (ss *serverStream) end(err *error) {
 	s := ss.server
 	if p := recover(); p != nil {
-		*err = s.panicError(ss.method, p)
+		*err = s.panicError(ss.metrics.method, p)
 	}
 	// The handler reports only that its context has ended. Replace that error with the real cause.
 	if *err != nil && context.Cause(ss.ctx) == rpctypes.ErrGRPCNoLeader { //nolint:errorlint // The cause is never wrapped.
 		*err = rpctypes.ErrGRPCNoLeader
 	}
-	ss.metrics.finish(codeOf(*err))
-	if ss.metrics.handlingSeconds != nil {
-		ss.metrics.handlingSeconds.Observe(s.clock.Since(ss.began).Seconds())
-	}
+	ss.metrics.finish(nil, s.clock.Since(ss.began), *err)
 	if ss.cancel != nil {
 		s.leaderStreams.remove(ss)
 		ss.cancel(nil)

@@ -7,7 +7,6 @@ import (
 	"time"
 	"unicode"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/codes"
 	"go.opentelemetry.io/otel/propagation"
@@ -181,9 +180,6 @@ func (c *tracedCall) first(steps []tracing.Step) (at time.Time, ok bool) {
 	}
 	return at, false
 }
-
-// traced reports whether a streaming method may be traced.
-func traced(method string) bool { return method == pb.KV_RangeStream_FullMethodName }
 
 // recordOf returns a call's trace data, or nil if the call is not traced. The receiver may be nil.
 func (t *tracer) recordOf(ctx context.Context) *tracing.Request {

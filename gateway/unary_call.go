@@ -50,8 +50,7 @@ func (c *unaryCall) begin() {
 // end records the outcome of the call.
 func (c *unaryCall) end(took time.Duration, err error) {
 	c.metrics.sent.Inc()
-	c.metrics.finish(codeOf(err))
-	c.metrics.observe(c.req, took, err)
+	c.metrics.finish(c.req, took, err)
 	if took >= c.server.cfg.SlowRequest {
 		c.server.logSlow(c.metrics.method, c.req, took, err)
 	}
