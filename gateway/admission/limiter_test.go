@@ -650,7 +650,7 @@ func TestWidth(t *testing.T) {
 		v := l.Arrive("", r)
 		require.True(t, v.Admitted())
 		defer v.Leave()
-		return v.width()
+		return int(v.width)
 	}
 	pods := all("/registry/pods/")
 	page := &pb.RangeRequest{Key: pods.Key, RangeEnd: pods.RangeEnd, Limit: 500}
@@ -708,7 +708,7 @@ func TestNestedTransactions(t *testing.T) {
 	arrive := func(r *pb.TxnRequest) outcome {
 		v := l.Arrive("", r)
 		defer v.Leave()
-		return outcome{v.class, v.resource.name, v.width()}
+		return outcome{v.class, v.resource.name, int(v.width)}
 	}
 	pods, pod := rangeOp(all("/registry/pods/")), "/registry/pods/a"
 	v := l.Arrive("", pods.GetRequestRange())

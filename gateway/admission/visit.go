@@ -3,6 +3,8 @@ package admission
 import (
 	"context"
 	"time"
+
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
 // A Visit holds one request's seats, from [Limiter.Arrive] to [Visit.Leave]. The code that serves the request owns it.
@@ -20,33 +22,35 @@ type Visit struct {
 	class   Class
 	// admitted is set while the request counts as executing.
 	admitted bool
+	// width is the number of seats that the request takes at its last gate, or 1 if it has no gate.
+	width int32
 }
 
 // Arrive classifies a request, and tries to admit it without waiting. If it is admitted, the caller must later call
 // Leave. If not, the caller must call Wait or Ticket.
 func (l *Limiter) Arrive(method string, req any) Visit {
 	c := l.classify(method, req)
-	v := Visit{limiter: l, class: c.class, resource: l.other}
+	v := Visit{limiter: l, class: c.class, resource: l.other, width: 1}
 	if c.key != nil {
 		v.resource = l.resourceOf(c.key)
 	}
-	if c.list != nil {
+	width := 1
+	switch {
+	case c.list != nil:
 		v.list = l.estimateOf(c.key, v.resource)
+		width = v.list.width(c.list)
+	case c.txn != nil:
+		width = l.txnWidth(c.txn, evaluate.MaxTxnDepth)
 	}
-	if c.class != Exempt {
-		width := l.widthOf(&c, v.resource)
-		v.addGate(v.resource.gate, width)
-		v.addGate(l.gates[c.class], width)
+	for _, g := range [...]*gate{v.resource.gate, l.gates[c.class]} {
+		if g != nil && c.class != Exempt {
+			v.width = int32(max(1, min(width, l.maxWidth, int(g.limit))))
+			v.gates[v.count], v.seats[v.count] = g, int64(v.width)
+			v.count++
+		}
 	}
 	v.tryGates()
 	return v
-}
-
-func (v *Visit) addGate(g *gate, width int) {
-	if g != nil {
-		v.gates[v.count], v.seats[v.count] = g, min(int64(width), g.limit)
-		v.count++
-	}
 }
 
 // Admitted reports whether the request has all its seats.
@@ -54,14 +58,6 @@ func (v *Visit) Admitted() bool { return v.admitted }
 
 // IsList reports whether the request is a list. If so, the caller should pass the size of the answer to RecordListSize.
 func (v *Visit) IsList() bool { return v.list != nil }
-
-// width returns the number of seats that the request takes.
-func (v *Visit) width() int {
-	if v.count == 0 {
-		return 1
-	}
-	return int(v.seats[v.count-1])
-}
 
 // tryGates tries to take seats at each of the request's gates (concurrency limits), without waiting. It returns false
 // at the first gate that has no room. The request keeps the seats that it has taken so far.
@@ -74,7 +70,7 @@ func (v *Visit) tryGates() bool {
 	v.admitted = true
 	n := &v.resource.counts[v.class]
 	n.executing.Add(1)
-	n.seats.Add(int64(v.width()))
+	n.seats.Add(int64(v.width))
 	n.dispatched.Add(1)
 	return true
 }
@@ -94,7 +90,7 @@ func (v *Visit) LeaveTo(h *Handoff) {
 		v.admitted = false
 		n := &v.resource.counts[v.class]
 		n.executing.Add(-1)
-		n.seats.Add(-int64(v.width()))
+		n.seats.Add(-int64(v.width))
 	}
 	for v.entered > 0 {
 		v.entered--
@@ -103,7 +99,7 @@ func (v *Visit) LeaveTo(h *Handoff) {
 }
 
 // IsWideList reports whether the request is a list that takes more than one seat.
-func (v *Visit) IsWideList() bool { return v.list != nil && v.count > 0 && v.seats[v.count-1] > 1 }
+func (v *Visit) IsWideList() bool { return v.list != nil && v.width > 1 }
 
 // AcquireProcessor waits for a CPU slot. The slots limit wide lists to half of GOMAXPROCS, to leave room for urgent
 // requests. On success, the caller must call ReleaseProcessor before sending data to the client.

@@ -4,8 +4,6 @@ import (
 	"sync/atomic"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
-	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
 const (
@@ -88,18 +86,6 @@ func (l *Limiter) estimateOf(key []byte, r *resource) *estimate {
 		return &r.whole
 	}
 	return &r.part
-}
-
-// widthOf returns the seats that a call takes. Only lists take more than one.
-func (l *Limiter) widthOf(c *call, r *resource) int {
-	width := 1
-	switch {
-	case c.list != nil:
-		width = l.estimateOf(c.key, r).width(c.list)
-	case c.txn != nil:
-		width = l.txnWidth(c.txn, evaluate.MaxTxnDepth)
-	}
-	return max(1, min(width, l.maxWidth))
 }
 
 // txnWidth returns the total seats needed by a transaction's range reads. maxDepth limits the recursion into nested
