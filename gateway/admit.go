@@ -11,29 +11,26 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/admission"
 	"github.com/pebbledash/pebbledash/gateway/transport"
-	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
 // admitter applies admission control to calls that have their own goroutine.
 type admitter struct {
-	// limiter is nil if there are no limits.
-	limiter   *admission.Limiter
-	store     Store
-	tracer    *tracer
-	refusals  *refusalLog
-	buffers   *bufferpool.Pool
-	longLists *longListSender
+	*serviceBase
+	tracer   *tracer
+	refusals *refusalLog
+	codec    *codec
+	stalls   *stallMonitor
 }
 
 // admit acquires seats for a unary call, and then runs the handler. The seats are released when the handler returns. A
 // wide list keeps its seats until the answer is sent.
 func (a *admitter) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
-	if a.limiter == nil {
+	if a.cfg.Admission == nil {
 		return handler(ctx, req)
 	}
-	v := a.limiter.Arrive(method, req)
+	v := a.cfg.Admission.Arrive(method, req)
 	if err := a.waitForSeat(ctx, &v, req); err != nil {
 		return nil, err
 	}
@@ -73,14 +70,10 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 			v.Leave()
 		}
 	}()
-	wide := v.IsWideList()
-	share := cpuShare{visit: &v, noProcessor: true}
-	if wide {
-		if err := a.waitForProcessor(ctx, &v, req); err != nil {
-			return nil, err
-		}
-		share.noProcessor = false
-		defer share.release()
+	share := cpuShare{visit: &v}
+	defer share.release()
+	if err := a.waitForProcessor(ctx, &share, req); err != nil {
+		return nil, err
 	}
 	list, ok := req.(*pb.RangeRequest)
 	mayBeLong := ok && mayBeLong(list) && transport.CanSendLong(ctx)
@@ -104,12 +97,12 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 		return resp, err
 	}
 	v.RecordListSize(r.Count, int64(len(r.Kvs)), bytesOf(r))
-	if !wide {
+	if !v.IsWideList() {
 		return resp, nil
 	}
 	// Encode the answer here, so that this work counts against the CPU limit for list requests. gRPC would encode it
 	// later, outside that limit.
-	resp, held = holdUntilSent(r, a.buffers, v), true
+	resp, held = holdUntilSent(r, &a.codec.buffers, v), true
 	return resp, nil
 }
 
@@ -122,7 +115,7 @@ func (a *admitter) serveLongList(
 	h.timer = time.AfterFunc(maxHold, h.leave)
 	defer h.leave()
 	defer h.timer.Stop()
-	l, err := a.longLists.send(ctx, r, share)
+	l, err := a.sendLongList(ctx, r, share)
 	if err == errPaddingExceedsLimit { //nolint:errorlint // The sentinel is never wrapped.
 		return handler(evaluate.WithMaxAnswer(evaluate.WithRepeat(ctx), 0), r)
 	}
@@ -134,22 +127,25 @@ func (a *admitter) serveLongList(
 }
 
 // waitForProcessor blocks until a wide list has a CPU slot.
-func (a *admitter) waitForProcessor(ctx context.Context, v *admission.Visit, req any) error {
+func (a *admitter) waitForProcessor(ctx context.Context, share *cpuShare, req any) error {
+	if !share.visit.IsWideList() {
+		return nil
+	}
 	// A serializable list can take a slot at once. A linearizable list hangs if the cluster has no quorum, and must not
 	// occupy a slot meanwhile. So it first checks for a quorum with ReadIndex.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
-		return v.AcquireProcessor(ctx)
+		return share.acquire(ctx)
 	}
 	for isFirst := true; ; isFirst = false {
 		if _, err := a.store.ReadIndex(ctx); err != nil {
 			return toGRPC(err)
 		}
-		if err := v.AcquireProcessor(ctx); err != nil || !isFirst || a.store.Leader() != 0 {
+		if err := share.acquire(ctx); err != nil || !isFirst || a.store.Leader() != 0 {
 			return err
 		}
 		// This member lost its leader while the request waited for a CPU slot. Give the slot back, and check again for
 		// a quorum.
-		v.ReleaseProcessor()
+		share.release()
 	}
 }
 
@@ -165,24 +161,20 @@ func bytesOf(r *pb.RangeResponse) int64 {
 // admitStream runs send once a RangeStream call is admitted. The call holds its seats until send returns, or until
 // maxHold has passed.
 func (a *admitter) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, send func(*pb.RangeRequest, grpc.ServerStream) error) error {
-	if a.limiter == nil {
+	if a.cfg.Admission == nil {
 		return send(r, stream)
 	}
-	v := a.limiter.Arrive(pb.KV_RangeStream_FullMethodName, r)
+	v := a.cfg.Admission.Arrive(pb.KV_RangeStream_FullMethodName, r)
 	if err := a.waitForSeat(stream.Context(), &v, r); err != nil {
 		return err
 	}
-	held := &heldStream{ServerStream: stream, heldVisit: heldVisit{visit: v}}
-	held.share = cpuShare{visit: &v, noProcessor: true}
+	held := &heldStream{ServerStream: stream, heldVisit: heldVisit{visit: v}, share: cpuShare{visit: &v}}
 	held.timer = time.AfterFunc(maxHold, held.leave)
 	defer held.leave()
 	defer held.timer.Stop()
-	if v.IsWideList() {
-		if err := a.waitForProcessor(stream.Context(), &v, r); err != nil {
-			return err
-		}
-		held.share.noProcessor = false
-		defer held.share.release()
+	defer held.share.release()
+	if err := a.waitForProcessor(stream.Context(), &held.share, r); err != nil {
+		return err
 	}
 	err := send(r, held)
 	if err == nil {

@@ -27,6 +27,11 @@ func requireRefusal(t *testing.T, want, err error) {
 	require.Equal(t, status.Convert(want).Message(), status.Convert(err).Message())
 }
 
+// suspect makes s see a CORRUPT alarm that names its member.
+func suspect(s *Server) {
+	s.alarms.now.Store(&alarmSet{corrupt: true, list: []alarm.Alarm{{Kind: alarm.Corrupt, Member: s.memberID}}})
+}
+
 // The members' hashes are compared after each compaction. If the comparison returns an error, the server retries it
 // without waiting for the next compaction.
 func TestCompactHashCheckIsRetried(t *testing.T) {

@@ -104,14 +104,14 @@ func (s *heldStream) SendMsg(m any) error {
 
 // cpuShare tracks whether a list request has permission to use a processor. See [admission.Visit.AcquireProcessor].
 type cpuShare struct {
-	visit       *admission.Visit
-	noProcessor bool
+	visit   *admission.Visit
+	hasSlot bool
 }
 
 // release frees the list's CPU slot, if it holds one.
 func (s *cpuShare) release() {
-	if !s.noProcessor {
-		s.noProcessor = true
+	if s.hasSlot {
+		s.hasSlot = false
 		s.visit.ReleaseProcessor()
 	}
 }
@@ -119,10 +119,10 @@ func (s *cpuShare) release() {
 // acquire makes sure that a wide list holds a CPU slot, and waits for a free slot if necessary. Smaller lists need no
 // slot.
 func (s *cpuShare) acquire(ctx context.Context) error {
-	if !s.noProcessor || !s.visit.IsWideList() {
+	if s.hasSlot || !s.visit.IsWideList() {
 		return nil
 	}
 	err := s.visit.AcquireProcessor(ctx)
-	s.noProcessor = err != nil
+	s.hasSlot = err == nil
 	return err
 }

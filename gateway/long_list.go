@@ -7,7 +7,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -43,7 +42,7 @@ func mayBeLong(r *pb.RangeRequest) bool {
 
 // longList is an answer to a Range that is sent while it is still being read from the store.
 type longList struct {
-	sender *longListSender
+	sender *admitter
 	ctx    context.Context //nolint:containedctx // It is the call's context.
 	share  *cpuShare
 	guard  stallGuard
@@ -62,34 +61,18 @@ type longList struct {
 	paddingTooLarge bool
 }
 
-// longListSender answers large Range requests. It sends each answer while still reading it from the store (see
-// [longList]).
-type longListSender struct {
-	*serviceBase
-	codec  *codec
-	stalls *stallMonitor
-}
-
-// send reads the range r from the store, and sends it to the client in parts.
-func (s *longListSender) send(ctx context.Context, r *pb.RangeRequest, share *cpuShare) (*longList, error) {
-	// A CORRUPT alarm may have been raised while the list waited for a seat.
-	if s.isSuspect() {
-		return nil, rpctypes.ErrGRPCCorrupt
-	}
-	by, err := s.users.Identify(ctx)
-	if err != nil {
-		return nil, toGRPC(err)
-	}
+// sendLongList reads the range r from the store, and sends it to the client in parts.
+func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, share *cpuShare) (*longList, error) {
 	l := &longList{
-		sender: s, ctx: ctx, share: share, guard: s.stalls.newGuard(pb.KV_Range_FullMethodName),
-		part: listPart{pool: &s.codec.buffers, maxBytes: streamChunkBytes},
+		sender: a, ctx: ctx, share: share, guard: a.stalls.newGuard(pb.KV_Range_FullMethodName),
+		part: listPart{pool: &a.codec.buffers, maxBytes: streamChunkBytes},
 	}
 	defer l.part.drop()
 	op := toRange(r)
-	err = toGRPC(s.users.Read(ctx, by, r.Serializable, rangeReadRule(r), func(checked member.TableVersion) error {
-		_, err := s.store.RangeStream(ctx, &op, r.Serializable, checked, &evaluate.Walk{Begin: l.begin, Take: l.take})
+	err := a.guardRead(ctx, r.Serializable, rangeReadRule(r), func(checked member.TableVersion) error {
+		_, err := a.store.RangeStream(ctx, &op, r.Serializable, checked, &evaluate.Walk{Begin: l.begin, Take: l.take})
 		return err
-	}))
+	})
 	switch {
 	case l.paddingTooLarge:
 		err = errPaddingExceedsLimit

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -215,5 +216,30 @@ func TestPadding(t *testing.T) {
 		got := new(pb.RangeResponse)
 		require.NoError(t, proto.Unmarshal((&listEnd{count: 7}).appendSuffix(b), got))
 		require.True(t, proto.Equal(&pb.RangeResponse{Count: 7}, got))
+	}
+}
+
+// A list obeys a CORRUPT alarm that was raised after its admission, while it waited for a CPU slot.
+func TestCorruptAlarmBeforeListIsRead(t *testing.T) {
+	for name, bytes := range map[string]int64{"in memory": maxInMemoryBytes, "in parts": 4 * maxInMemoryBytes} {
+		t.Run(name, func(t *testing.T) {
+			l, err := admission.New(admission.Config{MaxInflight: 16})
+			require.NoError(t, err)
+			all := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")}
+			v := l.Arrive("", all)
+			v.RecordListSize(1, 1, bytes)
+			v.Leave()
+			store, servers := longStore(manyKVs(3, 10)), make(chan *Server, 1)
+			store.confirm = func(context.Context) error {
+				suspect(<-servers)
+				return nil
+			}
+			store.leader.Store(fakeMember)
+			s, addr := serve(t, Config{Admission: l, Transport: TransportPebbledash}, store)
+			servers <- s
+			_, err = pb.NewKVClient(dial(t, addr)).Range(within(t), all)
+			requireRPC(t, rpctypes.ErrGRPCCorrupt, err)
+			require.Zero(t, store.streams.Load())
+		})
 	}
 }

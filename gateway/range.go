@@ -35,18 +35,24 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 
 // read runs a range or a read-only transaction, if the given rule permits it.
 func (s *kvServer) read(ctx context.Context, op evaluate.Op, serializable bool, may users.Rule) (res evaluate.Result, err error) {
-	// A CORRUPT alarm may have been raised while the read waited for a seat.
+	err = s.guardRead(ctx, serializable, may, func(checked member.TableVersion) (err error) {
+		res, err = s.store.Read(ctx, op, serializable, checked)
+		return err
+	})
+	return res, err
+}
+
+// guardRead calls read, unless a CORRUPT alarm or the given rule forbids it. It returns a gRPC error.
+func (s *serviceBase) guardRead(ctx context.Context, serializable bool, may users.Rule, read func(member.TableVersion) error) error {
+	// The alarm may have been raised while the read waited for a seat or a CPU slot.
 	if s.isSuspect() {
-		return res, rpctypes.ErrGRPCCorrupt
+		return rpctypes.ErrGRPCCorrupt
 	}
 	by, err := s.users.Identify(ctx)
 	if err == nil {
-		err = s.users.Read(ctx, by, serializable, may, func(checked member.TableVersion) (err error) {
-			res, err = s.store.Read(ctx, op, serializable, checked)
-			return err
-		})
+		err = s.users.Read(ctx, by, serializable, may, read)
 	}
-	return res, toGRPC(err)
+	return toGRPC(err)
 }
 
 // rangeReadRule returns the permission rule for reading the range r.

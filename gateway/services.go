@@ -19,10 +19,7 @@ func (s *Server) registerServices() {
 	resourceWatches := &resourceWatches{prefix: s.cfg.Prefix}
 	clients := loopbackClients{loopback: s.loopback, lifetime: s.lifetime}
 	s.writer = newWriter(base)
-	s.admitter = &admitter{
-		limiter: s.cfg.Admission, store: s.store, tracer: s.tracer, refusals: refusals, buffers: &s.codec.buffers,
-		longLists: &longListSender{serviceBase: base, codec: s.codec, stalls: s.stalls},
-	}
+	s.admitter = &admitter{serviceBase: base, tracer: s.tracer, refusals: refusals, codec: s.codec, stalls: s.stalls}
 
 	s.kv = &kvServer{
 		serviceBase: base, writer: s.writer, admitter: s.admitter, resourceWatches: resourceWatches, buffers: &s.codec.buffers,
