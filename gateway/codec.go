@@ -41,17 +41,10 @@ func (c *codec) Marshal(v any) (mem.BufferSlice, error) {
 	if !ok {
 		return nil, fmt.Errorf("gateway: %T is not a protobuf message", v)
 	}
-	switch m := m.(type) {
-	case *pb.RangeResponse:
-		buffers, size := encodeRange(m, false, &c.buffers)
+	if r, ok := m.(*pb.RangeResponse); ok {
+		buffers, size := encodeRange(r, &c.buffers)
 		c.sent.Add(int64(size))
 		return buffers, nil
-	case *pb.RangeStreamResponse:
-		if m.RangeResponse != nil {
-			buffers, size := encodeRange(m.RangeResponse, true, &c.buffers)
-			c.sent.Add(int64(size))
-			return buffers, nil
-		}
 	}
 	// proto.Size caches sizes inside m, and MarshalAppend reuses them. This is safe because m does not change between
 	// the two calls.

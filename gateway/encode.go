@@ -42,19 +42,12 @@ func sizeRange(r *pb.RangeResponse) int {
 	return n
 }
 
-// encodeRange encodes r. If stream is set, r is wrapped in a RangeStreamResponse.
-func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.BufferSlice, int) {
+// encodeRange returns the encoding of r, and its size.
+func encodeRange(r *pb.RangeResponse, pool *bufferpool.Pool) (mem.BufferSlice, int) {
 	size := sizeRange(r)
-	total := size
-	if stream {
-		total = pbencode.SizeField(size)
-	}
-	w := listWriter{pool: pool, bytesLeft: total}
+	w := listWriter{pool: pool, bytesLeft: size}
 	if len(r.Kvs) > 0 && len(r.Kvs[0].Value) >= minAliasBytes {
 		w.out = make(mem.BufferSlice, 0, 2*len(r.Kvs)+2)
-	}
-	if stream {
-		w.begin(streamRange, size)
 	}
 	if h := r.Header; h != nil {
 		w.begin(rangeHeader, sizeHeader(h))
@@ -78,7 +71,7 @@ func encodeRange(r *pb.RangeResponse, stream bool, pool *bufferpool.Pool) (mem.B
 	}
 	w.num(rangeCount, uint64(r.Count))
 	w.flush()
-	return w.out, total
+	return w.out, size
 }
 
 // maxVarintFieldBytes is the maximum size of a tag followed by a varint.

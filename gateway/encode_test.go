@@ -116,12 +116,11 @@ func BenchmarkEncodeRange(b *testing.B) {
 			Key: make([]byte, 40), Value: make([]byte, 1000), CreateRevision: 1 << 20, ModRevision: 1 << 21, Version: 3,
 		})
 	}
-	m := &pb.RangeStreamResponse{RangeResponse: r}
 	c := new(codec)
 	b.ReportAllocs()
-	b.SetBytes(int64(proto.Size(m)))
+	b.SetBytes(int64(proto.Size(r)))
 	for b.Loop() {
-		buffers, err := c.Marshal(m)
+		buffers, err := c.Marshal(r)
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -46,7 +46,7 @@ var _ wireMessage = (*heldAnswer)(nil)
 // holdUntilSent encodes r, and keeps v's seats until r is sent or maxHold has passed.
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
-	h.buffers, _ = encodeRange(r, false, pool)
+	h.buffers, _ = encodeRange(r, pool)
 	// To learn when the answer has been sent, append an empty buffer. gRPC returns this buffer to its pool after
 	// sending, and that pool (markPool) then releases the seats.
 	mark := pool.Get(bufferpool.MinBytes) // Ask for MinBytes, because gRPC does not recycle tiny buffers.

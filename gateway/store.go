@@ -4,8 +4,6 @@ import (
 	"context"
 	"io"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
-
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -47,17 +45,10 @@ type Store interface {
 	// such as /registry/pods. It does not block.
 	RequestProgress(key []byte, revision int64)
 
-	// Revision returns the current revision, as reported to clients. It may be ahead of Closed().
+	// Revision returns the current revision, as reported to clients.
 	Revision() int64
-	// Closed returns the highest revision up to which this member has applied every change.
-	Closed() int64
 	// Compacted returns the revision of the last compaction, or 0.
 	Compacted() int64
-	// Changes calls fn, in order, for every change of a key in [key, end) at the revisions [from, to]. These revisions
-	// must not exceed Closed().
-	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
-	// Previous returns a key as it was just before revision rev, or nil.
-	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
 
 	LeaseRenew(ctx context.Context, id int64) (ttl int64, err error)
 	LeaseTimeToLive(ctx context.Context, id int64, keys bool) (member.LeaseInfo, error)

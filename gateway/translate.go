@@ -86,34 +86,16 @@ func (t *translatedTxn) ops(from []*pb.RequestOp, to []evaluate.Op) []evaluate.O
 func (t *translatedTxn) op(op *pb.RequestOp) evaluate.Op {
 	switch u := op.GetRequest().(type) {
 	case *pb.RequestOp_RequestRange:
-		var r *evaluate.Range
-		if t.usedRanges < len(t.ranges) {
-			r = &t.ranges[t.usedRanges]
-			t.usedRanges++
-		} else {
-			r = new(evaluate.Range)
-		}
+		r := nextOrNew(t.ranges[:], &t.usedRanges)
 		*r = toRange(u.RequestRange)
 		t.serializable = t.serializable && u.RequestRange.Serializable
 		return r
 	case *pb.RequestOp_RequestPut:
-		var p *evaluate.Put
-		if t.usedPuts < len(t.put) {
-			p = &t.put[t.usedPuts]
-			t.usedPuts++
-		} else {
-			p = new(evaluate.Put)
-		}
+		p := nextOrNew(t.put[:], &t.usedPuts)
 		*p = toPut(u.RequestPut)
 		return p
 	case *pb.RequestOp_RequestDeleteRange:
-		var d *evaluate.DeleteRange
-		if t.usedDels < len(t.del) {
-			d = &t.del[t.usedDels]
-			t.usedDels++
-		} else {
-			d = new(evaluate.DeleteRange)
-		}
+		d := nextOrNew(t.del[:], &t.usedDels)
 		*d = toDelete(u.RequestDeleteRange)
 		return d
 	case *pb.RequestOp_RequestTxn:
@@ -128,6 +110,15 @@ func (t *translatedTxn) op(op *pb.RequestOp) evaluate.Op {
 		// Unreachable: validate.go refuses any RequestOp that has no operation set.
 		panic("gateway: a transaction has an operation that was not validated")
 	}
+}
+
+// nextOrNew returns the next unused element of inline, or a new value if all are used.
+func nextOrNew[T any](inline []T, used *int) *T {
+	if *used == len(inline) {
+		return new(T)
+	}
+	*used++
+	return &inline[*used-1]
 }
 
 func toCompares(from []*pb.Compare, to []evaluate.Compare) []evaluate.Compare {

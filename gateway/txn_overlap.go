@@ -91,20 +91,12 @@ const smallTxn = 8
 
 // checkOverlaps returns an error if a branch of a transaction could change a key twice.
 func checkOverlaps(ops []*pb.RequestOp) error {
-	if len(ops) <= smallTxn && !hasNestedTxn(ops) {
+	isTxn := func(op *pb.RequestOp) bool { return op.GetRequestTxn() != nil }
+	if len(ops) <= smallTxn && !slices.ContainsFunc(ops, isTxn) {
 		return checkSmall(ops)
 	}
 	_, err := changesOf(ops)
 	return err
-}
-
-func hasNestedTxn(ops []*pb.RequestOp) bool {
-	for _, op := range ops {
-		if _, ok := op.Request.(*pb.RequestOp_RequestTxn); ok {
-			return true
-		}
-	}
-	return false
 }
 
 // checkSmall is checkOverlaps for a short list without nested transactions. It compares all pairs, and

@@ -243,7 +243,7 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 	left := len(r.parts)
 	r.taken = make(chan struct{}, left)
 	sent := make(chan error, 1)
-	go func() { sent <- ws.sendMsg(r) }()
+	go func() { sent <- ws.send(r) }()
 	began, allowance := ws.server.clock.Now(), maxStall
 	timer := ws.server.clock.NewTimer(allowance)
 	defer timer.Stop()

@@ -93,9 +93,9 @@ func (ws *watchStream) flushEvents(w *watch, revision int64) (err error) {
 	m.id, m.fragment = w.id, false
 	ws.server.fillHeader(&m.header, revision)
 	if w.fragment {
-		err = m.sendFragments(ws.server.cfg.MaxRequestBytes+recvOverhead, ws.sendMsg)
+		err = m.sendFragments(ws.server.cfg.MaxRequestBytes+recvOverhead, ws.send)
 	} else {
-		err = ws.sendMsg(m)
+		err = ws.send(m)
 	}
 	ws.trim(m)
 	return err
@@ -111,9 +111,7 @@ func (ws *watchStream) trim(m *eventsMessage) {
 	}
 }
 
-func (ws *watchStream) send(r *pb.WatchResponse) error { return ws.sendMsg(r) }
-
-func (ws *watchStream) sendMsg(m any) error {
+func (ws *watchStream) send(m any) error {
 	err := ws.rpc.SendMsg(m)
 	if err != nil {
 		ws.server.streamFailed(ws.rpc.Context(), err, ws.server.metrics.watchFailures.send)
