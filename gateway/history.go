@@ -143,6 +143,10 @@ func (s *historyServer) acquireSlot(ctx context.Context) (done func(), err error
 	defer timer.Stop()
 	select {
 	case s.running <- struct{}{}:
+		if s.isSuspect() { // The alarm may have been raised during the wait.
+			<-s.running
+			return nil, rpctypes.ErrGRPCCorrupt
+		}
 		return func() { <-s.running }, nil
 	case <-ctx.Done():
 		return nil, toGRPC(ctx.Err())

@@ -119,6 +119,26 @@ func TestHistoryWaits(t *testing.T) {
 	}
 }
 
+// A read of the history obeys a CORRUPT alarm that was raised while it waited for its turn.
+func TestCorruptAlarmWhileHistoryWaits(t *testing.T) {
+	manual := signalingClock{clock.NewManual(time.Unix(1, 0)), make(chan struct{}, 1)}
+	s, addr := serve(t, Config{Clock: manual}, newFakeStore())
+	client, ctx := historypb.NewHistoryClient(dial(t, addr)), within(t)
+	for range maxHistoryReads {
+		s.history.running <- struct{}{}
+	}
+	ended := make(chan error)
+	go func() {
+		_, err := versionKeys(ctx, client, &historypb.VersionsRequest{Key: []byte("a")})
+		ended <- err
+	}()
+	<-manual.timerStarted
+	suspect(s)
+	<-s.history.running
+	requireRPC(t, rpctypes.ErrGRPCCorrupt, <-ended)
+	require.Len(t, s.history.running, maxHistoryReads-1, "the slot was not released")
+}
+
 func TestHistoryIsChecked(t *testing.T) {
 	_, addr := serve(t, Config{}, newFakeStore())
 	client, ctx := historypb.NewHistoryClient(dial(t, addr)), within(t)
