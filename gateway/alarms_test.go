@@ -331,3 +331,24 @@ func TestGroupQuotaCountsItsOwnBytes(t *testing.T) {
 		})
 	}
 }
+
+// A full group refuses only the writes that add to it, both before and after its alarm is raised.
+func TestFullGroupLeavesOthersWritable(t *testing.T) {
+	routes, err := route.Parse("events#events", "/registry")
+	require.NoError(t, err)
+	store := newFakeStore()
+	s, addr := serve(t, Config{Routes: routes}, store)
+	store.changed = s.RecordsChanged
+	events, _ := routes.Lookup("events")
+	s.writer.groupQuotas[events] = store.GroupBytes(events.ID)
+	conn := dial(t, addr)
+	for range 2 {
+		_, err = pb.NewKVClient(conn).Put(within(t), putOf("other"))
+		require.NoError(t, err)
+		_, err = pb.NewLeaseClient(conn).LeaseGrant(within(t), &pb.LeaseGrantRequest{TTL: 5})
+		require.NoError(t, err)
+		_, err = pb.NewKVClient(conn).Put(within(t), putOf("/registry/events/a/b"))
+		requireRefusal(t, rpctypes.ErrGRPCNoSpace, err)
+		require.True(t, s.QuotaReached())
+	}
+}
