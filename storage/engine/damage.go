@@ -8,12 +8,9 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// IsDamage reports whether an error means that the data is corrupt, rather than inaccessible.
-func IsDamage(err error) bool { return pebble.IsCorruptionError(err) }
-
 // IsBroken reports whether an error from opening a database means that a file is corrupt, missing or of the wrong size.
 func IsBroken(err error) bool {
 	// Pebble has no sentinel for a table of the wrong size (see TestTruncatedTable in storage/history).
-	return IsDamage(err) || errors.Is(err, fs.ErrNotExist) ||
+	return pebble.IsCorruptionError(err) || errors.Is(err, fs.ErrNotExist) ||
 		err != nil && strings.Contains(err.Error(), "object size mismatch")
 }

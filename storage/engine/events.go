@@ -20,7 +20,7 @@ func listener(cfg Config) *pebble.EventListener {
 	if cfg.Clock == nil {
 		cfg.Clock = clock.Real{}
 	}
-	l := &pebble.EventListener{
+	return &pebble.EventListener{
 		BackgroundError: func(err error) {
 			// Pebble retries a failed write without a pause, so log only the first of a series of failures.
 			switch failures.Add(1) {
@@ -52,7 +52,6 @@ func listener(cfg Config) *pebble.EventListener {
 			}
 		},
 	}
-	return l
 }
 
 // logger adapts Pebble's logging to slog. Pebble reports a failed commit through Fatalf, which must

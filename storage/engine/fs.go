@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"errors"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -50,9 +51,5 @@ func SyncDir(fs FS, dir string) error {
 	if err != nil {
 		return err
 	}
-	err = f.Sync()
-	if cerr := f.Close(); err == nil {
-		err = cerr
-	}
-	return err
+	return cmp.Or(f.Sync(), f.Close())
 }

@@ -35,7 +35,6 @@ const (
 	tableTime   = 6  // creation time of the table (a string)
 	tablePartOf = 66 // number of a virtual table's backing file
 	tableBlobs  = 69 // tag of the list of blob files that the table uses
-	bottommost  = 6  // L6, the bottom level of Pebble's LSM tree
 )
 
 // errUnknownManifest means that a manifest has a field or a sequence of edits that shortManifest does not
@@ -217,7 +216,7 @@ func (l *listing) apply(e *edit) error {
 		l.backings[b.number] = b.size
 	}
 	for _, t := range e.newTables {
-		if _, ok := l.tables[t.number]; ok || t.level > bottommost || !l.backed(t) {
+		if _, ok := l.tables[t.number]; ok || t.level > bottomLevel || !l.backed(t) {
 			return wrong("invalid addition of table", t.number)
 		}
 		t.field = bytes.Clone(t.field)

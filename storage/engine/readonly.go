@@ -100,17 +100,13 @@ func (r readOnlyFS) MkdirAll(dir string, perm fs.FileMode) error {
 // In both cases there is no writer to exclude.
 func (r readOnlyFS) Lock(name string) (io.Closer, error) {
 	if _, err := r.Stat(name); errors.Is(err, fs.ErrNotExist) {
-		return noLock{}, nil
+		return io.NopCloser(nil), nil
 	}
 	lock, err := r.FS.Lock(name)
 	if errors.Is(err, syscall.EROFS) {
-		return noLock{}, nil
+		return io.NopCloser(nil), nil
 	}
 	return lock, err
 }
 
 func (r readOnlyFS) Unwrap() vfs.FS { return r.FS }
-
-type noLock struct{}
-
-func (noLock) Close() error { return nil }

@@ -51,7 +51,7 @@ func pack(opts *pebble.Options) {
 	opts.Experimental.ReadSamplingMultiplier = -1
 }
 
-// bottomLevel is the LSM level in which Pebble puts the tables that Replace ingests.
+// bottomLevel is the last LSM level. Pebble puts the tables that Replace ingests there.
 const bottomLevel = 6
 
 // TableWriter writes one SSTable, which [Replace] or [DB.Ingest] can add to a database.
