@@ -76,28 +76,23 @@ func readIntervals(db *engine.DB) (intervals, error) {
 
 // cover merges newInterval into the sorted intervals of group g. It returns the merged list, and stores it using batch.
 func cover(batch *engine.Batch, g mvcc.GroupID, existing []Interval, newInterval Interval) ([]Interval, error) {
-	var out []Interval
-	add := true
+	var before, after []Interval
 	for _, i := range existing {
 		switch {
-		case i.To < newInterval.From || i.From > newInterval.To:
-			if i.From > newInterval.To && add {
-				out, add = append(out, newInterval), false
-			}
-			out = append(out, i)
-			continue
+		case i.To < newInterval.From:
+			before = append(before, i)
+		case i.From > newInterval.To:
+			after = append(after, i)
 		case i.From <= newInterval.From:
-			newInterval.From, newInterval.Since = i.From, i.Since
+			newInterval = Interval{i.From, max(newInterval.To, i.To), i.Since}
 		default:
+			newInterval.To = max(newInterval.To, i.To)
 			if err := batch.Delete(intervalKey(g, i.From), nil); err != nil {
 				return nil, err
 			}
 		}
-		newInterval.To = max(newInterval.To, i.To)
 	}
-	if add {
-		out = append(out, newInterval)
-	}
+	out := append(append(before, newInterval), after...)
 	return out, batch.Set(intervalKey(g, newInterval.From), newInterval.encode(), nil)
 }
 

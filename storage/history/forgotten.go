@@ -3,6 +3,7 @@ package history
 import (
 	"encoding/binary"
 	"fmt"
+	"maps"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -105,9 +106,7 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 		return err
 	}
 	st.mu.Lock()
-	for name, t := range noted {
-		st.forgotten[name] = t
-	}
+	maps.Copy(st.forgotten, noted)
 	st.mu.Unlock()
 	st.Slots.Add(1)
 	return nil

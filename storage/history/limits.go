@@ -46,19 +46,6 @@ type classes struct {
 	ranges []keyRange
 }
 
-// maxBytes returns the limit on the history's total size on disk. It defaults to the sum of the per-resource limits.
-func (c *classes) maxBytes() (n int64) {
-	if n = c.all[0].MaxBytes; n > 0 {
-		return n
-	}
-	for _, own := range c.all[1:] {
-		if own.keeps() {
-			n += min(own.MaxBytes, math.MaxInt64-n)
-		}
-	}
-	return n
-}
-
 // compactor is the key that kube-apiservers use to coordinate compactions. The history does not keep it.
 const compactor = "compact_rev_key"
 
@@ -154,8 +141,18 @@ func (c *classes) inSpan(span mvcc.Span) []int {
 	return in
 }
 
-// MaxBytes returns the limit on the history's size on disk.
-func (st *Store) MaxBytes() int64 { return st.classes.maxBytes() }
+// MaxBytes returns the limit on the history's total size on disk. It defaults to the sum of the per-resource limits.
+func (st *Store) MaxBytes() (n int64) {
+	if n = st.classes.all[0].MaxBytes; n > 0 {
+		return n
+	}
+	for _, own := range st.classes.all[1:] {
+		if own.keeps() {
+			n += min(own.MaxBytes, math.MaxInt64-n)
+		}
+	}
+	return n
+}
 
 // NotKept lists the resources in span whose history is turned off. The list includes "*" if the history is off by
 // default. It omits short-lived resources, such as events and leases.

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -127,15 +128,7 @@ func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) 
 			break
 		}
 		_, to, _, _ := engine.SplitVersion(it.Key())
-		name := of.resource
-		class, own := st.classes.byName[name]
-		if name == "" {
-			class, own = st.classes.byName[Other]
-		}
-		if !own {
-			class = 0
-		}
-		if match(class) && to <= rev {
+		if match(st.classes.byName[cmp.Or(of.resource, Other)]) && to <= rev {
 			err = batch.Delete(it.Key(), nil)
 		}
 	}
