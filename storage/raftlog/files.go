@@ -1,6 +1,7 @@
 package raftlog
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -83,9 +84,7 @@ type Files struct {
 
 // Open reads all log files. It returns an error if entries are missing or damaged.
 func Open(cfg Config) (*Files, error) {
-	if cfg.SegmentBytes == 0 {
-		cfg.SegmentBytes = DefaultSegmentBytes
-	}
+	cfg.SegmentBytes = cmp.Or(cfg.SegmentBytes, DefaultSegmentBytes)
 	f := &Files{cfg: cfg}
 	if err := f.load(); err != nil {
 		return nil, errors.Join(fmt.Errorf("raftlog: cannot open the raft log in %s: %w", cfg.Dir, err), f.Close())

@@ -3,6 +3,7 @@ package raftlog
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -37,12 +38,7 @@ func (f *Files) load() error {
 			f.segments = append(f.segments, s)
 		}
 	}
-	slices.SortFunc(f.segments, func(a, b *segment) int {
-		if a.number < b.number {
-			return -1
-		}
-		return 1
-	})
+	slices.SortFunc(f.segments, func(a, b *segment) int { return cmp.Compare(a.number, b.number) })
 	first, err := f.firstNeeded()
 	if err != nil {
 		return err
@@ -165,9 +161,7 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 		l.HardState = it.hardState
 	case itemEntry:
 		it.entry.segment = s.number
-		if err := l.put(it.position.Index, it.entry); err != nil {
-			return err
-		}
+		return l.put(it.position.Index, it.entry)
 	}
 	return nil
 }

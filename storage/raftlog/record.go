@@ -142,144 +142,99 @@ type recordReader struct {
 	sum    uint32
 	items  []item
 	data   []byte
+	// err is the first error. Once it is set, all reads return zeros.
+	err error
 }
 
 // read reads the next record. The items are valid until the next call.
 func (r *recordReader) read() ([]item, error) {
 	r.sum, r.items = 0, r.items[:0]
-	id, err := r.uint64()
-	if err != nil {
-		return nil, err
-	}
-	if id != r.id {
-		return nil, errBadRecord
-	}
-	for {
-		offset := r.offset
-		kind, err := r.take(1)
-		if err != nil {
-			return nil, err
+	r.require(r.uint64() == r.id)
+	for r.err == nil {
+		it := item{entry: place{offset: r.offset}}
+		if it.kind = r.take(1)[0]; it.kind == itemEnd {
+			r.require(binary.BigEndian.Uint32(r.bytes(4)) == r.sum)
+			break
 		}
-		it := item{kind: kind[0]}
-		if it.kind == itemEnd {
-			sum := r.sum
-			b, err := r.take(4)
-			if err != nil {
-				return nil, err
-			}
-			if binary.BigEndian.Uint32(b) != sum {
-				return nil, errBadRecord
-			}
-			return r.items, nil
-		}
-		if err := r.item(&it); err != nil {
-			return nil, err
-		}
-		it.entry.offset = offset
+		r.item(&it)
 		r.items = append(r.items, it)
 	}
+	if r.err != nil {
+		return nil, r.err
+	}
+	return r.items, nil
 }
 
-func (r *recordReader) item(it *item) error {
-	b, err := r.take(2)
-	if err != nil {
-		return err
+// require marks the record as bad unless ok is set. An earlier error stays, because a failed read must not pass for the
+// end of the log.
+func (r *recordReader) require(ok bool) {
+	if !ok && r.err == nil {
+		r.err = errBadRecord
 	}
-	it.group = mvcc.GroupID(binary.BigEndian.Uint16(b))
+}
+
+func (r *recordReader) item(it *item) {
+	it.group = mvcc.GroupID(binary.BigEndian.Uint16(r.take(2)))
 	switch it.kind {
 	case itemFrom:
-		it.from, err = r.uint64()
+		it.from = r.uint64()
 	case itemState:
-		if it.position, err = r.position(); err != nil {
-			return err
-		}
-		if it.last, err = r.position(); err != nil {
-			return err
-		}
-		it.hardState, err = r.hardState()
+		it.position, it.last, it.hardState = r.position(), r.position(), r.hardState()
 	case itemRestart, itemTruncate:
-		it.position, err = r.position()
+		it.position = r.position()
 	case itemHardState:
-		it.hardState, err = r.hardState()
+		it.hardState = r.hardState()
 	case itemEntry:
-		err = r.entry(it)
+		r.entry(it)
 	default:
-		err = errBadRecord
+		r.require(false)
 	}
-	return err
 }
 
-func (r *recordReader) entry(it *item) error {
-	var err error
-	if it.position, err = r.position(); err != nil {
-		return err
-	}
-	b, err := r.take(1 + 4 + 4)
-	if err != nil {
-		return err
-	}
+func (r *recordReader) entry(it *item) {
+	it.position = r.position()
+	b := r.take(1 + 4 + 4)
 	length, want := binary.BigEndian.Uint32(b[1:]), binary.BigEndian.Uint32(b[5:])
-	it.entry = place{term: it.position.Term, length: length}
+	it.entry.term, it.entry.length = it.position.Term, length
 	sum := uint32(0)
-	for left := int64(length); left > 0; {
-		b, err := r.bytes(int(min(left, bufferBytes)))
-		if err != nil {
-			return err
-		}
-		sum = crc32.Update(sum, castagnoli, b)
-		left -= int64(len(b))
+	for left := int64(length); left > 0 && r.err == nil; left -= bufferBytes {
+		sum = crc32.Update(sum, castagnoli, r.bytes(int(min(left, bufferBytes))))
 	}
-	if sum != want {
-		return errBadRecord
-	}
-	return nil
+	r.require(sum == want)
 }
 
-func (r *recordReader) position() (p Position, err error) {
-	if p.Index, err = r.uint64(); err == nil {
-		p.Term, err = r.uint64()
-	}
-	return p, err
+func (r *recordReader) position() Position { return Position{r.uint64(), r.uint64()} }
+
+func (r *recordReader) hardState() []byte {
+	length := binary.BigEndian.Uint16(r.take(2))
+	return append([]byte{}, r.take(int(length))...)
 }
 
-func (r *recordReader) hardState() ([]byte, error) {
-	b, err := r.take(2)
-	if err != nil {
-		return nil, err
-	}
-	b, err = r.take(int(binary.BigEndian.Uint16(b)))
-	return append([]byte{}, b...), err
-}
-
-func (r *recordReader) uint64() (uint64, error) {
-	b, err := r.take(8)
-	if err != nil {
-		return 0, err
-	}
-	return binary.BigEndian.Uint64(b), nil
-}
+func (r *recordReader) uint64() uint64 { return binary.BigEndian.Uint64(r.take(8)) }
 
 // take reads n bytes and adds them to the checksum. The returned slice is valid until the next call.
-func (r *recordReader) take(n int) ([]byte, error) {
-	b, err := r.bytes(n)
+func (r *recordReader) take(n int) []byte {
+	b := r.bytes(n)
 	r.sum = crc32.Update(r.sum, castagnoli, b)
-	return b, err
+	return b
 }
 
-func (r *recordReader) bytes(n int) ([]byte, error) {
+func (r *recordReader) bytes(n int) []byte {
 	if cap(r.data) < n {
 		r.data = make([]byte, max(n, 4<<10))
 	}
 	b := r.data[:n]
-	got, err := io.ReadFull(r.in, b)
-	r.offset += int64(got)
-	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		err = errBadRecord
+	if r.err == nil {
+		_, r.err = io.ReadFull(r.in, b)
+		r.offset += int64(n)
 	}
-	if err != nil {
-		return nil, err
+	if errors.Is(r.err, io.EOF) || errors.Is(r.err, io.ErrUnexpectedEOF) {
+		r.err = errBadRecord
 	}
-	return b, nil
+	if r.err != nil {
+		clear(b)
+	}
+	return b
 }
 
 // decodeEntry decodes an itemEntry. It returns false if row is damaged, or has the wrong group or index.
