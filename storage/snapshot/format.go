@@ -150,18 +150,13 @@ func decodeLease(b []byte) (l Lease, err error) {
 			return l, fmt.Errorf("snapshot: cannot decode a lease: %w", protowire.ParseError(n))
 		}
 		b = b[n:]
-		if kind != protowire.VarintType {
-			if n = protowire.ConsumeFieldValue(field, kind, b); n < 0 {
-				return l, fmt.Errorf("snapshot: cannot decode a lease: %w", protowire.ParseError(n))
-			}
-			b = b[n:]
-			continue
-		}
-		v, n := protowire.ConsumeVarint(b)
-		if n < 0 {
+		if n = protowire.ConsumeFieldValue(field, kind, b); n < 0 {
 			return l, fmt.Errorf("snapshot: cannot decode a lease: %w", protowire.ParseError(n))
 		}
-		b = b[n:]
+		v, _ := protowire.ConsumeVarint(b)
+		if b = b[n:]; kind != protowire.VarintType {
+			continue
+		}
 		switch field {
 		case fieldID:
 			l.ID = int64(v)

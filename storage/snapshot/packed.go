@@ -29,8 +29,11 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 	}
 	defer func() { _ = in.Close() }()
 	content, err := newDecompressor(in)
-	if content == nil || err != nil {
-		return path, none, wrap(path, err)
+	if err != nil {
+		return path, none, fmt.Errorf("%s: %w", path, err)
+	}
+	if content == nil {
+		return path, none, nil
 	}
 	out, err := os.CreateTemp("", "snapshot-*.db")
 	if err != nil {
@@ -58,13 +61,6 @@ func unlinkEarly(f *os.File) (path string, cleanup func()) {
 		return path, func() { _ = f.Close() }
 	}
 	return f.Name(), func() { _, _ = f.Close(), os.Remove(f.Name()) }
-}
-
-func wrap(path string, err error) error {
-	if err != nil {
-		return fmt.Errorf("%s: %w", path, err)
-	}
-	return nil
 }
 
 // newDecompressor returns a reader of a compressed file's content, or nil if the file is not compressed.

@@ -110,7 +110,7 @@ func openPages(path string, size int64) (f *File, err error) {
 		}
 		f = &File{path: path, db: db}
 		enableReadahead(db, size)
-		return f.view(func(tx *bbolt.Tx) error {
+		return db.View(func(tx *bbolt.Tx) error {
 			if tx.Bucket([]byte(bucketKey)) == nil {
 				return fmt.Errorf("the file has no bucket %q", bucketKey)
 			}
@@ -145,41 +145,40 @@ func guard(path string, fn func() error) (err error) {
 	return nil
 }
 
-func (f *File) view(fn func(*bbolt.Tx) error) error { return f.db.View(fn) }
+// view calls fn in a read transaction. It reports errors and panics as damage.
+func (f *File) view(fn func(*bbolt.Tx) error) error {
+	return guard(f.path, func() error { return f.db.View(fn) })
+}
 
 // Compacted returns the revisions of the last scheduled compaction and of the last finished compaction. Either may be
 // 0.
 func (f *File) Compacted() (compacted, scrubbed int64, err error) {
-	err = guard(f.path, func() error {
-		return f.view(func(tx *bbolt.Tx) error {
-			for _, row := range []struct {
-				name string
-				to   *int64
-			}{{rowScheduledCompact, &compacted}, {rowFinishedCompact, &scrubbed}} {
-				value := rowOf(tx, bucketMeta, row.name)
-				if value == nil {
-					continue
-				}
-				rev, _, err := splitRevision(value)
-				if err != nil {
-					return err
-				}
-				*row.to = rev.Main
+	err = f.view(func(tx *bbolt.Tx) error {
+		for _, row := range []struct {
+			name string
+			to   *int64
+		}{{rowScheduledCompact, &compacted}, {rowFinishedCompact, &scrubbed}} {
+			value := rowOf(tx, bucketMeta, row.name)
+			if value == nil {
+				continue
 			}
-			compacted = max(compacted, scrubbed)
-			return nil
-		})
+			rev, _, err := splitRevision(value)
+			if err != nil {
+				return err
+			}
+			*row.to = rev.Main
+		}
+		compacted = max(compacted, scrubbed)
+		return nil
 	})
 	return compacted, scrubbed, err
 }
 
 // StorageVersion returns the file's storage version, which is empty before etcd 3.6.
 func (f *File) StorageVersion() (version string, err error) {
-	err = guard(f.path, func() error {
-		return f.view(func(tx *bbolt.Tx) error {
-			version = string(rowOf(tx, bucketMeta, rowStorageVersion))
-			return nil
-		})
+	err = f.view(func(tx *bbolt.Tx) error {
+		version = string(rowOf(tx, bucketMeta, rowStorageVersion))
+		return nil
 	})
 	return version, err
 }
@@ -250,21 +249,19 @@ const rowsPerCheck = 1024
 // each calls fn for every row of a bucket. A missing bucket counts as empty. An error from fn is reported as damage.
 func (f *File) each(ctx context.Context, bucket string, fn func(key, value []byte) error) error {
 	var stopped error
-	err := guard(f.path, func() error {
-		return f.view(func(tx *bbolt.Tx) error {
-			b := tx.Bucket([]byte(bucket))
-			if b == nil {
-				return nil
-			}
-			n := 0
-			return b.ForEach(func(k, v []byte) error {
-				if n++; n%rowsPerCheck == 0 {
-					if stopped = ctx.Err(); stopped != nil {
-						return stopped
-					}
+	err := f.view(func(tx *bbolt.Tx) error {
+		b := tx.Bucket([]byte(bucket))
+		if b == nil {
+			return nil
+		}
+		n := 0
+		return b.ForEach(func(k, v []byte) error {
+			if n++; n%rowsPerCheck == 0 {
+				if stopped = ctx.Err(); stopped != nil {
+					return stopped
 				}
-				return fn(k, v)
-			})
+			}
+			return fn(k, v)
 		})
 	})
 	if stopped != nil {

@@ -45,13 +45,11 @@ func (f *File) status(ctx context.Context) (s Status, err error) {
 	sum := crc32.New(crc32.MakeTable(crc32.Castagnoli))
 	keys := map[string]struct{}{}
 	var buckets []string
-	err = guard(f.path, func() error {
-		return f.view(func(tx *bbolt.Tx) error {
-			s.TotalSize = tx.Size()
-			return tx.ForEach(func(name []byte, _ *bbolt.Bucket) error {
-				buckets = append(buckets, string(name))
-				return nil
-			})
+	err = f.view(func(tx *bbolt.Tx) error {
+		s.TotalSize = tx.Size()
+		return tx.ForEach(func(name []byte, _ *bbolt.Bucket) error {
+			buckets = append(buckets, string(name))
+			return nil
 		})
 	})
 	if err != nil {

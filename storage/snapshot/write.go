@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strconv"
 
@@ -44,7 +45,6 @@ type Writer struct {
 	leaseIDs map[int64]bool
 	// These fields count the rows and bytes in the bbolt bucket named "key".
 	rows, bytes int64
-	key         []byte
 }
 
 // New plans the layout of a snapshot. The caller owns src.View, and must keep it open until the snapshot is written.
@@ -152,17 +152,18 @@ func (wr *Writer) fill(w *bolt.Writer, writeKeys func() error) error {
 func (wr *Writer) fillKeys(ctx context.Context, w *bolt.Writer) error {
 	view := wr.src.View
 	var last int64
+	var key []byte
 	err := view.Versions(ctx, func(v *mvcc.Version) error {
 		last = max(last, v.Rev.Main)
-		wr.key = appendRevision(wr.key[:0], v.Rev)
+		key = appendRevision(key[:0], v.Rev)
 		if v.Tombstone {
-			wr.key = append(wr.key, tombstoneMark)
+			key = append(key, tombstoneMark)
 		}
-		return w.Put(wr.key, versionSize(v), func(dst []byte) []byte { return appendVersion(dst, v) })
+		return w.Put(key, versionSize(v), func(dst []byte) []byte { return appendVersion(dst, v) })
 	})
 	if err == nil && last < view.Revision && view.Revision > mvcc.FirstRevision {
-		wr.key = append(appendRevision(wr.key[:0], mvcc.Revision{Main: view.Revision}), tombstoneMark)
-		err = w.Set(wr.key, nil)
+		key = append(appendRevision(key[:0], mvcc.Revision{Main: view.Revision}), tombstoneMark)
+		err = w.Set(key, nil)
 	}
 	return err
 }
@@ -198,27 +199,20 @@ func (wr *Writer) fillCluster(w *bolt.Writer) error {
 	if view.Scrubbed > 0 {
 		meta[rowFinishedCompact] = appendRevision(nil, mvcc.Revision{Main: view.Scrubbed})
 	}
-	for _, bucket := range []struct {
-		name string
-		rows map[string][]byte
-	}{{bucketMembers, members}, {bucketMembersRemoved, removed}, {bucketMeta, meta}} {
-		if err := fillRows(w, bucket.name, bucket.rows); err != nil {
-			return err
-		}
+	if err := fillRows(w, bucketMembers, members); err != nil {
+		return err
 	}
-	return nil
+	if err := fillRows(w, bucketMembersRemoved, removed); err != nil {
+		return err
+	}
+	return fillRows(w, bucketMeta, meta)
 }
 
 func fillRows(w *bolt.Writer, bucket string, rows map[string][]byte) error {
 	if err := w.Bucket(bucket); err != nil {
 		return err
 	}
-	keys := make([]string, 0, len(rows))
-	for k := range rows {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
-	for _, k := range keys {
+	for _, k := range slices.Sorted(maps.Keys(rows)) {
 		if err := w.Set([]byte(k), rows[k]); err != nil {
 			return err
 		}
