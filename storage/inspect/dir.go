@@ -10,6 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/keyspace"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/raftlog"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -28,15 +29,15 @@ type Config struct {
 
 // Dir is a data directory that is open for inspection. Call Close when done.
 type Dir struct {
-	path   string
 	dir    *member.DataDir
 	id     member.Identity
 	routes *route.Table
-	// logs is nil if the raft logs cannot be read. logsErr then holds the reason.
-	logs    logs
-	logsErr error
-	state   *engine.DB
-	guarded *engine.Guard
+	// The raft logs are in logFiles or in logDB. If they cannot be read, both are nil and logsErr holds the reason.
+	logFiles *raftlog.Files
+	logDB    *engine.DB
+	logsErr  error
+	state    *engine.DB
+	guarded  *engine.Guard
 	// history is nil if the directory has no history, or if historyErr is set.
 	history    *history.Store
 	historyErr error
@@ -53,13 +54,13 @@ func Open(cfg Config) (*Dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &Dir{path: cfg.Dir, dir: dir, guarded: engine.NewGuard(), historyBytes: cmp.Or(cfg.HistoryBytes, 128<<20)}
+	d := &Dir{dir: dir, guarded: engine.NewGuard(), historyBytes: cmp.Or(cfg.HistoryBytes, 128<<20)}
 	d.id, _ = dir.Identity()
 	if d.routes, err = route.Decode(d.id.Routes); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
 	err = d.guard(func() (err error) {
-		d.logs, d.logsErr = d.openLogs(cfg.FS)
+		d.logsErr = d.openLogs(cfg.FS)
 		d.state, err = d.open(cfg.FS, dir.StateDir())
 		return err
 	})
@@ -94,8 +95,11 @@ func (d *Dir) Close() error {
 	if d.state != nil {
 		_ = d.guard(d.state.Close)
 	}
-	if d.logs != nil {
-		_ = d.guard(d.logs.Close)
+	if d.logDB != nil {
+		_ = d.guard(d.logDB.Close)
+	}
+	if d.logFiles != nil {
+		_ = d.logFiles.Close()
 	}
 	return d.dir.Close()
 }

@@ -85,10 +85,7 @@ func (d *Dir) group(g route.Group) (info Group, err error) {
 
 // log reads a group's log, and checks that no entry is missing.
 func (d *Dir) log(g mvcc.GroupID, info *Group) error {
-	if d.logsErr != nil {
-		return d.logsErr
-	}
-	log, err := group.OpenLog(d.logs, g)
+	log, err := d.openLog(g)
 	if err != nil {
 		return err
 	}

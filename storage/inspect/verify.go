@@ -74,10 +74,10 @@ func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(Veri
 }
 
 func (d *Dir) checkLogs() error {
-	if d.logsErr != nil {
-		return d.logsErr
+	if d.logDB != nil {
+		return engine.CheckLevels(d.logDB)
 	}
-	return d.logs.check()
+	return d.logsErr // raftlog.Open has checked the files.
 }
 
 // VerifyHistory is like Verify, but checks the history of compacted versions. found is false if the directory has no
@@ -148,8 +148,14 @@ func (d *Dir) reportUnknownGroups(report func(Damage)) error {
 	for _, g := range d.routes.Groups() {
 		known[g.ID] = true
 	}
-	if d.logs != nil {
-		if err := d.logs.reportUnknownGroups(known, report); err != nil {
+	if d.logFiles != nil {
+		for _, g := range d.logFiles.Groups() {
+			if !known[g] {
+				report(unknownGroup("the raft logs have entries", g))
+			}
+		}
+	} else if d.logDB != nil {
+		if err := reportUnknownRows(d.logDB, "the logs have", known, report); err != nil {
 			return err
 		}
 	}
