@@ -1,8 +1,6 @@
 package lease
 
-import (
-	"time"
-)
+import "time"
 
 // Remaining is the checkpoint of one lease: its ID, and the number of seconds that it has left.
 type Remaining struct{ ID, Seconds int64 }
@@ -54,15 +52,14 @@ func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 		l.checkpointing = false
 		switch {
 		case l.revoking:
+			continue
 		case err != nil:
 			l.unsettled = true
 			le.checkpointAtLocked(l, after(now, le.cfg.RetryInterval))
 		default:
 			le.planCheckpointLocked(l, now)
 		}
-		if !l.revoking {
-			le.wakeRenewalsLocked(l.id)
-		}
+		le.wakeRenewalsLocked(l.id)
 	}
 }
 

@@ -75,7 +75,6 @@ func GrantTTL(ttl, minTTL int64) (int64, error) {
 
 // Lessor is one member's view of all leases.
 type Lessor struct {
-	clock   clock.Clock
 	base    time.Time // all times are durations since base
 	cfg     Config
 	metrics metrics
@@ -139,7 +138,6 @@ func New(cfg Config) *Lessor {
 	cfg.RetryInterval = cmp.Or(cfg.RetryInterval, defaultRetryInterval)
 	cfg.MaxExpiriesPerSecond = cmp.Or(cfg.MaxExpiriesPerSecond, defaultMaxExpiriesPerSecond)
 	le := &Lessor{
-		clock:   cfg.Clock,
 		base:    cfg.Clock.Now(),
 		cfg:     cfg,
 		wake:    make(chan struct{}, 1),
@@ -252,7 +250,10 @@ func (le *Lessor) Len() int {
 // Leases returns the IDs of all leases. The primary sorts them by expiry, as in etcd. Other members sort them by ID.
 func (le *Lessor) Leases() []int64 {
 	le.mu.RLock()
-	all := le.entriesLocked(func(l *lease) time.Duration { return l.due[byExpiry] })
+	all := make([]entry, 0, len(le.leases))
+	for id, l := range le.leases {
+		all = append(all, entry{l.due[byExpiry], id, l})
+	}
 	le.mu.RUnlock()
 	sortEntries(all)
 	ids := make([]int64, len(all))
@@ -269,14 +270,6 @@ type entry struct {
 	lease *lease
 }
 
-func (le *Lessor) entriesLocked(due func(*lease) time.Duration) []entry {
-	all := make([]entry, 0, len(le.leases))
-	for id, l := range le.leases {
-		all = append(all, entry{due(l), id, l})
-	}
-	return all
-}
-
 func sortEntries(all []entry) {
 	slices.SortFunc(all, func(a, b entry) int {
 		if a.due != b.due {
@@ -286,7 +279,7 @@ func sortEntries(all []entry) {
 	})
 }
 
-func (le *Lessor) now() time.Duration { return le.clock.Since(le.base) }
+func (le *Lessor) now() time.Duration { return le.cfg.Clock.Since(le.base) }
 
 // dropLocked cancels l's scheduled expiry and checkpoint, and wakes the Renew calls that wait on l. It does not delete
 // l from le.leases.

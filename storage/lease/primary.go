@@ -33,7 +33,7 @@ func (le *Lessor) Wait(ctx context.Context) error {
 
 // sleep waits for d, or until ctx is done. It returns early if a lease's expiry or checkpoint becomes due sooner.
 func (le *Lessor) sleep(ctx context.Context, d time.Duration) error {
-	timer := le.clock.NewTimer(d)
+	timer := le.cfg.Clock.NewTimer(d)
 	defer timer.Stop()
 	select {
 	case <-timer.C():
@@ -201,5 +201,7 @@ func (le *Lessor) stopLocked() {
 		le.queues[q].items = nil
 	}
 	le.revoking = 0
-	le.wakeAllRenewalsLocked()
+	for id := range le.waiting {
+		le.wakeRenewalsLocked(id)
+	}
 }

@@ -1,8 +1,6 @@
 package lease
 
-import (
-	"context"
-)
+import "context"
 
 // Renew gives a lease its full TTL again, and returns that TTL. The result "reset" reports whether the lease may have a
 // stored checkpoint, which is now outdated.
@@ -71,11 +69,5 @@ func (le *Lessor) wakeRenewalsLocked(id int64) {
 	if c := le.waiting[id]; c != nil {
 		close(c)
 		delete(le.waiting, id)
-	}
-}
-
-func (le *Lessor) wakeAllRenewalsLocked() {
-	for id := range le.waiting {
-		le.wakeRenewalsLocked(id)
 	}
 }
