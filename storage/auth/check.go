@@ -67,20 +67,18 @@ func (st *State) CheckAdmin(who Identity) error {
 
 // CheckUser returns an error unless the caller is an administrator or the named user.
 func (st *State) CheckUser(who Identity, name string) error {
-	err := st.CheckAdmin(who)
 	if name == who.User {
 		return nil
 	}
-	return err
+	return st.CheckAdmin(who)
 }
 
 // CheckRole returns an error unless the caller is an administrator or has the role.
 func (st *State) CheckRole(who Identity, role string) error {
-	err := st.CheckAdmin(who)
 	if u := st.users[who.User]; u != nil && u.HasRole(role) {
 		return nil
 	}
-	return err
+	return st.CheckAdmin(who)
 }
 
 // Credentials returns a user's password hash. It does not verify a password.

@@ -2,9 +2,6 @@ package auth
 
 import (
 	"crypto"
-	"crypto/ecdsa"
-	"crypto/ed25519"
-	"crypto/rsa"
 	"errors"
 	"fmt"
 	"time"
@@ -62,7 +59,7 @@ func newJWTs(c *TokenConfig, options map[string]string) (*jwts, error) {
 	case *jwt.SigningMethodECDSA:
 		err = keys(j, pem.public, pem.private, jwt.ParseECPublicKeyFromPEM, jwt.ParseECPrivateKeyFromPEM)
 	case *jwt.SigningMethodEd25519:
-		err = keys(j, pem.public, pem.private, parseEdPublic, parseEdPrivate)
+		err = keys(j, pem.public, pem.private, jwt.ParseEdPublicKeyFromPEM, jwt.ParseEdPrivateKeyFromPEM)
 	case *jwt.SigningMethodHMAC:
 		if len(pem.private) == 0 {
 			return nil, errMissingKey
@@ -77,13 +74,11 @@ func newJWTs(c *TokenConfig, options map[string]string) (*jwts, error) {
 	return j, nil
 }
 
-// publicKey and privateKey are the interfaces that Go's public and private key types implement.
+// publicKey is the interface that all of Go's public key types implement.
 type publicKey interface{ Equal(crypto.PublicKey) bool }
 
-type privateKey interface{ Public() crypto.PublicKey }
-
 // keys parses a key pair. One of the two keys may be missing.
-func keys[Public publicKey, Private privateKey](
+func keys[Public, Private any](
 	j *jwts, public, private []byte,
 	parsePublic func([]byte) (Public, error), parsePrivate func([]byte) (Private, error),
 ) error {
@@ -95,14 +90,14 @@ func keys[Public publicKey, Private privateKey](
 		if err != nil {
 			return err
 		}
-		j.private, j.public = key, key.Public()
+		j.private, j.public = key, any(key).(crypto.Signer).Public()
 	}
 	if len(public) > 0 {
 		key, err := parsePublic(pemfile.StripParameters(public))
 		if err != nil {
 			return err
 		}
-		if j.public != nil && !key.Equal(j.public) {
+		if j.public != nil && !j.public.(publicKey).Equal(key) {
 			return errKeyMismatch
 		}
 		j.public = key
@@ -112,31 +107,6 @@ func keys[Public publicKey, Private privateKey](
 	}
 	return nil
 }
-
-func parseEdPublic(pem []byte) (ed25519.PublicKey, error) {
-	key, err := jwt.ParseEdPublicKeyFromPEM(pem)
-	if err != nil {
-		return nil, err
-	}
-	return key.(ed25519.PublicKey), nil
-}
-
-func parseEdPrivate(pem []byte) (ed25519.PrivateKey, error) {
-	key, err := jwt.ParseEdPrivateKeyFromPEM(pem)
-	if err != nil {
-		return nil, err
-	}
-	return key.(ed25519.PrivateKey), nil
-}
-
-var (
-	_ publicKey  = (*rsa.PublicKey)(nil)
-	_ publicKey  = (*ecdsa.PublicKey)(nil)
-	_ publicKey  = ed25519.PublicKey(nil)
-	_ privateKey = (*rsa.PrivateKey)(nil)
-	_ privateKey = (*ecdsa.PrivateKey)(nil)
-	_ privateKey = ed25519.PrivateKey(nil)
-)
 
 // Issue implements Tokens.
 func (j *jwts) Issue(st *State, user string) (string, error) {

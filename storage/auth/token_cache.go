@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"maps"
 	"sync"
 	"time"
 )
@@ -40,11 +41,7 @@ func (c *tokenCache[T]) put(token string, v T, now time.Time, good func(T) bool)
 	}
 	if now.Sub(c.swept) >= sweepInterval {
 		c.swept = now
-		for other, v := range c.tokens {
-			if !good(v) {
-				delete(c.tokens, other)
-			}
-		}
+		maps.DeleteFunc(c.tokens, func(_ string, v T) bool { return !good(v) })
 	}
 	if len(c.tokens) < maxTokens {
 		c.tokens[token] = v
