@@ -48,8 +48,8 @@ type routed struct {
 
 // claim is the key span of one resource or prefix that is routed to a group.
 type claim struct {
-	start, end, name string
-	group            Group
+	start, end string
+	group      Group
 }
 
 // CoreOnly returns a table without routes, in which core owns all keys.
@@ -72,7 +72,7 @@ func build(prefix string, groups []routed) (*Table, error) {
 			if rest, ok := strings.CutSuffix(name, "/"); ok {
 				end = rest + string(rune('/'+1))
 			}
-			claims = append(claims, claim{start: name, end: end, name: name, group: g.Group})
+			claims = append(claims, claim{start: name, end: end, group: g.Group})
 		}
 	}
 	slices.SortFunc(claims, func(a, b claim) int { return cmp.Compare(a.start, b.start) })
@@ -80,7 +80,7 @@ func build(prefix string, groups []routed) (*Table, error) {
 	for i, c := range claims {
 		if i > 0 && claims[i-1].end > c.start {
 			return nil, fmt.Errorf("%s (in group %s) overlaps with %s (in group %s); remove one of the two",
-				claims[i-1].name, claims[i-1].group.Name, c.name, c.group.Name)
+				claims[i-1].start, claims[i-1].group.Name, c.start, c.group.Name)
 		}
 		t.extend(c.start, c.group.ID)
 		t.extend(c.end, mvcc.CoreGroup)
