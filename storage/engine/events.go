@@ -17,6 +17,7 @@ const maxBackgroundErrors = 10
 
 func listener(cfg Config) *pebble.EventListener {
 	var failures atomic.Int64
+	var loggingSlowDisk atomic.Bool
 	if cfg.Clock == nil {
 		cfg.Clock = clock.Real{}
 	}
@@ -35,7 +36,13 @@ func listener(cfg Config) *pebble.EventListener {
 		},
 		DiskSlow: func(info pebble.DiskSlowInfo) {
 			cfg.Stalls.SlowDisk()
-			cfg.Logger.Warn("disk is slow", "path", info.Path, "operation", info.OpType.String(), "took", info.Duration)
+			// This callback must not block, and the log may be on the slow disk. Let at most one message wait for it.
+			if loggingSlowDisk.CompareAndSwap(false, true) {
+				go func() {
+					defer loggingSlowDisk.Store(false)
+					cfg.Logger.Warn("disk is slow", "path", info.Path, "operation", info.OpType.String(), "took", info.Duration)
+				}()
+			}
 		},
 		WriteStallBegin: func(info pebble.WriteStallBeginInfo) {
 			cfg.Stalls.begin(cfg.Clock)
