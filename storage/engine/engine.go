@@ -105,6 +105,8 @@ type Config struct {
 	// returns: the committing goroutine exits after calling Fatal.
 	Fatal func(err error)
 
+	// handleCorruption, if set, is called for corrupt data. If it returns true, the database keeps running.
+	handleCorruption func(err error) bool
 	// manifestBytes and longManifest, if not 0, override the constants of the same names. Only tests set them.
 	manifestBytes, longManifest int64
 }
@@ -118,7 +120,11 @@ func Open(cfg Config) (*DB, error) {
 		return nil, errors.New("engine: Config.Fatal must be set")
 	}
 	stop := newFailStop(cfg.Fatal)
-	cfg.Fatal = stop.fail
+	cfg.Fatal = func(err error) {
+		if cfg.handleCorruption == nil || !pebble.IsCorruptionError(err) || !cfg.handleCorruption(err) {
+			stop.fail(err)
+		}
+	}
 	opts := &pebble.Options{
 		FS:                          cfg.FS,
 		FormatMajorVersion:          formatVersion,

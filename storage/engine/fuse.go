@@ -86,6 +86,13 @@ func (f *Fuse) Do(fn func() error) error {
 // times out, the returned error wraps ErrStillOpen.
 func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
 	cfg.Fatal = f.Fatal
+	// Until this method returns, keep a corrupt database running. A stopped one might never finish opening or closing.
+	var returned atomic.Bool
+	defer returned.Store(true)
+	cfg.handleCorruption = func(err error) bool {
+		f.Fatal(err)
+		return !returned.Load()
+	}
 	closed := make(chan struct{})
 	err := f.Do(func() error {
 		db, err := Open(cfg)

@@ -3,9 +3,12 @@ package engine
 import (
 	"io/fs"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
@@ -44,4 +47,34 @@ func TestFuseOpenWaitsForDamagedDatabase(t *testing.T) {
 			require.NoError(t, db.Close())
 		})
 	}
+}
+
+// Pebble can find damage before its Open has returned. Fuse.Open must close the database in this case too.
+func TestFuseOpenClosesDatabaseDamagedDuringOpen(t *testing.T) {
+	cfg := Config{
+		Dir: filepath.Join(t.TempDir(), "db"), Log: true,
+		Clock: clock.NewManual(time.Unix(0, 0)), Logger: slog.New(slog.DiscardHandler),
+	}
+	// Leave many overlapping tables and an unflushed row. The next Open flushes the row, which starts an LSM compaction.
+	opts := &pebble.Options{FormatMajorVersion: formatVersion, DisableAutomaticCompactions: true, L0StopWritesThreshold: 1000}
+	setTableOptions(opts)
+	db, err := pebble.Open(cfg.Dir, opts)
+	require.NoError(t, err)
+	for range maxRuns + 1 {
+		require.NoError(t, db.Flush())
+		require.NoError(t, db.Set(AppendPrefix([]byte("k")), nil, Sync))
+	}
+	require.NoError(t, db.Close())
+	tables, err := filepath.Glob(filepath.Join(cfg.Dir, "*.sst"))
+	require.NoError(t, err)
+	table, err := os.ReadFile(tables[0])
+	require.NoError(t, err)
+	table[0] ^= 0xff
+	require.NoError(t, os.WriteFile(tables[0], table, 0o600))
+
+	err = NewFuse(func(err error) error { return err }).Open(cfg, func(*DB) error { return nil })
+	require.True(t, IsBroken(err), "%v", err)
+	lock, err := pebble.LockDirectory(cfg.Dir, vfs.Default)
+	require.NoError(t, err, "the database is still open")
+	require.NoError(t, lock.Close())
 }
