@@ -132,10 +132,5 @@ func (be *backend) hasAllReplicas() bool {
 
 // isRestoring reports whether a snapshot is being received or applied.
 func (be *backend) isRestoring() bool {
-	for _, r := range be.replicas {
-		if r.receiving.Load() > 0 || r.Restoring() > 0 {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(be.replicas, func(r *replica) bool { return r.receiving.Load() > 0 || r.Restoring() > 0 })
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -175,11 +176,7 @@ func (c *Checkpoint) list() error {
 	s := c.backups
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for name := range s.sums {
-		if !there[name] {
-			delete(s.sums, name)
-		}
-	}
+	maps.DeleteFunc(s.sums, func(name string, _ [sha256.Size]byte) bool { return !there[name] })
 	return nil
 }
 

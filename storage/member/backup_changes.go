@@ -58,11 +58,7 @@ func (bk *backups) mark(ctx context.Context, rev int64, journalPos leaseCursor) 
 			l.Moment = [2]int64{at.Revision, at.Time.UnixMilli()}
 		}
 	}
-	text, err := json.Marshal(l)
-	if err != nil {
-		return mark, err
-	}
-	mark.Lineage = string(text)
+	mark.Lineage = string(mustJSON(l))
 	d, compacted, err := bk.openDelta(ctx, rev, rev)
 	if err != nil {
 		return mark, err

@@ -99,13 +99,11 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 		// No member answered, so assume that the cluster is new. Fail only if ctx has ended.
 		return ctx.Err()
 	}
-	for _, m := range answer.Members {
-		if m.ID == self.ID && hasServed(m) {
-			// The member has served before, but its data directory is empty. So it has lost its data.
-			return errBootstrapped(m)
-		}
+	listed, isListed := find(answer.Members, self.ID)
+	if hasServed(listed) {
+		// The member has served before, but its data directory is empty. So it has lost its data.
+		return errBootstrapped(listed)
 	}
-	_, isListed := find(answer.Members, self.ID)
 	if answer.ClusterID != initial.ID || !isListed {
 		// The peer is in another cluster. Perhaps the operator forgot --initial-cluster-state=existing.
 		if err := checkNotMeantToJoin(answer, self, others); err != nil {

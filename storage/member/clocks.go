@@ -43,9 +43,6 @@ func (ck *clocks) fetchOffset(ctx context.Context, id uint64) error {
 	}
 	ck.mu.Lock()
 	defer ck.mu.Unlock()
-	if ck.ahead == nil {
-		ck.ahead = map[uint64]time.Duration{}
-	}
 	ck.ahead[id] = ahead
 	return nil
 }
@@ -56,8 +53,7 @@ func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
 	defer cancel()
 	asked := ck.now()
 	reply, err := ck.network.peers.Call(ctx, id, methodTime, nil)
-	var unknown *peer.RemoteError
-	if errors.As(err, &unknown) {
+	if _, refused := errors.AsType[*peer.RemoteError](err); refused {
 		// Pebbledash's first release lacks methodTime. Assume that the clocks agree.
 		return 0, nil
 	}

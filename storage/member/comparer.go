@@ -194,15 +194,12 @@ func outvoted(hashes map[uint64]uint32) (ids []uint64) {
 	return ids
 }
 
-func (cp *comparer) hashOf(ctx context.Context, id uint64, rev int64) (HashResult, error) {
+// hashOf asks another member for a checksum. The request is a revision or a [liveHashRequest].
+func (cp *comparer) hashOf(ctx context.Context, id uint64, request any) (HashResult, error) {
 	if cp.network.peers == nil {
 		return HashResult{}, group.ErrNoLeader
 	}
-	payload, err := json.Marshal(rev)
-	if err != nil {
-		return HashResult{}, err
-	}
-	reply, err := cp.network.callMember(ctx, id, methodHash, payload)
+	reply, err := cp.network.callMember(ctx, id, methodHash, mustJSON(request))
 	if err != nil {
 		return HashResult{}, err
 	}

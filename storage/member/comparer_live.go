@@ -2,7 +2,6 @@ package member
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"maps"
 	"slices"
@@ -57,9 +56,9 @@ func (cp *comparer) compareLive(
 		agreeing = []uint64{cp.id.MemberID}
 		ids = slices.DeleteFunc(slices.Concat(ids, c.Compared), func(id uint64) bool { return id == cp.id.MemberID })
 	}
-	answers, err := cp.askLive(ctx, ids, c.Revision, timeout)
-	if err != nil || len(answers) == 0 {
-		return c, err
+	answers := cp.askLive(ctx, ids, c.Revision, timeout)
+	if len(answers) == 0 {
+		return c, nil
 	}
 	own, err := cp.hasher.hashLive(ctx, c.Revision)
 	if err != nil || own.CompactRevision > c.Revision {
@@ -91,11 +90,7 @@ func (cp *comparer) compareLive(
 
 // askLive asks the given members for their checksums of the keys that exist at rev. The result omits members that fail
 // or time out.
-func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, limit time.Duration) (map[uint64]HashResult, error) {
-	payload, err := json.Marshal(liveHashRequest{rev})
-	if err != nil {
-		return nil, err
-	}
+func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, limit time.Duration) map[uint64]HashResult {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var mu sync.Mutex
@@ -103,8 +98,7 @@ func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, limit 
 	answers := map[uint64]HashResult{}
 	for _, id := range ids {
 		calls.Go(func() {
-			var res HashResult
-			if reply, err := cp.network.callMember(ctx, id, methodHash, payload); err == nil && json.Unmarshal(reply, &res) == nil {
+			if res, err := cp.hashOf(ctx, id, liveHashRequest{rev}); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				answers[id] = res
@@ -112,5 +106,5 @@ func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, limit 
 		})
 	}
 	calls.Wait()
-	return answers, nil
+	return answers
 }

@@ -35,12 +35,9 @@ type env struct {
 
 // run starts a worker goroutine whose context is cancelled when the member stops.
 func (e *env) run(work func(context.Context)) {
-	e.startMu.RLock()
-	defer e.startMu.RUnlock()
-	if e.stopCtx.Err() != nil {
+	if !e.hold() {
 		return
 	}
-	e.workers.Add(1)
 	go func() {
 		defer e.release()
 		work(e.stopCtx)

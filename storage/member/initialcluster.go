@@ -60,7 +60,7 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 	ids := make([]uint64, len(c.Members))
 	for i, m := range c.Members {
 		// An ID is a hash of the member's URLs, so it could be a duplicate, or be 0, which raft reserves.
-		if j := slices.Index(ids[:i], m.ID); j >= 0 || m.ID == 0 {
+		if slices.Contains(ids[:i], m.ID) || m.ID == 0 {
 			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: cannot use ID %s for member %q: IDs "+
 				"must be unique and not zero; change the member's peer URLs to get a different ID", FormatID(m.ID), m.Name)
 		}
@@ -95,21 +95,10 @@ func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advert
 	if cause == nil {
 		return nil
 	}
-	missing := func(from, in []string) (out []string) {
-		for _, u := range in {
-			if !slices.Contains(from, u) {
-				out = append(out, u)
-			}
-		}
-		return out
+	missing := func(from, in []string) []string {
+		return slices.DeleteFunc(slices.Clone(in), func(u string) bool { return slices.Contains(from, u) })
 	}
-	named := func(urls []string) string {
-		pairs := make([]string, len(urls))
-		for i, u := range urls {
-			pairs[i] = name + "=" + u
-		}
-		return strings.Join(pairs, ",")
-	}
+	named := func(urls []string) string { return name + "=" + strings.Join(urls, ","+name+"=") }
 	if urls := missing(advertised, m.PeerURLs); len(urls) > 0 {
 		return fmt.Errorf("--initial-cluster has %s, which is missing from --initial-advertise-peer-urls=%s (%w)",
 			named(urls), strings.Join(advertised, ","), cause)

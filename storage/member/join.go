@@ -101,7 +101,9 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 		}
 	}
 	var me *Info
+	numURLs := 0
 	for i, m := range answer.Members {
+		numURLs += len(m.PeerURLs)
 		for _, u := range m.PeerURLs {
 			if _, ok := named[u]; !ok {
 				return Identity{}, joinResponse{}, fmt.Errorf("member %s (%s) has peer URL %s, which is missing from "+
@@ -123,7 +125,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	if err := sameRoutes(cfg, answer); err != nil {
 		return Identity{}, joinResponse{}, err
 	}
-	if len(named) != countURLs(answer.Members) {
+	if len(named) != numURLs {
 		return Identity{}, joinResponse{}, errors.New("--initial-cluster lists a member that is not in the cluster: the " +
 			"flag must list exactly the cluster's current members")
 	}
@@ -190,14 +192,6 @@ func (ms *membership) connectAfterJoin(ctx context.Context) {
 			return
 		}
 	}
-}
-
-func countURLs(members []Info) int {
-	n := 0
-	for _, m := range members {
-		n += len(m.PeerURLs)
-	}
-	return n
 }
 
 // askFirst asks the peers at urls for their member lists, and returns the first list that includes one of selfURLs. If

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"sync"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
@@ -25,12 +24,6 @@ import (
 // maxLongMessage limits the size of a raft message. Protobuf supports nothing larger.
 const maxLongMessage = math.MaxInt32
 
-// longMessages tracks the oversized raft messages that are being sent.
-type longMessages struct {
-	mu sync.Mutex // mu guards the map below. No other lock is taken while mu is held.
-	to map[longMessage]bool
-}
-
 // longMessage identifies an oversized raft message that is being sent. It serves to skip duplicates if raft resends the
 // message meanwhile.
 type longMessage struct {
@@ -38,33 +31,14 @@ type longMessage struct {
 	to    uint64
 }
 
-func (l *longMessages) begin(m longMessage) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.to[m] {
-		return false
-	}
-	if l.to == nil {
-		l.to = map[longMessage]bool{}
-	}
-	l.to[m] = true
-	return true
-}
-
-func (l *longMessages) end(m longMessage) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.to, m)
-}
-
 // sendLong sends msg, which is encoded in payload, unless a long message to the same replica is still being sent.
 func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload []byte) {
 	this := longMessage{g, msg.GetTo()}
-	if !rt.longMessages.begin(this) {
+	if _, busy := rt.longMessages.LoadOrStore(this, true); busy {
 		return
 	}
 	rt.run(func(ctx context.Context) {
-		defer rt.longMessages.end(this)
+		defer rt.longMessages.Delete(this)
 		log := rt.cfg.Logger.With("group", rt.backend.replicas[g-mvcc.CoreGroup].name, "to", FormatID(this.to), "bytes", len(payload))
 		log.Info("sending a large raft message over a separate connection")
 		header, err := proto.Marshal(&raftpb.Message{Type: msg.Type, To: msg.To})

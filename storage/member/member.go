@@ -113,7 +113,7 @@ func newMember(cfg Config) *Member {
 		env: e, backend: m.backend, network: m.network, membership: m.membership, reads: m.reads, hasher: m.hasher,
 	}
 	m.backups = &backups{env: e, backend: m.backend, membership: m.membership, reads: m.reads, leases: m.leases}
-	m.clocks = &clocks{env: e, network: m.network}
+	m.clocks = &clocks{env: e, network: m.network, ahead: map[uint64]time.Duration{}}
 	m.tokenKeys = &tokenKeys{env: e, network: m.network, membership: m.membership, clocks: m.clocks}
 	return m
 }

@@ -21,10 +21,13 @@ type Info struct {
 	IsLearner  bool     `json:"-"`
 }
 
-func (i Info) row() []byte {
-	b, err := json.Marshal(i)
+func (i Info) row() []byte { return mustJSON(i) }
+
+// mustJSON encodes a value that consists of strings, integers and bools.
+func mustJSON(v any) []byte {
+	b, err := json.Marshal(v)
 	if err != nil {
-		panic(err) // Strings and numbers always encode.
+		panic(err)
 	}
 	return b
 }

@@ -3,6 +3,8 @@ package member
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -130,13 +132,10 @@ func (nw *network) connectedSince(id uint64) time.Time {
 	return nw.connectedAt[id]
 }
 
-func (nw *network) connectedMembers() (ids []uint64) {
+func (nw *network) connectedMembers() []uint64 {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
-	for id := range nw.connectedAt {
-		ids = append(ids, id)
-	}
-	return ids
+	return slices.Collect(maps.Keys(nw.connectedAt))
 }
 
 // countHealthy returns how many of the given members are healthy. A peer is healthy if it is responsive and has been

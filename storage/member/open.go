@@ -175,7 +175,8 @@ func (m *Member) openLine() error {
 // evaluateConfig returns the evaluate.Config that all groups share.
 func (m *Member) evaluateConfig() evaluate.Config {
 	return evaluate.Config{
-		Leases: m.leases, MinTTL: m.minTTL(), Present: m.backend.line.Present, Compacted: m.compactions.decided.Load,
+		Leases: m.leases, MinTTL: lease.MinTTL(m.cfg.TickInterval, m.cfg.ElectionTicks),
+		Present: m.backend.line.Present, Compacted: m.compactions.decided.Load,
 		Mirroring: m.mirroring.Load, Limits: m.formats.limits, Panicked: m.panicked,
 		Time: func() int64 { return group.Time(m.Formats(), m.cfg.Clock) },
 	}
@@ -245,8 +246,6 @@ func (m *Member) startWorkers() {
 	m.run(m.formats.raise)
 	m.run(m.tokenKeys.loop)
 }
-
-func (m *Member) minTTL() int64 { return lease.MinTTL(m.cfg.TickInterval, m.cfg.ElectionTicks) }
 
 // openPeers creates the transport to the other members, unless the member has no peer listeners.
 func (m *Member) openPeers() {

@@ -40,13 +40,7 @@ func (o origin) String() string {
 	return fmt.Sprintf("%s (%s)", o.Source, state)
 }
 
-func (o origin) encode() []byte {
-	b, err := json.Marshal(o)
-	if err != nil {
-		panic(err) // Strings and numbers always encode.
-	}
-	return b
-}
+func (o origin) encode() []byte { return mustJSON(o) }
 
 // admit returns an error if the encoded origin of a connecting member does not match o.
 func (o origin) admit(encoded string) error {

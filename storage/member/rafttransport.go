@@ -1,6 +1,8 @@
 package member
 
 import (
+	"sync"
+
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
@@ -15,7 +17,8 @@ type raftTransport struct {
 	seq     *sequencerLink
 	records *records
 
-	longMessages longMessages
+	// longMessages holds each [longMessage] that is being sent.
+	longMessages sync.Map
 }
 
 // Send implements group.Transport.

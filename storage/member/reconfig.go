@@ -102,15 +102,10 @@ func (m *Member) MemberPromote(ctx context.Context, id uint64) ([]Info, error) {
 func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, error) {
 	ctx, cancel := rc.withRequestTimeout(ctx)
 	defer cancel()
-	var reply []byte
 	for {
-		payload, err := json.Marshal(change)
-		if err != nil {
-			return nil, err
-		}
-		reply, err = rc.seq.call(ctx, methodMembers, payload)
+		reply, err := rc.seq.call(ctx, methodMembers, mustJSON(change))
 		if err == nil {
-			break
+			return decodeMembers(reply)
 		}
 		if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID &&
 			(rc.isApplied(change) || errors.Is(rc.err(), ErrRemoved)) {
@@ -125,7 +120,6 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		// so that it succeeds if the change is already applied.
 		change.Again = true
 	}
-	return decodeMembers(reply)
 }
 
 // serveLinearizableMembers returns the current member list, encoded. It first confirms that this member is the
@@ -348,7 +342,7 @@ func nextConfChange(from, to group.Replicas) (change group.ConfChange, id uint64
 			return group.AddLearner, id, true
 		}
 	}
-	for _, id := range append(slices.Clone(from.Voters), from.Learners...) {
+	for _, id := range slices.Concat(from.Voters, from.Learners) {
 		if !to.Has(id) {
 			return group.RemoveReplica, id, true
 		}

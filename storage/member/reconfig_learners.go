@@ -74,11 +74,7 @@ func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpRequest) error {
 	if leader == 0 || rc.network.peers == nil {
 		return group.ErrNoLeader
 	}
-	payload, err := json.Marshal(q)
-	if err != nil {
-		return err
-	}
-	_, err = rc.network.callMember(ctx, leader, methodCaughtUp, payload)
+	_, err := rc.network.callMember(ctx, leader, methodCaughtUp, mustJSON(q))
 	if err != nil && ctx.Err() == nil && !errors.Is(err, ErrLearnerNotReady) {
 		return group.ErrNoLeader // The leader is gone.
 	}

@@ -127,12 +127,9 @@ func (rs *records) readLocked(name string) (version int64, rows map[string][]byt
 	if t.version, t.rows, err = rs.backend.core.store.Records(name); err != nil {
 		return 0, nil, err
 	}
-	now := map[string]*table{name: t}
-	for other, rows := range rs.all() {
-		if other != name {
-			now[other] = rows
-		}
-	}
+	now := map[string]*table{}
+	maps.Copy(now, rs.all())
+	now[name] = t
 	rs.tables.Store(&now)
 	return t.version, t.rows, nil
 }

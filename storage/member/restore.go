@@ -195,16 +195,13 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 	if err := cfg.FS.MkdirAll(dir.StateDir(), dirMode); err != nil {
 		return Restored{}, err
 	}
-	type outcome struct {
-		Restored
-		error
-	}
 	if f := cfg.Files; f != nil {
 		if err := f.Repository.Copy(ctx, f.Plan.Backup, cfg.FS, dir.StateDir(), f.Progress); err != nil {
 			return Restored{}, err
 		}
 	}
-	done, failed := make(chan outcome, 1), make(chan error, 1)
+	var res Restored // Read it only after receiving from done.
+	done, failed := make(chan error, 1), make(chan error, 1)
 	fail := func(err error) {
 		select {
 		case failed <- err:
@@ -218,22 +215,18 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 				fail(fmt.Errorf("%v", p))
 			}
 		}()
-		var o outcome
-		o.error = func() error {
-			db, err := engine.Open(engine.Config{
-				Dir: dir.StateDir(), FS: cfg.FS, CacheBytes: restoreCacheBytes, MemTableBytes: restoreMemTableBytes,
-				Logger: cfg.Logger, Fatal: fail,
-			})
-			if err != nil {
-				return err
-			}
-			return errors.Join(restoreRows(ctx, cfg, db, &o.Restored), db.Close())
-		}()
-		done <- o
+		db, err := engine.Open(engine.Config{
+			Dir: dir.StateDir(), FS: cfg.FS, CacheBytes: restoreCacheBytes, MemTableBytes: restoreMemTableBytes,
+			Logger: cfg.Logger, Fatal: fail,
+		})
+		if err == nil {
+			err = errors.Join(restoreRows(ctx, cfg, db, &res), db.Close())
+		}
+		done <- err
 	}()
 	select {
-	case o := <-done:
-		return o.Restored, o.error
+	case err := <-done:
+		return res, err
 	case err := <-failed:
 		return Restored{}, fmt.Errorf("%w: %w", errUnwritable, err)
 	}

@@ -49,18 +49,9 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 			}
 			return err
 		}
-		timer := sl.cfg.Clock.NewTimer(retryInterval)
-		select {
-		case <-news:
-		case <-timer.C():
-		case <-sl.stopCtx.Done():
-			timer.Stop()
-			return group.ErrStopped
-		case <-ctx.Done():
-			timer.Stop()
+		if sl.awaitEither(ctx, news, sl.stopCtx.Done(), retryInterval) != nil || sl.stopCtx.Err() != nil {
 			return sl.cause(ctx)
 		}
-		timer.Stop()
 	}
 }
 

@@ -130,8 +130,7 @@ func (k *tokenKeys) fetch(ctx context.Context, id uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.electionTimeout())
 	defer cancel()
 	reply, err := k.network.peers.Call(ctx, id, methodTokenKeys, nil)
-	var unknown *peer.RemoteError
-	if err != nil && !errors.As(err, &unknown) {
+	if _, refused := errors.AsType[*peer.RemoteError](err); err != nil && !refused {
 		return err
 	}
 	var keys [][]byte

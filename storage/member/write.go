@@ -136,13 +136,7 @@ func (wp *writePath) count(ctx context.Context, u *evaluate.UncountedError) (eva
 	defer wp.release()
 	counts, err := u.Count(wp.untilStop(ctx))
 	if err == nil && u.Unsettled(ctx, counts) {
-		timer := wp.cfg.Clock.NewTimer(unsettledPause)
-		defer timer.Stop()
-		select {
-		case <-timer.C():
-		case <-ctx.Done():
-		case <-wp.stopCtx.Done():
-		}
+		_ = wp.await(ctx, wp.stopCtx.Done(), unsettledPause) // The next attempt notices if ctx has ended.
 	}
 	return counts, err
 }
