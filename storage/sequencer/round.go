@@ -123,18 +123,16 @@ func (s *Sequencer) maybeStartRoundLocked() {
 	rd := &round{epoch: s.epoch}
 	rd.evalCtx, rd.stop = context.WithCancel(context.Background())
 	size := 0
-	for len(s.queue) > 0 && len(rd.calls) < maxRound && size < maxRoundBytes && rd.pause == nil {
+	for len(s.queue) > 0 && len(rd.calls) < maxRound && size < maxRoundBytes {
 		c := s.queue[0]
-		if c.isPause {
-			if len(rd.calls) > 0 {
-				break
-			}
-			rd.pause, rd.groups = c, s.all
+		if c.isPause && len(rd.calls) > 0 {
+			break
 		}
 		s.queue[0] = nil
 		s.queue = s.queue[1:]
 		rd.calls = append(rd.calls, c)
 		if c.isPause {
+			rd.pause, rd.groups = c, s.all
 			break
 		}
 		// NB: the groups that a request touches can change while it is queued, so look them up only when it leaves the
@@ -267,21 +265,19 @@ func (s *Sequencer) evaluateCall(rd *round, c *call) (o outcome) {
 
 // proposeLocked proposes the effects of a batch of multi-group requests.
 func (s *Sequencer) proposeLocked(rd *round) {
-	if len(rd.effects) == 0 {
+	switch len(rd.effects) {
+	case 0:
 		rd.mark(tracing.Confirming)
-	} else {
-		rd.mark(tracing.Proposed)
-	}
-	switch {
-	case len(rd.effects) == 0:
 		s.answerUnchangedLocked(rd)
-	case len(rd.effects) == 1:
+	case 1:
+		rd.mark(tracing.Proposed)
 		p := rd.effects[0]
 		rd.pendingCallbacks = 1
 		s.groups[s.groupIndex(p.Group)].Submit(rd.epoch, group.KindEffects, 0, p.Effects, nil, func(uint64) {
 			s.callbackDone(rd, s.finishLocked)
 		})
 	default:
+		rd.mark(tracing.Proposed)
 		s.decideLocked(rd)
 	}
 }

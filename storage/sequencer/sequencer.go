@@ -3,6 +3,7 @@ package sequencer
 import (
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -180,12 +181,7 @@ func (s *Sequencer) proposeMissingLocked(id uint64, effects []evaluate.GroupEffe
 }
 
 func (s *Sequencer) groupIndex(id mvcc.GroupID) int {
-	for i, g := range s.groups {
-		if g.ID() == id {
-			return i
-		}
-	}
-	return -1
+	return slices.IndexFunc(s.groups, func(g *group.Group) bool { return g.ID() == id })
 }
 
 func (s *Sequencer) maybeBeginLocked() {
