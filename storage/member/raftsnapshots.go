@@ -203,6 +203,9 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 	}
 	switch msg.GetType() {
 	case raftpb.MsgSnap:
+		if msg.GetSnapshot() == nil {
+			return errors.New("member: the header of a received snapshot has no metadata")
+		}
 	case raftpb.MsgApp, raftpb.MsgProp:
 		rt.network.heardFrom(from)
 		return rt.receiveLong(i, next)

@@ -30,6 +30,9 @@ func TestRefusedTransfers(t *testing.T) {
 	require.ErrorContains(t, snapshot(mvcc.CoreGroup+1, misaddressed), "unknown group")
 	require.ErrorContains(t, snapshot(mvcc.CoreGroup, garbage), "cannot decode the header")
 	require.ErrorContains(t, snapshot(mvcc.CoreGroup, misaddressed), "addressed to member ab")
+	empty, err := proto.Marshal(&raftpb.Message{Type: raftpb.MsgSnap.Enum(), To: &m.id.MemberID})
+	require.NoError(t, err)
+	require.ErrorContains(t, snapshot(mvcc.CoreGroup, empty), "has no metadata")
 
 	long := func(msg []byte) error {
 		return m.transport.receiveLong(0, func() (chunk []byte, err error) {
