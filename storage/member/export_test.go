@@ -198,6 +198,11 @@ func (m *Member) LastIndexOfCore() uint64 {
 	return last
 }
 
+// DurableStateOfCore returns how much of core's log the state has on disk.
+func (m *Member) DurableStateOfCore() (mvcc.Applied, error) {
+	return m.backend.core.store.DurableApplied()
+}
+
 // LastDecision returns the ID of the last decision that core has applied, or 0 if it cannot be read.
 func (m *Member) LastDecision() uint64 {
 	id, _, _ := m.backend.core.store.Decision()

@@ -50,7 +50,10 @@ func TestMemberWithoutLogIsRefused(t *testing.T) {
 	joined.fs = engine.NewCrashableMem()
 	founder.put("k", "acknowledged")
 	disks := map[*node]*engine.MemFS{founder: founder.fs.CrashClone(engine.CrashCloneCfg{})}
-	_, _, err := founder.MemberAdd(t.Context(), []string{joined.url}, true)
+	durable, err := founder.DurableStateOfCore()
+	require.NoError(t, err)
+	require.EqualValues(t, 1, durable.Index, "the state on disk must still be the initial one")
+	_, _, err = founder.MemberAdd(t.Context(), []string{joined.url}, true)
 	require.NoError(t, err)
 	c.open(joined)
 	disks[joined] = joined.fs.CrashClone(engine.CrashCloneCfg{})
