@@ -273,13 +273,6 @@ func (s *Call) sendLocked(prefix []byte, data mem.BufferSlice) {
 	s.conn.sendQueueLocked(s)
 }
 
-// sendPartLocked is like sendLocked, but continues a message that has already begun.
-func (s *Call) sendPartLocked(part mem.Buffer) {
-	s.beginQueueLocked()
-	s.queuePiece(piece{data: part.ReadOnlyData(), buffer: part})
-	s.conn.sendQueueLocked(s)
-}
-
 func (s *Call) beginQueueLocked() {
 	if s.queue == nil {
 		s.queue, s.movedAt = s.queueArray[:0], s.conn.server.ticks.Load()
@@ -326,13 +319,10 @@ func (s *Call) finishLocked() {
 	}
 	out := c.outLocked()
 	c.sentSincePing = true
-	switch {
-	case s.request.httpStatus != 0 || s.request.http:
+	if s.request.httpStatus != 0 || s.request.http {
 		out.b = appendFrame(out.b, 0, frameData, flagEndStream, s.id)
-	case s.headerSent:
-		out.b = c.encoder.trailer(out.b, s, false)
-	default:
-		out.b = c.encoder.trailer(out.b, s, true)
+	} else {
+		out.b = c.encoder.trailer(out.b, s, !s.headerSent)
 	}
 	if !s.complete {
 		// Tell the client that it may stop sending.
@@ -353,9 +343,7 @@ func (s *Call) refuseLocked() {
 		fields.Set("allow", http.MethodPost)
 	}
 	s.sendHTTPHeaderLocked(s.request.httpStatus, fields)
-	s.beginQueueLocked()
-	s.queuePiece(piece{data: []byte("This port speaks gRPC.\n")})
-	s.conn.sendQueueLocked(s)
+	s.sendLocked([]byte("This port speaks gRPC.\n"), nil)
 	s.endLocked(nil)
 }
 
@@ -373,10 +361,18 @@ func (s *Call) sendPart(part mem.Buffer) error {
 		part.Free()
 		return nil
 	}
-	s.sendPartLocked(part)
+	s.beginQueueLocked()
+	s.queuePiece(piece{data: part.ReadOnlyData(), buffer: part})
+	c.sendQueueLocked(s)
 	c.mu.Unlock()
 	c.flushAsync()
 	return nil
+}
+
+func (s *Call) ready() bool {
+	s.conn.mu.Lock()
+	defer s.conn.mu.Unlock()
+	return s.readyLocked()
 }
 
 func (s *Call) waitReady() {

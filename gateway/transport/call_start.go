@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"io"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -78,7 +79,7 @@ func (c *conn) completed(s *Call) {
 		c.mu.Unlock()
 	}
 	if s.incoming != nil {
-		s.incoming.end()
+		s.incoming.close(io.EOF)
 		return
 	}
 	if s.refusal == nil && s.request.httpStatus == 0 {
@@ -122,13 +123,13 @@ func (c *conn) registerLocked(s *Call) {
 		s.over = true // Drop the call silently. Our GOAWAY tells the client that new calls are refused.
 		c.releaseLocked(s)
 		return
-	case most > 0 && len(c.calls) >= int(most), s.isPlainHTTP() && c.httpRequests == maxHTTPRequests:
+	case most > 0 && len(c.calls) >= int(most), s.request.http && c.httpRequests == maxHTTPRequests:
 		code = codeRefused
 	case s.sendWindow > maxWindow:
 		code = codeFlowControl
 	default:
 		c.calls[s.id] = s
-		if s.movedAt = c.server.ticks.Load(); s.isPlainHTTP() {
+		if s.movedAt = c.server.ticks.Load(); s.request.http {
 			c.httpRequests++
 		}
 		c.closing.last = s.id

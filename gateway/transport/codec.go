@@ -3,7 +3,6 @@ package transport
 import (
 	"bytes"
 	"encoding/binary"
-	"fmt"
 	"io"
 	"math"
 
@@ -91,10 +90,4 @@ func decompress(data []byte, by encoding.Compressor, maxSize int) ([]byte, error
 }
 
 // defaultCodec returns gRPC's protobuf codec.
-func defaultCodec() encoding.CodecV2 {
-	c := encoding.GetCodecV2("proto")
-	if c == nil {
-		panic(fmt.Sprintf("transport: gRPC has no codec %q", "proto"))
-	}
-	return c
-}
+func defaultCodec() encoding.CodecV2 { return encoding.GetCodecV2("proto") }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"maps"
 	"math"
 	"net"
 	"slices"
@@ -45,8 +46,6 @@ type conn struct {
 	lastID uint32
 	// neverOpened is the highest stream ID that the client has reset without opening the stream.
 	neverOpened uint32
-	// recvWindow is the connection's remaining receive window.
-	recvWindow int
 	// owedWindow counts the bytes received since the last WINDOW_UPDATE.
 	owedWindow int
 	// idleFrames counts the consecutive frames that advance no call, such as SETTINGS or empty DATA frames. See
@@ -93,7 +92,7 @@ type conn struct {
 }
 
 func (s *Server) newConn(nc net.Conn, info credentials.AuthInfo) *conn {
-	c := &conn{server: s, nc: nc, calls: map[uint32]*Call{}, recvWindow: connWindow}
+	c := &conn{server: s, nc: nc, calls: map[uint32]*Call{}}
 	c.base = peer.NewContext(context.Background(), &peer.Peer{
 		Addr: nc.RemoteAddr(), LocalAddr: nc.LocalAddr(), AuthInfo: info,
 	})
@@ -128,16 +127,12 @@ func (c *conn) sendPreface() {
 func (c *conn) serve(onReady func()) {
 	c.sendPreface()
 	err := c.read(onReady)
-	var broken *connError
-	if errors.As(err, &broken) {
+	if broken, ok := errors.AsType[*connError](err); ok {
 		c.sendGoAway(broken)
 	}
 	c.close(err)
 	c.mu.Lock()
-	left := make([]*Call, 0, len(c.calls))
-	for _, s := range c.calls {
-		left = append(left, s)
-	}
+	left := slices.Collect(maps.Values(c.calls))
 	c.mu.Unlock()
 	for _, s := range left {
 		c.abandon(s, context.Canceled)
@@ -149,9 +144,6 @@ func (c *conn) serve(onReady func()) {
 
 // close closes the connection. Any goroutine may call it, any number of times.
 func (c *conn) close(err error) {
-	if err == nil {
-		err = io.EOF
-	}
 	c.mu.Lock()
 	if c.err == nil {
 		c.err = err
@@ -171,12 +163,6 @@ func (c *conn) sendGoAway(why *connError) {
 	out := c.outLocked()
 	out.b = appendGoAway(out.b, c.lastID, why.code, why.reason)
 	c.mu.Unlock()
-	c.linger()
-}
-
-// linger flushes the output, shuts down the sending side, and discards input until the client
-// closes.
-func (c *conn) linger() {
 	_ = c.nc.SetDeadline(now().Add(lingerTime))
 	if c.endSending() {
 		_, _ = io.CopyN(io.Discard, c.nc, lingerBytes)
@@ -203,7 +189,7 @@ func (c *conn) removeLocked(s *Call) {
 		return
 	}
 	s.over = true
-	if s.isPlainHTTP() && c.calls[s.id] == s {
+	if s.request.http && c.calls[s.id] == s {
 		c.httpRequests--
 	}
 	delete(c.calls, s.id)

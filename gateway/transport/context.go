@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -23,10 +24,8 @@ type callContext struct {
 	// done is created lazily, because most calls end before anything waits on Done.
 	done  chan struct{}
 	err   error
-	after []*afterFunc
+	after []*func()
 }
-
-type afterFunc struct{ f func() }
 
 var _ context.Context = (*callContext)(nil)
 
@@ -70,20 +69,15 @@ func (x *callContext) AfterFunc(f func()) (stop func() bool) {
 		go f()
 		return func() bool { return false }
 	}
-	a := &afterFunc{f}
-	x.after = append(x.after, a)
+	x.after = append(x.after, &f)
 	return func() bool {
 		x.ctxMu.Lock()
 		defer x.ctxMu.Unlock()
-		for i, other := range x.after {
-			if other == a {
-				last := len(x.after) - 1
-				x.after[i], x.after[last] = x.after[last], nil
-				x.after = x.after[:last]
-				return true
-			}
+		i := slices.Index(x.after, &f)
+		if i >= 0 {
+			x.after = slices.Delete(x.after, i, i+1)
 		}
-		return false
+		return i >= 0
 	}
 }
 
@@ -101,8 +95,8 @@ func (x *callContext) end(err error) {
 	after := x.after
 	x.after = nil
 	x.ctxMu.Unlock()
-	for _, a := range after {
-		a.f()
+	for _, f := range after {
+		(*f)()
 	}
 }
 

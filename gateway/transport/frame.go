@@ -100,7 +100,6 @@ var (
 	errDependency   = &connError{codeProtocol, "a stream depends on itself"}
 	errWindow       = &connError{codeFlowControl, "the flow control window exceeds the maximum size"}
 	errWindowZero   = &connError{codeProtocol, "WINDOW_UPDATE of zero"}
-	errOverrun      = &connError{codeFlowControl, "the client sent more data than the connection's flow control window allows"}
 	errHeaderBlock  = &connError{codeCompression, "a header block cannot be decoded"}
 	errHeaderSize   = &connError{codeEnhanceYourCalm, "a header block is too large"}
 	errIdleFrames   = &connError{codeEnhanceYourCalm, "too many consecutive frames that do not advance any request"}

@@ -161,11 +161,7 @@ func appendString(b []byte, s string) []byte {
 	if n := len(s); n < most {
 		b = append(b, byte(n))
 	} else {
-		b = append(b, most)
-		for n -= most; n >= 0x80; n >>= 7 {
-			b = append(b, byte(n)|0x80)
-		}
-		b = append(b, byte(n))
+		b = binary.AppendUvarint(append(b, most), uint64(n-most))
 	}
 	return append(b, s...)
 }

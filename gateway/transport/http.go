@@ -16,8 +16,6 @@ import (
 
 // This file serves plain HTTP requests, because a proxy may send them on the same connection as gRPC calls.
 
-func (s *Call) isPlainHTTP() bool { return s.request != nil && s.request.http }
-
 // serveHTTP passes a request to Config.HTTP.
 func (s *Call) serveHTTP() {
 	w := &responseWriter{call: s, header: http.Header{}}

@@ -66,9 +66,6 @@ func (in *incoming) notifyAndUnlock() {
 	}
 }
 
-// end records that the client has sent everything.
-func (in *incoming) end() { in.close(io.EOF) }
-
 func (in *incoming) close(err error) {
 	in.mu.Lock()
 	if in.err == nil || in.err == io.EOF { //nolint:errorlint // The sentinel is never wrapped.

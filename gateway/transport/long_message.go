@@ -71,12 +71,7 @@ func (l *LongMessage) Send(part mem.Buffer) error {
 
 // Ready reports whether the send queue has room for the next part. It also returns true once the call has ended.
 // Sending before Ready is true makes parts pile up in memory.
-func (l *LongMessage) Ready() bool {
-	c := l.call.conn
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return l.call.readyLocked()
-}
+func (l *LongMessage) Ready() bool { return l.call.ready() }
 
 // Wait blocks until Ready is true or the call has ended.
 func (l *LongMessage) Wait() { l.call.waitReady() }

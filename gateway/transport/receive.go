@@ -151,16 +151,14 @@ func (c *conn) countIdle() error {
 // find returns the call of a stream, or nil if the stream is closed.
 func (c *conn) find(stream uint32) *Call {
 	if n := len(c.newCalls); n > 0 && stream >= c.newCalls[0].id {
-		if last := c.newCalls[n-1]; last.id == stream {
-			return nilIfEnded(last)
+		i, ok := n-1, true
+		if c.newCalls[i].id != stream {
+			i, ok = slices.BinarySearchFunc(c.newCalls, stream, func(s *Call, id uint32) int { return int(s.id) - int(id) })
 		}
-		i, ok := slices.BinarySearchFunc(c.newCalls, stream, func(s *Call, id uint32) int {
-			return int(s.id) - int(id)
-		})
-		if !ok {
+		if !ok || c.newCalls[i].over {
 			return nil
 		}
-		return nilIfEnded(c.newCalls[i])
+		return c.newCalls[i]
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -170,13 +168,6 @@ func (c *conn) find(stream uint32) *Call {
 // isNew reports whether call s arrived in the batch of frames that is being processed now. A new call is visible only
 // to the goroutine that reads the connection.
 func (c *conn) isNew(s *Call) bool { return len(c.newCalls) > 0 && s.id >= c.newCalls[0].id }
-
-func nilIfEnded(s *Call) *Call {
-	if s.over {
-		return nil
-	}
-	return s
-}
 
 func (c *conn) handleHeaders(stream uint32, flags byte, p []byte) error {
 	if stream == 0 {

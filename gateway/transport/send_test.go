@@ -27,7 +27,7 @@ func TestNewCallsDoNotStarveOldOnes(t *testing.T) {
 			c := New(Config{}).newConn(&script{}, nil)
 			c.sendWindow = 0
 			answer := func(size int) *Call {
-				s := &Call{conn: c, id: 1, sendWindow: 1 << 30, headerSent: true}
+				s := &Call{conn: c, request: &request{}, id: 1, sendWindow: 1 << 30, headerSent: true}
 				s.sendLocked(nil, mem.BufferSlice{mem.SliceBuffer(make([]byte, size))})
 				return s
 			}

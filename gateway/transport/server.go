@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"net"
 	"net/http"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -102,7 +104,7 @@ type Server struct {
 
 	cfg Config
 	// services and methods do not change after Serve is called.
-	services map[string]*service
+	services map[string]grpc.ServiceInfo
 	methods  map[string]*method
 	// batchHandler is the handler registered with HandleBatch.
 	batchHandler func([]*Call)
@@ -136,10 +138,6 @@ type Server struct {
 	ended bool
 }
 
-type service struct {
-	info grpc.ServiceInfo
-}
-
 type method struct {
 	name    string
 	service any
@@ -153,7 +151,7 @@ type method struct {
 func New(cfg Config) *Server {
 	cfg = cfg.withDefaults()
 	s := &Server{
-		cfg: cfg, services: map[string]*service{}, methods: map[string]*method{}, streamKey: findStreamKey(),
+		cfg: cfg, services: map[string]grpc.ServiceInfo{}, methods: map[string]*method{}, streamKey: findStreamKey(),
 		work: make(chan *Call), stopping: make(chan struct{}), stopped: make(chan struct{}),
 		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, maxCorkDelay: maxCorkDelay,
 	}
@@ -192,7 +190,7 @@ func (s *Server) RegisterService(desc *grpc.ServiceDesc, impl any) {
 			Name: m.StreamName, IsClientStream: m.ClientStreams, IsServerStream: m.ServerStreams,
 		})
 	}
-	s.services[desc.ServiceName] = &service{info}
+	s.services[desc.ServiceName] = info
 }
 
 func (s *Server) add(desc *grpc.ServiceDesc, impl any, name string, unary *grpc.MethodDesc, stream *grpc.StreamDesc) {
@@ -201,13 +199,7 @@ func (s *Server) add(desc *grpc.ServiceDesc, impl any, name string, unary *grpc.
 }
 
 // GetServiceInfo returns the registered services by name.
-func (s *Server) GetServiceInfo() map[string]grpc.ServiceInfo {
-	all := make(map[string]grpc.ServiceInfo, len(s.services))
-	for name, service := range s.services {
-		all[name] = service.info
-	}
-	return all
-}
+func (s *Server) GetServiceInfo() map[string]grpc.ServiceInfo { return maps.Clone(s.services) }
 
 // Serve accepts connections until l fails or the server stops, and then closes l. It returns nil after Stop or
 // GracefulStop, or grpc.ErrServerStopped if the stop began before Serve was called.
@@ -351,9 +343,7 @@ func (s *Server) tick() {
 		}
 		now := s.ticks.Add(1)
 		s.mu.Lock()
-		for c := range s.conns {
-			conns = append(conns, c)
-		}
+		conns = slices.AppendSeq(conns, maps.Keys(s.conns))
 		s.mu.Unlock()
 		for _, c := range conns {
 			c.tick(now)
@@ -376,11 +366,13 @@ func (s *Server) stop(graceful bool) {
 	for l := range s.listeners {
 		_ = l.Close()
 	}
-	s.forceStop = s.forceStop || !graceful
-	s.mu.Unlock()
 	if !graceful {
-		s.closeAll()
+		s.forceStop = true
+		for c := range s.conns {
+			go c.close(io.ErrClosedPipe) // Closing may block if the client does not read.
+		}
 	}
+	s.mu.Unlock()
 	s.accepting.Wait()
 	s.mu.Lock()
 	for c := range s.conns {
@@ -398,18 +390,6 @@ func (s *Server) stop(graceful bool) {
 	s.mu.Unlock()
 	if graceful {
 		s.handlers.Wait()
-	}
-}
-
-func (s *Server) closeAll() {
-	s.mu.Lock()
-	conns := make([]*conn, 0, len(s.conns))
-	for c := range s.conns {
-		conns = append(conns, c)
-	}
-	s.mu.Unlock()
-	for _, c := range conns {
-		go c.close(io.ErrClosedPipe) // Closing may block if the client does not read.
 	}
 }
 

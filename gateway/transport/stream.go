@@ -116,12 +116,7 @@ type Readier interface {
 var _ Readier = (*serverStream)(nil)
 
 // Ready implements Readier.
-func (ss *serverStream) Ready() bool {
-	c := ss.call.conn
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return ss.call.readyLocked()
-}
+func (ss *serverStream) Ready() bool { return ss.call.ready() }
 
 // RecvMsg implements grpc.ServerStream.
 func (ss *serverStream) RecvMsg(m any) error { return ss.receive(m, true) }
@@ -135,7 +130,7 @@ func (ss *serverStream) receive(m any, wait bool) error {
 	compressed, message, err := s.incoming.next(srv.cfg.MaxMessageBytes, wait)
 	one := !s.request.method.stream.ClientStreams
 	if err == io.EOF && one { //nolint:errorlint // The sentinel is never wrapped.
-		return status.Error(codes.Internal, "cardinality violation: received no request message from non-client-streaming RPC")
+		return cardinalityViolation("no request message").Err()
 	}
 	if err != nil {
 		return err

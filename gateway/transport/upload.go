@@ -15,12 +15,8 @@ func (c *conn) handleData(stream uint32, flags byte, p []byte) error {
 	length, end := len(p), flags&flagEndStream != 0
 	// Replenish the connection's window without waiting for the handler. Otherwise one unread stream could block the
 	// others.
-	if c.recvWindow -= length; c.recvWindow < 0 {
-		return errOverrun
-	}
 	if c.owedWindow += length; c.owedWindow >= connWindow/4 {
 		c.grant(0, c.owedWindow)
-		c.recvWindow += c.owedWindow
 		c.owedWindow = 0
 	}
 	p, err := unpad(flags, p)

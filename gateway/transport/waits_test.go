@@ -320,7 +320,7 @@ func TestEndingIsLinear(t *testing.T) {
 	c.sendWindow = 0
 	began := sysmon.CPUTime()
 	for id := range uint32(200_000) {
-		s := &Call{conn: c, id: id, sendWindow: 1, headerSent: true}
+		s := &Call{conn: c, request: &request{}, id: id, sendWindow: 1, headerSent: true}
 		c.calls[id] = s
 		s.sendLocked(s.prefix[:], nil)
 		s.queue = nil // Keep the cost of freeing buffers out of the measured CPU time.
