@@ -142,7 +142,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 					}
 					last = e.revision
 					visited++
-					if contains(w.key, w.end, e.plain.Kv.Key) {
+					if contains(w.key, w.end, e.kv.Key) {
 						s.addToChunk(w, e)
 					}
 				}
@@ -184,7 +184,7 @@ func (s *Stream) readBuffer(w *Watcher) bool {
 			break
 		}
 		last = e.revision
-		if contains(w.key, w.end, e.plain.Kv.Key) {
+		if contains(w.key, w.end, e.kv.Key) {
 			s.addToChunk(w, e)
 		}
 	}

@@ -14,9 +14,10 @@ const eventOverhead = 200
 // Event is one change of one key, shared by all watchers. It is immutable, except for the previous
 // value, which is attached lazily.
 type Event struct {
-	plain    plainEvent
+	kind     mvccpb.Event_EventType
+	kv       *mvccpb.KeyValue
 	revision int64
-	// wire is the encoded event without PrevKv. The key and value in plain.Kv point into it.
+	// wire is the encoded event without PrevKv. The key and value in kv point into it.
 	wire []byte
 	// bytes is the approximate memory of the event.
 	bytes int
@@ -32,22 +33,11 @@ type Event struct {
 	attached int64
 }
 
-// plainEvent is an mvccpb.Event without PrevKv.
-type plainEvent struct {
-	Type mvccpb.Event_EventType
-	Kv   *mvccpb.KeyValue
-}
-
 // newEvent encodes an event. It copies the key and value, so that the event does not pin its log entry.
 func newEvent(ev *mvccpb.Event) *Event {
 	encoded, kv := pbencode.Event(ev)
-	e := &Event{
-		plain:    plainEvent{ev.Type, kv},
-		revision: kv.ModRevision,
-		wire:     encoded,
-	}
-	e.bytes = len(kv.Key) + len(kv.Value) + eventOverhead
-	return e
+	size := len(kv.Key) + len(kv.Value) + eventOverhead
+	return &Event{kind: ev.Type, kv: kv, revision: kv.ModRevision, wire: encoded, bytes: size}
 }
 
 // Wire returns the event as an encoded mvccpb.Event without PrevKv. The result has no field tag or length
@@ -59,5 +49,5 @@ func (e *Event) Revision() int64 { return e.revision }
 
 // creates reports whether the event created its key.
 func (e *Event) creates() bool {
-	return e.plain.Type == mvccpb.Event_PUT && e.plain.Kv.CreateRevision == e.plain.Kv.ModRevision
+	return e.kind == mvccpb.Event_PUT && e.kv.CreateRevision == e.kv.ModRevision
 }

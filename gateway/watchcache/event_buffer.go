@@ -1,6 +1,7 @@
 package watchcache
 
 import (
+	"slices"
 	"sort"
 	"sync"
 	"sync/atomic"
@@ -75,9 +76,7 @@ func (b *eventBuffer) dropLocked(n int) {
 	b.head += n
 	b.first += int64(n)
 	if b.head > len(b.events)/2 {
-		kept := copy(b.events, b.events[b.head:])
-		clear(b.events[kept:])
-		b.events, b.head = b.events[:kept], 0
+		b.events, b.head = slices.Delete(b.events, 0, b.head), 0
 	}
 }
 

@@ -1,5 +1,7 @@
 package watchcache
 
+import "slices"
+
 // eventsPerPass is a soft limit on the events that the hub distributes while it holds Hub.mu.
 const eventsPerPass = 512
 
@@ -154,7 +156,7 @@ func (h *Hub) appendLocked() {
 					h.attachments.setPrevious(e, previous)
 				}
 			}
-			h.found = h.index.stab(e.plain.Kv.Key, h.found[:0])
+			h.found = h.index.stab(e.kv.Key, h.found[:0])
 			for _, sp := range h.found {
 				if len(sp.fresh) == 0 {
 					h.touched = append(h.touched, sp)
@@ -197,9 +199,7 @@ func (h *Hub) dropOldLocked(n int) {
 		}
 	}
 	if h.logsAt > len(h.logs)/2 {
-		kept := copy(h.logs, h.logs[h.logsAt:])
-		clear(h.logs[kept:])
-		h.logs, h.logsAt = h.logs[:kept], 0
+		h.logs, h.logsAt = slices.Delete(h.logs, 0, h.logsAt), 0
 	}
 }
 

@@ -1,8 +1,10 @@
 package watchcache
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -80,13 +82,9 @@ type Config struct {
 func (c Config) withDefaults() Config {
 	orDefault(&c.WindowBytes, 64<<20)
 	orDefault(&c.WindowEvents, 100_000)
-	if c.PreloadRevisions == 0 {
-		c.PreloadRevisions = 10_000
-	}
+	c.PreloadRevisions = cmp.Or(c.PreloadRevisions, 10_000)
 	orDefault(&c.PreviousBytes, 16<<20)
-	if c.BufferEvents == 0 {
-		c.BufferEvents = 10_000
-	}
+	c.BufferEvents = cmp.Or(c.BufferEvents, 10_000)
 	orDefault(&c.MaxBytes, 256<<20)
 	orDefault(&c.MaxPendingEvents, 1024)
 	orDefault(&c.MaxWatchers, 1_000_000)
@@ -330,14 +328,12 @@ func (h *Hub) join(w *Watcher) bool {
 // leave stops live delivery to the given watchers. It works in batches, to hold h.mu only briefly.
 func (h *Hub) leave(watchers ...*Watcher) {
 	const atOnce = 256
-	for len(watchers) > 0 {
-		n := min(atOnce, len(watchers))
+	for some := range slices.Chunk(watchers, atOnce) {
 		h.mu.Lock()
-		for _, w := range watchers[:n] {
+		for _, w := range some {
 			h.leaveLocked(w)
 		}
 		h.mu.Unlock()
-		watchers = watchers[n:]
 	}
 }
 
@@ -348,7 +344,7 @@ func (h *Hub) leaveLocked(w *Watcher) {
 	}
 	w.span = nil
 	sp.mu.Lock()
-	sp.leaveLocked(w, w.idle)
+	sp.leaveLocked(w)
 	gone := sp.watchers == 0 && !sp.ended
 	sp.mu.Unlock()
 	if gone {

@@ -73,11 +73,8 @@ func (h *Hub) register(reg prometheus.Registerer) {
 	our("bytes", "Bytes that the watch cache holds in memory for all resources: recent events, their previous values, "+
 		"and cached objects.", h.resources.bytes.Load)
 	our("limit_bytes", "Limit of pebbledash_watchcache_bytes.", func() int64 { return h.cfg.MaxBytes })
-	reg.MustRegister(&resourceMetrics{&h.resources})
+	reg.MustRegister(&h.resources)
 }
-
-// resourceMetrics collects the metrics of each resource.
-type resourceMetrics struct{ of *resources }
 
 func resourceDesc(name, help string) *prometheus.Desc {
 	return prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "watchcache_resource", name), help, []string{"resource"}, nil)
@@ -96,15 +93,15 @@ var (
 )
 
 // Describe implements prometheus.Collector.
-func (m *resourceMetrics) Describe(descs chan<- *prometheus.Desc) {
+func (rs *resources) Describe(descs chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{descHits, descMisses, descBytes, descEvents, descObjects, descLag} {
 		descs <- d
 	}
 }
 
 // Collect implements prometheus.Collector.
-func (m *resourceMetrics) Collect(metrics chan<- prometheus.Metric) {
-	for _, r := range m.resourcesToReport() {
+func (rs *resources) Collect(metrics chan<- prometheus.Metric) {
+	for _, r := range rs.resourcesToReport() {
 		hits, misses := r.hits.Load(), r.misses.Load()
 		tell := func(d *prometheus.Desc, kind prometheus.ValueType, v int64) {
 			metrics <- prometheus.MustNewConstMetric(d, kind, float64(v), r.name) //nolint:promlinter // The linter cannot follow a parameter.
@@ -124,9 +121,9 @@ const maxLabelBytes = 320
 
 // resourcesToReport returns the resources whose metrics are exported. If there are more than maxReported, it prefers
 // built-in resources, and then those that were cached first.
-func (m *resourceMetrics) resourcesToReport() []*resource {
+func (rs *resources) resourcesToReport() []*resource {
 	custom := func(r *resource) int { return min(1, strings.Count(r.name, ".")) }
-	all := slices.SortedFunc(maps.Values(*m.of.byPath.Load()), func(a, b *resource) int {
+	all := slices.SortedFunc(maps.Values(*rs.byPath.Load()), func(a, b *resource) int {
 		return cmp.Or(cmp.Compare(custom(a), custom(b)), cmp.Compare(a.serial, b.serial))
 	})
 	// Skip inactive resources. Also skip names that are duplicates or unfit for a metric label. Such names can occur

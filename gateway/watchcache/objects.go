@@ -136,7 +136,7 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	delta := int64(0)
 	for _, e := range fresh {
 		var was *mvccpb.KeyValue
-		if kv := e.plain.Kv; e.plain.Type == mvccpb.Event_DELETE {
+		if kv := e.kv; e.kind == mvccpb.Event_DELETE {
 			was, _ = o.tree.Delete(kv)
 		} else {
 			was, _ = o.tree.Set(kv)
@@ -212,7 +212,7 @@ func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool)
 		return nil, false
 	}
 	for i, e := range changed {
-		if bytes.Equal(e.plain.Kv.Key, key) {
+		if bytes.Equal(e.kv.Key, key) {
 			return old[i], true
 		}
 	}
@@ -240,7 +240,7 @@ func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur
 	for i, e := range changed {
 		// Roll back the keys that changed after the requested revision. If a key changed several times, we need its
 		// value from before the first change.
-		if key := e.plain.Kv.Key; span.Contains(key) && !seen[string(key)] {
+		if key := e.kv.Key; span.Contains(key) && !seen[string(key)] {
 			seen[string(key)] = true
 			cur.undo = append(cur.undo, undoEntry{key, old[i]})
 		}

@@ -2,6 +2,7 @@ package watchcache
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -35,7 +36,7 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	if p.bytes += int64(e.bytes); p.bytes > p.recent.limit(p.maxBytes)/2 {
 		p.old, p.young, p.bytes = p.young, nil, int64(e.bytes)
 	}
-	kv := e.plain.Kv
+	kv := e.kv
 	last := p.young[string(kv.Key)]
 	if last == nil {
 		if last = p.old[string(kv.Key)]; last == nil {
@@ -48,7 +49,7 @@ func (p *previousValues) record(e *Event) (previous *mvccpb.KeyValue) {
 	}
 	previous = last.kv
 	last.kv = kv
-	if e.plain.Type == mvccpb.Event_DELETE {
+	if e.kind == mvccpb.Event_DELETE {
 		last.kv = nil
 	}
 	// Use the cached version as PrevKv only if it is older than the event. Otherwise return nil, so that PrevKv is read
@@ -120,9 +121,7 @@ func (a *attachments) countLocked(e *Event, n int64) {
 		a.dropped.Add(1)
 	}
 	if a.head > len(a.events)/2 {
-		kept := copy(a.events, a.events[a.head:])
-		clear(a.events[kept:])
-		a.events, a.head = a.events[:kept], 0
+		a.events, a.head = slices.Delete(a.events, 0, a.head), 0
 	}
 }
 
@@ -130,9 +129,6 @@ func (a *attachments) growLocked(delta int64) {
 	a.bytes.Add(delta)
 	a.total.Add(delta)
 }
-
-// noPrevious is a sentinel that means that an event has no previous value.
-var noPrevious = &mvccpb.KeyValue{}
 
 // previousLocks is the number of locks in Hub.previousMu. It limits the concurrent reads of previous values.
 const previousLocks = 64
@@ -157,12 +153,15 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 		if full := e.wireWithPrev.Load(); full != nil {
 			return *full, nil
 		}
-		var err error
-		if prev, err = h.readPrevious(e); err != nil {
-			return nil, err
+		h.previousRead.Add(1)
+		// As in etcd, a compacted value counts as absent.
+		if stored, err := h.source.Previous(e.kv.Key, e.revision); err == nil {
+			prev = stored
+		} else if e.revision-1 >= h.source.Compacted() {
+			return nil, fmt.Errorf("watchcache: cannot read the previous value for the event at revision %d: %w", e.revision, err)
 		}
 	}
-	if prev == noPrevious {
+	if prev == nil {
 		e.wireWithPrev.Store(&e.wire)
 		return e.wire, nil
 	}
@@ -171,22 +170,6 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 		h.attachments.setFull(e, full)
 	}
 	return full, nil
-}
-
-// readPrevious reads the previous value from the store. As in etcd, a compacted value counts as
-// absent.
-func (h *Hub) readPrevious(e *Event) (*mvccpb.KeyValue, error) {
-	h.previousRead.Add(1)
-	prev, err := h.source.Previous(e.plain.Kv.Key, e.revision)
-	switch {
-	case err != nil && e.revision-1 < h.source.Compacted():
-		return noPrevious, nil
-	case err != nil:
-		return nil, fmt.Errorf("watchcache: cannot read the previous value for the event at revision %d: %w", e.revision, err)
-	case prev == nil:
-		return noPrevious, nil
-	}
-	return prev, nil
 }
 
 // countPrevious adds delta to the number of watchers that want PrevKv.

@@ -446,4 +446,4 @@ func (c *client) synced() error {
 }
 
 // Plain returns the event without PrevKv.
-func (e *Event) Plain() *mvccpb.Event { return &mvccpb.Event{Type: e.plain.Type, Kv: e.plain.Kv} }
+func (e *Event) Plain() *mvccpb.Event { return &mvccpb.Event{Type: e.kind, Kv: e.kv} }

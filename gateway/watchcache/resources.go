@@ -190,9 +190,9 @@ func (rs *resources) addEvents(events []*Event) {
 		return
 	}
 	for len(events) > 0 {
-		path := rs.of.ResourcePath(events[0].plain.Kv.Key)
+		path := rs.of.ResourcePath(events[0].kv.Key)
 		n := 1
-		for n < len(events) && path != nil && bytes.HasPrefix(events[n].plain.Kv.Key, path) {
+		for n < len(events) && path != nil && bytes.HasPrefix(events[n].kv.Key, path) {
 			n++
 		}
 		if r := rs.getOrCreate(path); r != nil {
@@ -295,7 +295,7 @@ func (rs *resources) prepend(base, to int64, revisions []batch) {
 	before := map[*resource][]*Event{}
 	for _, b := range revisions {
 		for _, e := range b.events {
-			if r := rs.getOrCreate(rs.of.ResourcePath(e.plain.Kv.Key)); r != nil {
+			if r := rs.getOrCreate(rs.of.ResourcePath(e.kv.Key)); r != nil {
 				before[r] = append(before[r], e)
 			}
 		}

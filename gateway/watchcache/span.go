@@ -2,6 +2,7 @@ package watchcache
 
 import (
 	"bytes"
+	"slices"
 	"sync"
 )
 
@@ -123,9 +124,7 @@ func (sp *span) dropLocked(n int) {
 			sp.log = nil
 		}
 	case sp.head > len(sp.log)/2:
-		kept := copy(sp.log, sp.log[sp.head:])
-		clear(sp.log[kept:])
-		sp.log, sp.head = sp.log[:kept], 0
+		sp.log, sp.head = slices.Delete(sp.log, 0, sp.head), 0
 	}
 }
 
@@ -146,8 +145,8 @@ func (sp *span) maybeClearLocked() {
 }
 
 // leaveLocked removes w from the span.
-func (sp *span) leaveLocked(w *Watcher, idle bool) {
-	if idle && w.round == sp.round {
+func (sp *span) leaveLocked(w *Watcher) {
+	if w.idle && w.round == sp.round {
 		last := len(sp.idle) - 1
 		moved := sp.idle[last]
 		sp.idle[w.place], moved.place = moved, w.place

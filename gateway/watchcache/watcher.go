@@ -69,7 +69,7 @@ type Watcher struct {
 func (w *Watcher) Owner() any { return w.owner }
 
 func (w *Watcher) wants(e *Event) bool {
-	if e.plain.Type == mvccpb.Event_DELETE {
+	if e.kind == mvccpb.Event_DELETE {
 		return !w.noDelete
 	}
 	return !w.noPut

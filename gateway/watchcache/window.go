@@ -2,6 +2,7 @@ package watchcache
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"sort"
 	"sync"
@@ -54,28 +55,13 @@ func (seg *segment) byKey() keyedEvents {
 	if sorted := seg.sorted.Load(); sorted != nil {
 		return *sorted
 	}
-	size := 0 // Recount the events: reading seg.events would race with window.grow.
-	for i := range seg.batches[:seg.n.Load()] {
-		size += len(seg.batches[i].events)
+	var events []*Event
+	for _, b := range seg.batches[:seg.n.Load()] {
+		events = append(events, b.events...)
 	}
-	sorted := make(keyedEvents, 0, size)
-	for i := range seg.batches[:seg.n.Load()] {
-		for j := range seg.batches[i].events {
-			sorted = append(sorted, keyedEvent{seg.batches[i].events[j], len(sorted)})
-		}
-	}
-	sorted.sort()
+	sorted := sortEvents(events)
 	seg.sorted.Store(&sorted)
 	return sorted
-}
-
-func (k keyedEvents) sort() {
-	slices.SortFunc(k, func(a, b keyedEvent) int {
-		if c := bytes.Compare(a.event.plain.Kv.Key, b.event.plain.Kv.Key); c != 0 {
-			return c
-		}
-		return a.place - b.place
-	})
 }
 
 // sortEvents returns events sorted by key.
@@ -84,20 +70,22 @@ func sortEvents(events []*Event) keyedEvents {
 	for i, e := range events {
 		sorted[i] = keyedEvent{e, i}
 	}
-	sorted.sort()
+	slices.SortFunc(sorted, func(a, b keyedEvent) int {
+		return cmp.Or(bytes.Compare(a.event.kv.Key, b.event.kv.Key), a.place-b.place)
+	})
 	return sorted
 }
 
 // find appends the events in the key range [start, end) to dst, in their original order.
 func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
-	from := sort.Search(len(k), func(i int) bool { return bytes.Compare(k[i].event.plain.Kv.Key, start) >= 0 })
+	from := sort.Search(len(k), func(i int) bool { return bytes.Compare(k[i].event.kv.Key, start) >= 0 })
 	keys := 0
 	for i := from; i < len(k); i++ {
-		key := k[i].event.plain.Kv.Key
+		key := k[i].event.kv.Key
 		if !contains(start, end, key) {
 			break
 		}
-		if i == from || !bytes.Equal(key, k[i-1].event.plain.Kv.Key) {
+		if i == from || !bytes.Equal(key, k[i-1].event.kv.Key) {
 			keys++
 		}
 		dst = append(dst, k[i])
@@ -263,19 +251,17 @@ func (w *window) prepend(base, lastRevision int64, revisions []batch) (done bool
 		return false
 	}
 	var segments []*segment
-	for len(revisions) > 0 {
-		n := min(len(revisions), segmentBatches)
+	for some := range slices.Chunk(revisions, segmentBatches) {
 		seg := &segment{base: base}
-		copy(seg.batches[:], revisions[:n])
+		n := copy(seg.batches[:], some)
 		seg.n.Store(int32(n))
-		for _, b := range revisions[:n] {
+		for _, b := range some {
 			seg.events += int64(len(b.events))
 			seg.bytes += bytesOf(b.events)
 		}
 		w.bytes.Add(seg.bytes)
 		w.events.Add(seg.events)
-		base = revisions[n-1].revision
-		revisions = revisions[n:]
+		base = some[n-1].revision
 		segments = append(segments, seg)
 	}
 	if len(segments) == 0 {
