@@ -289,15 +289,14 @@ func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Durati
 		case <-ticker.C():
 		}
 		// Any input counts as a sign of life, because a long message may delay the answer to a ping.
-		switch now := conn.read.Load(); {
-		case now != last:
+		if now := conn.read.Load(); now != last {
 			last, silent = now, 0
-		default:
-			// Count ticks rather than elapsed time, so that a pause of this process does not count as silence.
-			if silent++; silent >= cfg.silentPings() {
-				l.cut()
-				return
-			}
+			continue
+		}
+		// Count ticks rather than elapsed time, so that a pause of this process does not count as silence.
+		if silent++; silent >= cfg.silentPings() {
+			l.cut()
+			return
 		}
 	}
 }

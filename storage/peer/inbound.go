@@ -71,7 +71,7 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	}
 	if p := t.peer(from); p != nil {
 		p.kick() // The member is up, so dial it soon.
-	} else if from != 0 {
+	} else {
 		t.addUnknownPeer(from)
 	}
 	var writer sync.WaitGroup

@@ -2,7 +2,6 @@ package peer
 
 import (
 	"strconv"
-	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
@@ -83,73 +82,47 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 			Help: "Raft messages to a member that were dropped, by reason.",
 		}, []string{"To", "why"}),
 	}
-	for name, value := range map[string]struct {
-		help string
-		of   func() int
-	}{
-		"connections":       {"Accepted connections that are open.", t.entrance.NumOpen},
-		"connections_limit": {"Maximum number of accepted connections.", func() int { return t.cfg.MaxConnections }},
-	} {
-		with.NewGaugeFunc(prometheus.GaugeOpts{
-			Namespace: "pebbledash", Subsystem: "peer", Name: name, Help: value.help,
-		}, func() float64 { return float64(value.of()) })
-	}
+	with.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_peer_connections", Help: "Accepted connections that are open.",
+	}, func() float64 { return float64(t.entrance.NumOpen()) })
+	with.NewGauge(prometheus.GaugeOpts{
+		Name: "pebbledash_peer_connections_limit", Help: "Maximum number of accepted connections.",
+	}).Set(float64(t.cfg.MaxConnections))
 	with.NewCounterFunc(prometheus.CounterOpts{
 		Namespace: "pebbledash", Subsystem: "peer", Name: "closed_connections_total",
 		Help: "Accepted connections that were closed because there were too many.",
 	}, func() float64 { return float64(t.entrance.Refused() + t.entrance.Dropped()) })
 	if reg != nil {
-		reg.MustRegister(newQueueCollector(t))
+		reg.MustRegister(queueCollector{t})
 	}
 	return m
 }
 
 // queueCollector collects the lengths of the queues at scrape time.
-type queueCollector struct {
-	t *Transport
-	// mu serializes Collect. While mu is held, callTable.mu may be locked too.
-	mu                    sync.Mutex
-	bytes, records, calls *prometheus.GaugeVec
-}
+type queueCollector struct{ t *Transport }
 
-func newQueueCollector(t *Transport) *queueCollector {
-	gauge := func(name, help string) *prometheus.GaugeVec {
-		return prometheus.NewGaugeVec(prometheus.GaugeOpts{
-			Namespace: "pebbledash", Subsystem: "peer", Name: name, Help: help,
-		}, []string{"To"})
-	}
-	return &queueCollector{
-		t:       t,
-		bytes:   gauge("queued_bytes", "Bytes that wait to be sent to a member."),
-		records: gauge("queued_records", "Messages and calls that wait to be sent to a member."),
-		calls:   gauge("calls", "Calls to another member that are waiting for a reply."),
-	}
-}
+var (
+	descBytes   = prometheus.NewDesc("pebbledash_peer_queued_bytes", "Bytes that wait to be sent to a member.", []string{"To"}, nil)
+	descRecords = prometheus.NewDesc("pebbledash_peer_queued_records", "Messages and calls that wait to be sent to a member.", []string{"To"}, nil)
+	descCalls   = prometheus.NewDesc("pebbledash_peer_calls", "Calls to another member that are waiting for a reply.", []string{"To"}, nil)
+)
 
 // Describe implements prometheus.Collector.
-func (c *queueCollector) Describe(ch chan<- *prometheus.Desc) {
-	c.bytes.Describe(ch)
-	c.records.Describe(ch)
-	c.calls.Describe(ch)
+func (queueCollector) Describe(ch chan<- *prometheus.Desc) {
+	ch <- descBytes
+	ch <- descRecords
+	ch <- descCalls
 }
 
 // Collect implements prometheus.Collector.
-func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.bytes.Reset()
-	c.records.Reset()
-	c.calls.Reset()
+func (c queueCollector) Collect(ch chan<- prometheus.Metric) {
 	for id, p := range *c.t.peers.Load() {
-		to := formatID(id)
-		bytes, records, calls := c.bytes.WithLabelValues(to), c.records.WithLabelValues(to), c.calls.WithLabelValues(to)
+		var bytes, records, calls float64
 		if s := p.session.Load(); s != nil {
-			bytes.Set(float64(s.out.bytes.Load()))
-			records.Set(float64(s.out.messages.Load()))
-			calls.Set(float64(s.calls.len()))
+			bytes, records, calls = float64(s.out.bytes.Load()), float64(s.out.messages.Load()), float64(s.calls.len())
 		}
+		ch <- prometheus.MustNewConstMetric(descBytes, prometheus.GaugeValue, bytes, formatID(id))
+		ch <- prometheus.MustNewConstMetric(descRecords, prometheus.GaugeValue, records, formatID(id))
+		ch <- prometheus.MustNewConstMetric(descCalls, prometheus.GaugeValue, calls, formatID(id))
 	}
-	c.bytes.Collect(ch)
-	c.records.Collect(ch)
-	c.calls.Collect(ch)
 }

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -128,9 +129,7 @@ func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 func (o *outbox) pushLocked(r record, size int64) {
 	if len(o.queue) == cap(o.queue) && o.head > len(o.queue)/2 {
 		// Most of the array holds records that were already dequeued. Reuse that space instead of growing the array.
-		n := copy(o.queue, o.queue[o.head:])
-		clear(o.queue[n:])
-		o.queue, o.head = o.queue[:n], 0
+		o.queue, o.head = slices.Delete(o.queue, 0, o.head), 0
 	}
 	o.queue = append(o.queue, r)
 	o.numPushed++

@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"google.golang.org/grpc/mem"
-
-	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
 // The first byte of each message in a snapshot stream is one of these kinds. The values are part of the protocol, and
@@ -81,22 +79,21 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 		answered <- err
 	})
 
-	out := snapshotSender{stream: st, buffers: &p.t.buffers}
-	err = out.send(snapshotHeader, header)
+	err = p.sendCopy(st, snapshotHeader, header)
 	for err == nil {
 		var chunk []byte
 		if chunk, err = next(); errors.Is(err, io.EOF) {
-			err = out.send(snapshotEnd, nil)
+			err = p.sendCopy(st, snapshotEnd, nil)
 			break
 		}
 		if err != nil {
 			return err // The receiver notices the failure, because the connection ends before the snapshot is complete.
 		}
 		for ; err == nil && len(chunk) > p.t.cfg.MaxChunkBytes; chunk = chunk[p.t.cfg.MaxChunkBytes:] {
-			err = out.send(snapshotPart, chunk[:p.t.cfg.MaxChunkBytes])
+			err = p.sendCopy(st, snapshotPart, chunk[:p.t.cfg.MaxChunkBytes])
 		}
 		if err == nil {
-			err = out.send(snapshotChunk, chunk)
+			err = p.sendCopy(st, snapshotChunk, chunk)
 		}
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -128,21 +125,16 @@ func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 	return l, st, err
 }
 
-// snapshotSender sends the messages of a snapshot.
-type snapshotSender struct {
-	stream  stream
-	buffers *bufferpool.Pool
-}
-
-// send sends a copy of b. It returns io.EOF if the stream has ended. Call s.stream.RecvMsg to get the cause.
-func (s *snapshotSender) send(kind byte, b []byte) error {
+// sendCopy sends a copy of b as a message of a snapshot. It returns io.EOF if the stream has ended. Call st.RecvMsg to
+// get the cause.
+func (p *peer) sendCopy(st stream, kind byte, b []byte) error {
 	if len(b) > MaxPayloadBytes {
 		return fmt.Errorf("peer: a snapshot message of %d bytes is too large", len(b))
 	}
-	buf := s.buffers.Get(1 + len(b))
+	buf := p.t.buffers.Get(1 + len(b))
 	(*buf)[0] = kind
 	copy((*buf)[1:], b)
-	if s.stream.SendMsg(&message{buffers: mem.BufferSlice{mem.NewBuffer(buf, s.buffers)}}) != nil {
+	if st.SendMsg(&message{buffers: mem.BufferSlice{mem.NewBuffer(buf, &p.t.buffers)}}) != nil {
 		return io.EOF
 	}
 	return nil
@@ -210,9 +202,12 @@ func (s *snapshotErrors) shouldLog(from uint64, err error, now time.Time) bool {
 
 func (t *Transport) receiveSnapshot(st stream, from uint64) error {
 	in := snapshotReceiver{stream: st, maxPartsBytes: maxPartsBytes}
-	header, err := in.receive(snapshotHeader)
+	kind, header, err := in.receive()
 	if err != nil {
 		return err
+	}
+	if kind != snapshotHeader {
+		return fmt.Errorf("%w: unexpected message kind %d in a snapshot", ErrProtocol, kind)
 	}
 	return t.cfg.Handler.Snapshot(st.Context(), from, header, in.next)
 }
@@ -232,7 +227,7 @@ func (s *snapshotReceiver) next() ([]byte, error) {
 	}
 	var parts []byte
 	for {
-		kind, b, err := s.receiveAny()
+		kind, b, err := s.receive()
 		switch {
 		case err != nil:
 		case kind == snapshotPart && int64(len(parts))+int64(len(b)) > s.maxPartsBytes:
@@ -255,16 +250,7 @@ func (s *snapshotReceiver) next() ([]byte, error) {
 	}
 }
 
-// receive returns the content of the next message, which must be of the given kind.
-func (s *snapshotReceiver) receive(kind byte) ([]byte, error) {
-	got, b, err := s.receiveAny()
-	if err == nil && got != kind {
-		return nil, fmt.Errorf("%w: unexpected message kind %d in a snapshot", ErrProtocol, got)
-	}
-	return b, err
-}
-
-func (s *snapshotReceiver) receiveAny() (kind byte, content []byte, err error) {
+func (s *snapshotReceiver) receive() (kind byte, content []byte, err error) {
 	var m message
 	err = s.stream.RecvMsg(&m)
 	if errors.Is(err, io.EOF) {

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -100,8 +101,6 @@ type Config struct {
 	// MaxCallBytes limits the total size of the incoming calls in progress, per member. The replies queued for each
 	// member have a separate limit of the same size.
 	MaxCallBytes int
-	// MaxIdleWorkers limits the number of idle goroutines that are kept for handling calls.
-	MaxIdleWorkers int
 	// MaxAsks limits the concurrent calls from senders that give no member ID, such as a joining member. See [Ask].
 	MaxAsks int
 	// MaxSnapshots limits the concurrent incoming snapshots.
@@ -113,53 +112,30 @@ type Config struct {
 	MaxChunkBytes int
 }
 
-// The default values of Config's fields.
-const (
-	defaultDialTimeout       = 2 * time.Second
-	defaultRedialMin         = 20 * time.Millisecond
-	defaultRedialMax         = 500 * time.Millisecond
-	defaultPingInterval      = time.Second
-	defaultLazyDelay         = time.Millisecond
-	defaultMaxQueuedMessages = 16 << 10
-	defaultMaxQueuedBytes    = 64 << 20
-	defaultMaxCalls          = 4096
-	defaultMaxCallBytes      = 256 << 20
-	defaultMaxIdleWorkers    = 256
-	defaultMaxAsks           = 64
-	defaultMaxSnapshots      = 16
-	defaultMaxConnections    = 256
-)
+const defaultDialTimeout = 2 * time.Second
 
 func (c Config) withDefaults() Config {
-	setDefault(&c.Clock, clock.Clock(clock.Real{}))
-	setDefault(&c.Logger, slog.New(slog.DiscardHandler))
-	setDefault(&c.Dial.Timeout, defaultDialTimeout)
-	setDefault(&c.RedialMin, defaultRedialMin)
-	setDefault(&c.RedialMax, max(c.RedialMin, defaultRedialMax))
-	setDefault(&c.PingInterval, defaultPingInterval)
-	setDefault(&c.LazyDelay, defaultLazyDelay)
-	setDefault(&c.MaxQueuedMessages, defaultMaxQueuedMessages)
-	setDefault(&c.MaxQueuedBytes, defaultMaxQueuedBytes)
-	setDefault(&c.MaxCalls, defaultMaxCalls)
-	setDefault(&c.MaxCallBytes, defaultMaxCallBytes)
-	setDefault(&c.MaxIdleWorkers, defaultMaxIdleWorkers)
-	setDefault(&c.MaxAsks, defaultMaxAsks)
-	setDefault(&c.MaxSnapshots, defaultMaxSnapshots)
-	setDefault(&c.MaxConnections, defaultMaxConnections)
-	setDefault(&c.MaxChunkBytes, MaxPayloadBytes)
+	c.Clock = cmp.Or(c.Clock, clock.Clock(clock.Real{}))
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	c.Dial.Timeout = cmp.Or(c.Dial.Timeout, defaultDialTimeout)
+	c.RedialMin = cmp.Or(c.RedialMin, 20*time.Millisecond)
+	c.RedialMax = cmp.Or(c.RedialMax, max(c.RedialMin, 500*time.Millisecond))
+	c.PingInterval = cmp.Or(c.PingInterval, time.Second)
+	c.LazyDelay = cmp.Or(c.LazyDelay, time.Millisecond)
+	c.MaxQueuedMessages = cmp.Or(c.MaxQueuedMessages, 16<<10)
+	c.MaxQueuedBytes = cmp.Or(c.MaxQueuedBytes, 64<<20)
+	c.MaxCalls = cmp.Or(c.MaxCalls, 4096)
+	c.MaxCallBytes = cmp.Or(c.MaxCallBytes, 256<<20)
+	c.MaxAsks = cmp.Or(c.MaxAsks, 64)
+	c.MaxSnapshots = cmp.Or(c.MaxSnapshots, 16)
+	c.MaxConnections = cmp.Or(c.MaxConnections, 256)
+	c.MaxChunkBytes = cmp.Or(c.MaxChunkBytes, MaxPayloadBytes)
 	c.MaxSilence = max(c.MaxSilence, 2*c.PingInterval)
 	return c
 }
 
 // silentPings returns how many consecutive ping intervals a connection can go without input before it is closed.
 func (c Config) silentPings() int { return int((c.MaxSilence-1)/c.PingInterval) + 2 }
-
-func setDefault[T comparable](field *T, value T) {
-	var zero T
-	if *field == zero {
-		*field = value
-	}
-}
 
 // Transport manages a member's connections to the other members. All methods are safe for concurrent use.
 type Transport struct {
@@ -211,7 +187,7 @@ func New(cfg Config) *Transport {
 		clock:    cfg.Clock,
 		asks:     make(chan struct{}, cfg.MaxAsks),
 		snaps:    make(chan struct{}, cfg.MaxSnapshots),
-		workers:  newWorkers(cfg.MaxIdleWorkers),
+		workers:  &workers{work: make(chan *Incoming)},
 		accepted: map[uint64]*inbound{},
 		entrance: entrance.New(entrance.Config{
 			MaxOpen: cfg.MaxConnections, MaxPending: cfg.MaxConnections, Clock: cfg.Clock, Logger: cfg.Logger,

@@ -5,22 +5,20 @@ import (
 	"sync/atomic"
 )
 
+// maxIdleWorkers limits the number of idle goroutines that are kept for handling calls.
+const maxIdleWorkers = 256
+
 // workers is a pool of goroutines that handle calls, so that each call need not grow a new stack. Its users must limit
 // the number of concurrent calls.
 type workers struct {
 	// work is an unbuffered channel that passes a call to an idle worker.
 	work    chan *Incoming
-	maxIdle int32
 	idle    atomic.Int32
 	running sync.WaitGroup
 
 	// mu guards closed, and keeps the pool open while a call is submitted. No other lock is taken while it is held.
 	mu     sync.RWMutex
 	closed bool
-}
-
-func newWorkers(maxIdle int) *workers {
-	return &workers{work: make(chan *Incoming), maxIdle: int32(maxIdle)}
 }
 
 // do hands the call c to a worker goroutine, without blocking. A closed pool drops the call. That is safe, because the
@@ -42,7 +40,7 @@ func (w *workers) run(c *Incoming) {
 	for ok := true; ok; {
 		c.handle()
 		// Invariant: w.idle counts the workers that are waiting for a call, or are about to wait.
-		if w.idle.Add(1) > w.maxIdle {
+		if w.idle.Add(1) > maxIdleWorkers {
 			w.idle.Add(-1)
 			return
 		}
