@@ -66,6 +66,11 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	if !t.registerInbound(in) {
 		return errClosed
 	}
+	// Check again, because RemovePeer cannot close a connection that is admitted but not yet registered. The member
+	// learns the reason when it dials again.
+	if err := t.cfg.Handler.Admit(from); err != nil {
+		return err
+	}
 	if err := st.SendMsg(outgoing(h.welcome())); err != nil {
 		return err
 	}

@@ -40,7 +40,7 @@ type Handler interface {
 	// Snapshot receives a snapshot, one chunk per call of nextChunk. The handler owns the chunks. nextChunk returns
 	// io.EOF only if the snapshot is complete. An error from the handler reaches the sender as described for Call.
 	Snapshot(ctx context.Context, from uint64, header []byte, nextChunk func() ([]byte, error)) error
-	// Admit returns an error to refuse a member's connection. It must not block.
+	// Admit returns an error to refuse a member's connection. It may run twice for one connection, and must not block.
 	Admit(from uint64) error
 
 	// Connected, Lost and Refused must not block. For any one member, a single goroutine calls all three methods.

@@ -350,6 +350,26 @@ func TestAdmit(t *testing.T) {
 	a.await(t, "refused by 2: member 1 was removed (code 42)")
 }
 
+// TestRemovedWhileAdmitted removes a member just after Admit has accepted it. The member must not stay connected.
+func TestRemovedWhileAdmitted(t *testing.T) {
+	var removed atomic.Bool
+	admitted, release := make(chan struct{}), make(chan struct{})
+	h := &handler{admit: func(uint64) error {
+		if removed.Swap(true) {
+			return &peer.RemoteError{Code: 42, Message: "removed"}
+		}
+		close(admitted)
+		<-release
+		return nil
+	}}
+	a, b := start(t, 1, &handler{}), start(t, 2, h)
+	a.SetPeer(2, []string{b.url})
+	receive(t, admitted)
+	b.RemovePeer(1)
+	close(release)
+	a.expect(t, "refused by 2: removed (code 42)")
+}
+
 // TestLost stops and restarts a member twice, and expects one call of Lost each time.
 func TestLost(t *testing.T) {
 	a, b := start(t, 1, &handler{}), start(t, 2, &handler{})
@@ -520,6 +540,7 @@ func TestOldConnectionEndsFirst(t *testing.T) {
 	first, second := start(t, 1, &handler{}, slow), start(t, 1, &handler{})
 	connect(t, first, b)
 	receive(t, admitted)
+	receive(t, admitted) // Admit runs again once the connection is registered.
 	first.Send(2, 1, nil, false)
 	receive(t, begun)
 	second.SetPeer(2, []string{b.url})
