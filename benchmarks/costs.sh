@@ -20,7 +20,7 @@ share() {
 }
 
 # The patterns are of both transports, grpc-go's first.
-calls='serverWorker|handleStream|gateway\.\(\*Server\)\.serveBatch|startAdmitted|writeListener'
+calls='serverWorker|handleStream|gateway\.\(\*Server\)\.serveBatch|startAdmitted|\(\*writer\)\.Finished'
 share 'gRPC: frames and headers of requests' 'HandleStreams|\(\*conn\).read' "$calls|\(\*conn\).write"
 share 'gRPC: answers written' 'loopyWriter|\(\*conn\).write'
 share 'calls: decoded, checked, begun, answered' "$calls" '\(\*conn\).write'
