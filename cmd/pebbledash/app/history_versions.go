@@ -42,13 +42,10 @@ func newHistoryVersions(environ []string) *cobra.Command {
 		hr.withAuthors = true
 		return output(cmd, environ, func(out io.Writer) error {
 			found, coloured := false, isColoured(cmd.OutOrStdout(), environ)
-			var tabs *tableWriter
-			if format == formatTable {
-				tabs = newTableWriter(out)
-			}
+			tabs := newTableWriter(out)
 			before := historyclient.Describer{Plain: shortValue}
 			err := hr.versions(targets[0], func(v *historypb.Version) error {
-				if !found && tabs != nil {
+				if !found && format == formatTable {
 					tabs.row(wide.header("TIME", "REVISION")...)
 				}
 				found = true
@@ -62,7 +59,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 				tabs.row(wide.row(r, coloured, formatTime(r.Millis), r.Revision)...)
 				return tabs.err
 			})
-			if err == nil && tabs != nil {
+			if err == nil {
 				err = tabs.flush()
 			}
 			if err != nil {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -13,11 +12,6 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/inspect"
 )
-
-// newInspectCommands returns the commands that read the data directory of a stopped member.
-func newInspectCommands(environ []string) []*cobra.Command {
-	return []*cobra.Command{newVerify(), newDump(), newHistory(environ), newGroups()}
-}
 
 // newDataDirCommand returns a command that opens a data directory and calls fn with a buffered writer.
 func newDataDirCommand(
@@ -34,26 +28,24 @@ func newDataDirCommand(
 		}
 		return nil
 	}
-	format := new(string)
-	if len(formats) > 0 {
-		cmd.Flags().StringVarP(format, "write-out", "w", formats[0], "Format of the output: "+strings.Join(formats, ", ")+".")
-	}
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if len(formats) > 0 && !slices.Contains(formats, *format) {
-			return usageError{fmt.Errorf("--write-out: format %q is not supported by %s; use one of %s", *format, name, strings.Join(formats, ", "))}
-		}
+	run := func(cmd *cobra.Command, args []string, format string) error {
 		dir, err := inspect.Open(inspect.Config{Dir: args[0]})
 		if err != nil {
 			return err
 		}
 		err = buffered(cmd.OutOrStdout(), func(out *terminal.Writer) error {
-			if *format == formatSimple && !isTerminal(cmd.OutOrStdout()) {
+			if format == formatSimple && !isTerminal(cmd.OutOrStdout()) {
 				// With --write-out=simple, do not escape output that goes to a pipe or a file.
-				return fn(cmd, dir, out.To, *format, args)
+				return fn(cmd, dir, out.To, format, args)
 			}
-			return fn(cmd, dir, out, *format, args)
+			return fn(cmd, dir, out, format, args)
 		})
 		return errors.Join(err, dir.Close())
+	}
+	if len(formats) > 0 {
+		writeOut(cmd, formats, run)
+	} else {
+		cmd.RunE = func(cmd *cobra.Command, args []string) error { return run(cmd, args, "") }
 	}
 	return cmd
 }

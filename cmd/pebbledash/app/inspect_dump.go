@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -24,9 +25,30 @@ func newDump() *cobra.Command {
 			if err := noteUnapplied(cmd.ErrOrStderr(), dir); err != nil {
 				return err
 			}
-			w := newKeyWriter(out, format, keysOnly)
-			err := dir.Keys(cmd.Context(), []byte(prefix), revision, keysOnly, w.key)
-			return errors.Join(err, w.flush())
+			table := newTableWriter(out)
+			if format == formatTable && keysOnly {
+				table.row("KEY")
+			} else if format == formatTable {
+				table.row("KEY", "REVISION", "CREATED", "VERSION", "LEASE", "SIZE")
+			}
+			err := dir.Keys(cmd.Context(), []byte(prefix), revision, keysOnly, func(kv *mvccpb.KeyValue) (err error) {
+				switch {
+				case format == formatJSON:
+					err = writeJSON(out, kv)
+				case format == formatYAML:
+					err = writeYAML(out, kv, keysOnly)
+				case format == formatTable && keysOnly:
+					table.row(printable(kv.Key))
+				case format == formatTable:
+					table.row(printable(kv.Key), kv.ModRevision, kv.CreateRevision, kv.Version, formatLease(kv.Lease), len(kv.Value))
+				case keysOnly:
+					_, err = fmt.Fprintf(out, "%s\n", kv.Key)
+				default:
+					_, err = fmt.Fprintf(out, "%s\n%s\n", kv.Key, kv.Value)
+				}
+				return cmp.Or(err, table.err)
+			})
+			return errors.Join(err, table.flush())
 		})
 	cmd.Long = `Prints the keys in a stopped member's data directory, in order. The formats:
 
@@ -39,52 +61,4 @@ func newDump() *cobra.Command {
 	fs.Int64Var(&revision, "revision", 0, "Print the keys as they were at this revision; 0 for the newest.")
 	fs.BoolVar(&keysOnly, "keys-only", false, "Do not print the values.")
 	return cmd
-}
-
-// keyWriter prints keys for the "dump" command.
-type keyWriter struct {
-	out      io.Writer
-	format   string
-	keysOnly bool
-	tabs     *tableWriter
-}
-
-func newKeyWriter(out io.Writer, format string, keysOnly bool) *keyWriter {
-	w := &keyWriter{out: out, format: format, keysOnly: keysOnly}
-	if format == formatTable {
-		w.tabs = newTableWriter(out)
-		if keysOnly {
-			w.tabs.row("KEY")
-		} else {
-			w.tabs.row("KEY", "REVISION", "CREATED", "VERSION", "LEASE", "SIZE")
-		}
-	}
-	return w
-}
-
-func (w *keyWriter) key(kv *mvccpb.KeyValue) (err error) {
-	switch w.format {
-	case formatJSON:
-		return writeJSON(w.out, kv)
-	case formatTable:
-		if w.keysOnly {
-			w.tabs.row(printable(kv.Key))
-		} else {
-			w.tabs.row(printable(kv.Key), kv.ModRevision, kv.CreateRevision, kv.Version, formatLease(kv.Lease), len(kv.Value))
-		}
-		return w.tabs.err
-	case formatYAML:
-		return writeYAML(w.out, kv, w.keysOnly)
-	}
-	if _, err = fmt.Fprintf(w.out, "%s\n", kv.Key); err == nil && !w.keysOnly {
-		_, err = fmt.Fprintf(w.out, "%s\n", kv.Value)
-	}
-	return err
-}
-
-func (w *keyWriter) flush() error {
-	if w.tabs != nil {
-		return w.tabs.flush()
-	}
-	return nil
 }

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -154,9 +155,4 @@ func (r *groupsReport) table(out io.Writer) error {
 	return w.flush()
 }
 
-func orNone(ids []string) string {
-	if len(ids) == 0 {
-		return "-"
-	}
-	return strings.Join(ids, ",")
-}
+func orNone(ids []string) string { return cmp.Or(strings.Join(ids, ","), "-") }

@@ -21,16 +21,19 @@ func newHistory(environ []string) *cobra.Command {
 			if err := noteUnapplied(cmd.ErrOrStderr(), dir); err != nil {
 				return err
 			}
-			w := newVersionWriter(out, format)
+			table := newTableWriter(out)
+			if format == formatTable {
+				table.row("REVISION", "CREATED", "VERSION", "LEASE", "SIZE", "VALUE")
+			}
 			found := false
 			err := dir.History(cmd.Context(), []byte(args[1]), func(v *mvcc.Version) error {
 				found = true
-				return w.version(v)
+				return writeVersion(out, table, format, v)
 			})
 			if err == nil && !found {
 				return fmt.Errorf("key %q was not found at any stored revision", args[1])
 			}
-			return errors.Join(err, w.flush())
+			return errors.Join(err, table.flush())
 		})
 	cmd.Long = `Shows what changed, when and by whom, even after compactions, and restores earlier versions of objects.
 The commands below query a running member. To read a stopped member instead, pass its data directory
@@ -52,50 +55,27 @@ and a key: this prints every stored version of that key.`
 	return cmd
 }
 
-// versionWriter prints the versions of a key for the "history" command.
-type versionWriter struct {
-	out    io.Writer
-	format string
-	tabs   *tableWriter
-}
-
-func newVersionWriter(out io.Writer, format string) *versionWriter {
-	w := &versionWriter{out: out, format: format}
-	if format == formatTable {
-		w.tabs = newTableWriter(out)
-		w.tabs.row("REVISION", "CREATED", "VERSION", "LEASE", "SIZE", "VALUE")
-	}
-	return w
-}
-
-func (w *versionWriter) version(v *mvcc.Version) (err error) {
+func writeVersion(out io.Writer, table *tableWriter, format string, v *mvcc.Version) (err error) {
 	kv := &mvccpb.KeyValue{
 		Key: v.Key, Value: v.Value, ModRevision: v.Rev.Main,
 		CreateRevision: v.Head.Create, Version: v.Head.Version, Lease: v.Head.Lease,
 	}
 	switch {
-	case w.format == formatJSON:
-		return writeJSON(w.out, kv)
-	case w.format == formatYAML:
-		return writeYAML(w.out, kv, false)
-	case w.format == formatTable && v.Tombstone:
-		w.tabs.row(v.Rev.Main, "-", "-", "-", "-", "(deleted)")
-		return w.tabs.err
-	case w.format == formatTable:
-		w.tabs.row(v.Rev.Main, v.Head.Create, v.Head.Version, formatLease(v.Head.Lease), len(v.Value), shorten(v.Value))
-		return w.tabs.err
+	case format == formatJSON:
+		return writeJSON(out, kv)
+	case format == formatYAML:
+		return writeYAML(out, kv, false)
+	case format == formatTable && v.Tombstone:
+		table.row(v.Rev.Main, "-", "-", "-", "-", "(deleted)")
+		return table.err
+	case format == formatTable:
+		table.row(v.Rev.Main, v.Head.Create, v.Head.Version, formatLease(v.Head.Lease), len(v.Value), shorten(v.Value))
+		return table.err
 	case v.Tombstone:
-		_, err = fmt.Fprintf(w.out, "revision %d: deleted\n", v.Rev.Main)
+		_, err = fmt.Fprintf(out, "revision %d: deleted\n", v.Rev.Main)
 	default:
-		_, err = fmt.Fprintf(w.out, "revision %d: created at %d, version %d, lease %s, %d bytes\n%s\n",
+		_, err = fmt.Fprintf(out, "revision %d: created at %d, version %d, lease %s, %d bytes\n%s\n",
 			v.Rev.Main, v.Head.Create, v.Head.Version, formatLease(v.Head.Lease), len(v.Value), v.Value)
 	}
 	return err
-}
-
-func (w *versionWriter) flush() error {
-	if w.tabs != nil {
-		return w.tabs.flush()
-	}
-	return nil
 }

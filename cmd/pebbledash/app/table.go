@@ -52,6 +52,9 @@ func (t *tableWriter) flush() error {
 	if t.err != nil {
 		return t.err
 	}
+	if t.rows == 0 {
+		return nil // Flush would write 0 bytes, and so repeat an earlier error of the output.
+	}
 	return t.Flush()
 }
 
