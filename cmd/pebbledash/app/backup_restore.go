@@ -118,17 +118,14 @@ func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, cf
 
 // printNamespace carries out the restore plan p in a scratch directory, and prints a namespace's objects as manifests.
 func (f *backupRestoreFlags) printNamespace(cmd *cobra.Command, environ []string, r *backup.Repository, p *backup.Plan) error {
-	prefix, err := route.ParsePrefix(f.etcdPrefix)
-	if err != nil {
-		return usageError{err}
-	}
-	targets, err := (&historyFlags{etcdPrefix: f.etcdPrefix, namespace: f.namespace, consistency: "l"}).targets(nil)
+	selected := historyFlags{etcdPrefix: f.etcdPrefix, namespace: f.namespace, consistency: "l"}
+	targets, err := selected.targets(nil)
 	if err != nil {
 		return err
 	}
-	itself := []byte(prefix.Join("namespaces/" + f.namespace))
+	itself := []byte(selected.prefix.Join("namespaces/" + f.namespace))
 	inNamespace := func(key []byte) bool {
-		path := prefix.ResourcePath(key)
+		path := selected.prefix.ResourcePath(key)
 		return bytes.Equal(key, itself) || path != nil && bytes.HasPrefix(key[len(path):], []byte(f.namespace+"/"))
 	}
 	var all []*unstructured.Unstructured

@@ -96,12 +96,8 @@ func findAtMember(hr *historyReader, q search.Query, limit int64) (*searchpb.Fin
 // find runs a search through kube-apiserver.
 func (k *kubeHistory) find(ctx context.Context, q search.Query, limit int64) (*searchpb.FindResponse, error) {
 	options := metav1.ListOptions{FieldSelector: fields.OneTermEqualSelector(v1alpha1.FieldSearch, q.String()).String(), Limit: limit}
-	var list v1alpha1.ObjectVersionList
-	err := k.client.Get().NamespaceIfScoped(q.Namespace, q.Namespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
+	list, err := k.list(ctx, q.Namespace, options)
 	switch {
-	case isUnreachableThroughKube(err):
-		return nil, fmt.Errorf("kube-apiserver cannot reach Pebbledash's aggregated API; register it as "+
-			"described in manifests/operators/README.md, or set --endpoints to ask members directly: %w", err)
 	case apierrors.IsBadRequest(err) && strings.HasPrefix(err.Error(), strconv.Quote(v1alpha1.FieldSearch)):
 		return nil, errors.New("the member that answered runs an older version that cannot search; set --endpoints to a member with a newer version")
 	case err != nil:

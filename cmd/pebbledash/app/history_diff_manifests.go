@@ -2,7 +2,6 @@ package app
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -220,12 +219,8 @@ func printManifests(cmd *cobra.Command, environ []string, all []*unstructured.Un
 			fmt.Fprintf(cmd.ErrOrStderr(), "note: check %s before you apply it: %s\n", terminal.EscapeLine(name), reason)
 		}
 	}
-	return cmp.Or(err, unreadableError(unreadable))
-}
-
-func unreadableError(unreadable []string) error {
-	if len(unreadable) == 0 {
-		return nil
+	if err != nil || len(unreadable) == 0 {
+		return err
 	}
 	return fmt.Errorf("cannot print %d of the objects:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
 }

@@ -52,9 +52,8 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 		checked[t.kubeNamespace] = true
 		// Check that the namespace existed. Any object in the namespace counts as proof, because the Namespace object
 		// itself may be gone from the history.
-		namespace, contents := objectKeyTarget(prefix, prefix.Join("namespaces/"+t.kubeNamespace)), prefixTarget(strings.TrimSuffix(string(prefix), "/")+"/")
-		contents.namespace, contents.kubeNamespace, contents.explicit = t.kubeNamespace, t.kubeNamespace, false
-		namespace.fallback = &contents
+		namespace := objectKeyTarget(prefix, prefix.Join("namespaces/"+t.kubeNamespace))
+		namespace.fallback = new(namespaceTarget(prefix, t.kubeNamespace))
 		if err := hr.checkExists(namespace, fmt.Errorf("no such namespace: %q", t.kubeNamespace)); err != nil {
 			return err
 		}

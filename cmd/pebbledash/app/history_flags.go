@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +17,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
-	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -31,6 +31,8 @@ type historyFlags struct {
 	namespace     string
 	allNamespaces bool
 	consistency   string
+	// prefix is etcdPrefix, parsed. The targets method sets it.
+	prefix route.Prefix
 }
 
 func (f *historyFlags) add(cmd *cobra.Command, environ []string) {
@@ -61,8 +63,7 @@ func (f *historyFlags) usesAPIServer() bool {
 // kubectl, such as "pods" or "pods/web". Without arguments, targets selects everything in the namespaces that
 // --namespace or --all-namespaces specify.
 func (f *historyFlags) targets(args []string) (all []target, err error) {
-	prefix, err := route.ParsePrefix(f.etcdPrefix)
-	if err != nil {
+	if f.prefix, err = route.ParsePrefix(f.etcdPrefix); err != nil {
 		return nil, usageError{err}
 	}
 	if strings.Contains(f.namespace, "/") || f.namespace != "" && f.allNamespaces {
@@ -76,9 +77,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 			return nil, usageError{errors.New("specify a resource or an object (such as deployments/web), " +
 				"or set --namespace or --all-namespaces")}
 		}
-		t := prefixTarget(strings.TrimSuffix(string(prefix), "/") + "/")
-		t.namespace, t.kubeNamespace, t.explicit = f.namespace, f.namespace, false
-		return []target{t}, nil
+		return []target{namespaceTarget(f.prefix, f.namespace)}, nil
 	}
 	if f.namespace == "" && !f.allNamespaces && f.usesAPIServer() {
 		if f.namespace, err = f.kube.namespace(); err != nil {
@@ -93,7 +92,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 			if strings.HasSuffix(arg, "/") {
 				all = append(all, prefixTarget(arg))
 			} else {
-				all = append(all, objectKeyTarget(prefix, arg))
+				all = append(all, objectKeyTarget(f.prefix, arg))
 			}
 			continue
 		}
@@ -103,7 +102,7 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 				"begins with a slash", arg)}
 		}
 		if strings.Contains(name, "/") { // arg is resource/namespace/name, as printed by "history changes".
-			all = append(all, objectKeyTarget(prefix, keyOf(prefix, arg)))
+			all = append(all, objectKeyTarget(f.prefix, keyOf(f.prefix, arg)))
 			continue
 		}
 		if !isObject && i == 0 {
@@ -112,10 +111,10 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 				return nil, err
 			}
 			if len(names) > 0 { // The arguments are a resource followed by names, as in "deployment web".
-				return f.objects(prefix, resources, names)
+				return f.objects(resources, names)
 			}
 		}
-		some, err := f.objects(prefix, resources, []string{name})
+		some, err := f.objects(resources, []string{name})
 		if err != nil {
 			return nil, err
 		}
@@ -144,14 +143,14 @@ func namesOf(args []string) ([]string, error) {
 
 // objects returns a key range for each combination of resource and name. An empty name selects all objects of the
 // resource.
-func (f *historyFlags) objects(prefix route.Prefix, resources string, names []string) (all []target, err error) {
+func (f *historyFlags) objects(resources string, names []string) (all []target, err error) {
 	for resource := range strings.SplitSeq(resources, ",") {
 		path, err := route.PathOf(objects.Resource(resource))
 		if err != nil {
 			return nil, usageError{err}
 		}
 		for _, name := range names {
-			t := f.target(prefix.Join(path), objects.ScopeOf(path), name)
+			t := f.target(f.prefix.Join(path), objects.ScopeOf(path), name)
 			t.isCustom = !objects.IsBuiltin(path) || !strings.Contains(resource, ".") && objects.IsExperimental(path)
 			if err := f.checkNamed(objects.ScopeOf(path), name); err != nil && !t.isCustom {
 				return nil, err
@@ -177,8 +176,11 @@ func (f *historyFlags) selection(args []string, labelled string) ([]target, labe
 	if err != nil {
 		return nil, nil, err
 	}
-	selector, err := parseSelector(labelled)
-	return targets, selector, err
+	selector, err := labels.Parse(labelled)
+	if err != nil {
+		return nil, nil, usageError{fmt.Errorf("--selector: %w", err)}
+	}
+	return targets, selector, nil
 }
 
 // target returns the key range of the named object, or of all objects of the resource if name is "".
@@ -195,10 +197,7 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 		t.kubeNamespace, t.object = namespace, name
 		return t
 	}
-	namespace := f.namespace
-	if namespace == "" {
-		namespace = "default"
-	}
+	namespace := cmp.Or(f.namespace, "default")
 	switch {
 	case scope == objects.ClusterWide, name == "" && f.allNamespaces:
 		return in("")
@@ -226,11 +225,7 @@ func (f *historyFlags) open(cmd *cobra.Command, start, end string, targets []tar
 			}
 		}
 	}
-	prefix, err := route.ParsePrefix(f.etcdPrefix)
-	if err == nil {
-		err = hr.checkNames(prefix, targets)
-	}
-	if err != nil {
+	if err := hr.checkNames(f.prefix, targets); err != nil {
 		hr.close()
 		return nil, err
 	}
@@ -240,14 +235,12 @@ func (f *historyFlags) open(cmd *cobra.Command, start, end string, targets []tar
 func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyReader, error) {
 	hr := &historyReader{serializable: f.consistency == "s"}
 	now := time.Now()
-	for _, m := range []struct {
-		text string
-		to   **historypb.Moment
-	}{{from, &hr.from}, {to, &hr.to}} {
-		var err error
-		if *m.to, err = historyclient.ParseMoment(m.text, now); err != nil {
-			return nil, usageError{err}
-		}
+	var err error
+	if hr.from, err = historyclient.ParseMoment(from, now); err != nil {
+		return nil, usageError{err}
+	}
+	if hr.to, err = historyclient.ParseMoment(to, now); err != nil {
+		return nil, usageError{err}
 	}
 	if f.usesAPIServer() {
 		prefix, err := route.ParsePrefix(f.etcdPrefix)
@@ -280,14 +273,6 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyRea
 // selectorFlag adds --selector.
 func selectorFlag(cmd *cobra.Command) *string {
 	return cmd.Flags().StringP("selector", "l", "", "Label selector, as in kubectl.")
-}
-
-func parseSelector(text string) (labels.Selector, error) {
-	s, err := labels.Parse(text)
-	if err != nil {
-		return nil, usageError{fmt.Errorf("--selector: %w", err)}
-	}
-	return s, nil
 }
 
 // matches reports whether the labels of any of the versions match the selector.

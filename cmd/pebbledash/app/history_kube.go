@@ -15,7 +15,6 @@ import (
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/serializer"
-	_ "k8s.io/client-go/plugin/pkg/client/auth/oidc" // for kubeconfigs that use OIDC
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
@@ -87,6 +86,16 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 	return &kubeHistory{client: client, params: runtime.NewParameterCodec(scheme), prefix: prefix}, err
 }
 
+// list fetches one page of versions. An empty namespace selects all.
+func (k *kubeHistory) list(ctx context.Context, namespace string, options metav1.ListOptions) (list v1alpha1.ObjectVersionList, err error) {
+	err = k.client.Get().NamespaceIfScoped(namespace, namespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
+	if apierrors.IsNotFound(err) || apierrors.IsServiceUnavailable(err) && !apierrors.HasStatusCause(err, v1alpha1.CauseMemberCorrupt) {
+		err = fmt.Errorf("kube-apiserver cannot reach Pebbledash's aggregated API; register it as "+
+			"described in manifests/operators/README.md, or set --endpoints to ask members directly: %w", err)
+	}
+	return list, err
+}
+
 // versions calls fn for each version of the objects selected by t. It fetches the versions in pages. At the start of
 // each page, it passes the history's current bounds to onHead.
 func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *historypb.Moment, changed bool, onHead func(*historypb.Head), fn func(*historypb.Version) error) error {
@@ -110,12 +119,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}
 	for first := true; first || options.Continue != ""; first = false {
-		var list v1alpha1.ObjectVersionList
-		err := k.client.Get().NamespaceIfScoped(t.kubeNamespace, t.kubeNamespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
-		if isUnreachableThroughKube(err) {
-			return fmt.Errorf("kube-apiserver cannot reach Pebbledash's aggregated API; register it as "+
-				"described in manifests/operators/README.md, or set --endpoints to ask members directly: %w", err)
-		}
+		list, err := k.list(ctx, t.kubeNamespace, options)
 		if apierrors.IsBadRequest(err) && strings.Contains(err.Error(), strconv.Quote(v1alpha1.FieldChanged)) {
 			return fmt.Errorf("the members run an older release that cannot answer this query through kube-apiserver; "+
 				"set --endpoints to query them directly: %w", err)
@@ -191,10 +195,4 @@ func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) (*historypb.Version, er
 		Key: []byte(k.prefix.Join(path + "/" + v.ObjectName)), Value: value, Revision: v.Revision, Time: millisOf(v.Time),
 		CreateRevision: v.CreateRevision, Version: v.Version, Deleted: v.Version == 0, Authors: v1alpha1.ToProto(v.Authors),
 	}, nil
-}
-
-// isUnreachableThroughKube reports whether err means that kube-apiserver cannot reach the operators' API.
-func isUnreachableThroughKube(err error) bool {
-	return apierrors.IsNotFound(err) ||
-		apierrors.IsServiceUnavailable(err) && !apierrors.HasStatusCause(err, v1alpha1.CauseMemberCorrupt)
 }

@@ -24,10 +24,7 @@ import (
 // An object cannot be recreated while its namespace or CRD is being deleted. So this function waits for such deletions
 // to finish or stall.
 func (u *undoRun) plan() (*undo.Plan, error) {
-	prefix, err := route.ParsePrefix(u.flags.etcdPrefix)
-	if err != nil {
-		return nil, usageError{err}
-	}
+	prefix := u.flags.prefix
 	if u.history.kube != nil {
 		u.history.kube.rejectOldMembers = true
 	} else if err := u.checkCluster(prefix); err != nil {

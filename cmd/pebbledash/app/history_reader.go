@@ -15,7 +15,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // historyReader reads the history of a member, either directly or through kube-apiserver.
@@ -62,12 +61,8 @@ func (hr *historyReader) resolveCustomResource(f *historyFlags, t *target) error
 		}
 		return usageError{fmt.Errorf("%s is ambiguous: it may be %s", t.resource, strings.Join(names, " or "))}
 	}
-	prefix, err := route.ParsePrefix(f.etcdPrefix)
-	if err != nil {
-		return usageError{err}
-	}
 	c := all[0]
-	*t = f.target(prefix.Join(c.Group+"/"+c.Plural), c.Scope, t.object)
+	*t = f.target(f.prefix.Join(c.Group+"/"+c.Plural), c.Scope, t.object)
 	t.setResource(c.String())
 	t.hasCRD = true
 	return f.checkNamed(c.Scope, t.object)
@@ -80,14 +75,10 @@ func isForbidden(err error) bool {
 // definitions searches the history of CRDs for the custom resources that match name. It includes every CRD that existed
 // at some time between hr.from and now.
 func (hr *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
-	prefix, err := route.ParsePrefix(f.etcdPrefix)
-	if err != nil {
-		return nil, usageError{err}
-	}
 	ask := *hr // The search needs a different time range, so use a copy of the reader.
 	ask.to, ask.onlyChanged = nil, false
 	look := func(definition string) error {
-		of, err := f.objects(prefix, "customresourcedefinitions", []string{definition})
+		of, err := f.objects("customresourcedefinitions", []string{definition})
 		if err != nil {
 			return err
 		}

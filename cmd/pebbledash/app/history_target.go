@@ -37,6 +37,13 @@ func prefixTarget(path string) target {
 	return target{key: path, end: path[:len(path)-1] + "0", explicit: true}
 }
 
+// namespaceTarget selects everything in a namespace, or all objects if namespace is "".
+func namespaceTarget(prefix route.Prefix, namespace string) target {
+	t := prefixTarget(strings.TrimSuffix(string(prefix), "/") + "/")
+	t.namespace, t.kubeNamespace, t.explicit = namespace, namespace, false
+	return t
+}
+
 // keyOf returns the key of an object. The object is written as resource/namespace/name, such as deployments/shop/web or
 // deploy/shop/web.
 func keyOf(prefix route.Prefix, object string) string {
