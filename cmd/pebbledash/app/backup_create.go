@@ -28,10 +28,7 @@ backup, the next backup is a full backup.`
 	var f clientFlags
 	f.add(cmd.Flags())
 	writeOut(cmd, []string{formatSimple, formatJSON}, func(cmd *cobra.Command, _ []string, format string) (err error) {
-		if err := f.fromEnv(cmd.Flags(), environ); err != nil {
-			return err
-		}
-		cfg, err := f.config(cmd.ErrOrStderr())
+		cfg, err := f.config(cmd, environ)
 		if err != nil {
 			return err
 		}

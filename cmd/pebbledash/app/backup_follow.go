@@ -15,6 +15,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/gateway/backupclient"
+	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
@@ -52,8 +53,15 @@ List all members in --endpoints. If authentication is enabled, only root may run
 		if cfg.Repository, err = where.config(); err != nil {
 			return err
 		}
-		if cfg.Dial, err = client.configLoader(cmd, environ); err != nil {
+		first, err := client.config(cmd, environ)
+		if err != nil {
 			return err
+		}
+		// Reload the certificates for every connection. The password is read only once.
+		cfg.Dial = func() (next dial.Config, err error) {
+			next = first
+			next.TLS, err = client.tls()
+			return next, err
 		}
 		registry := newRegistry()
 		cfg.Registerer = registry

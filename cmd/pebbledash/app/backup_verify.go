@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/gateway/backupclient"
+	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -56,10 +57,11 @@ hash with the running cluster's hash. The cluster must not have compacted that r
 			if !*live {
 				return verifyBackups(cmd, r, c, args, *scratch)
 			}
-			if err := client.fromEnv(cmd.Flags(), environ); err != nil {
+			cfg, err := client.config(cmd, environ)
+			if err != nil {
 				return err
 			}
-			return verifyAgainstCluster(cmd, r, c, &client, *scratch)
+			return verifyAgainstCluster(cmd, r, c, cfg, *scratch)
 		})
 	}
 	return cmd
@@ -142,11 +144,7 @@ func writeVerified(out io.Writer, v backup.Verified) {
 	fmt.Fprintln(out, text+": ok")
 }
 
-func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, client *clientFlags, scratch string) error {
-	cfg, err := client.config(cmd.ErrOrStderr())
-	if err != nil {
-		return err
-	}
+func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, cfg dial.Config, scratch string) error {
 	p, err := c.Newest("")
 	if err != nil {
 		return err

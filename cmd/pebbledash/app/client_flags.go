@@ -4,7 +4,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"strings"
 	"time"
@@ -50,8 +49,8 @@ func (f *clientFlags) add(to *pflag.FlagSet) {
 
 func envName(flag string) string { return strings.ToUpper(strings.ReplaceAll(flag, "-", "_")) }
 
-// fromEnv sets the client flags from the ETCDCTL_ variables. A flag on the command line takes precedence.
-func (f *clientFlags) fromEnv(flags *pflag.FlagSet, environ []string) error {
+// clientFlagsFromEnv sets the client flags from the ETCDCTL_ variables. A flag on the command line takes precedence.
+func clientFlagsFromEnv(flags *pflag.FlagSet, environ []string) error {
 	own := pflag.NewFlagSet("", pflag.ContinueOnError)
 	new(clientFlags).add(own)
 	var errs []error
@@ -68,8 +67,11 @@ func (f *clientFlags) fromEnv(flags *pflag.FlagSet, environ []string) error {
 	return errors.Join(errs...)
 }
 
-// config returns the configuration that the flags describe.
-func (f *clientFlags) config(ask io.Writer) (dial.Config, error) {
+// config returns the configuration that the flags and the ETCDCTL_ variables describe. It may prompt for a password.
+func (f *clientFlags) config(cmd *cobra.Command, environ []string) (dial.Config, error) {
+	if err := clientFlagsFromEnv(cmd.Flags(), environ); err != nil {
+		return dial.Config{}, err
+	}
 	cfg := dial.Config{Endpoints: f.endpoints, DialTimeout: f.dialTimeout}
 	var err error
 	if cfg.TLS, err = f.tls(); err != nil {
@@ -87,9 +89,9 @@ func (f *clientFlags) config(ask io.Writer) (dial.Config, error) {
 	if !term.IsTerminal(stdin) {
 		return cfg, usageError{fmt.Errorf("--user=%s has no password: set --password, or use --user=name:password", f.user)}
 	}
-	fmt.Fprint(ask, "Password: ")
+	fmt.Fprint(cmd.ErrOrStderr(), "Password: ")
 	password, err := term.ReadPassword(stdin)
-	fmt.Fprintln(ask)
+	fmt.Fprintln(cmd.ErrOrStderr())
 	cfg.Password = string(password)
 	return cfg, err
 }
@@ -117,18 +119,4 @@ func (f *clientFlags) tls() (*tls.Config, error) {
 		cfg.Certificates = []tls.Certificate{pair}
 	}
 	return cfg, nil
-}
-
-// configLoader returns a function that builds the client configuration. That function reloads the certificates on every
-// call. The password is read only once.
-func (f *clientFlags) configLoader(cmd *cobra.Command, environ []string) (func() (dial.Config, error), error) {
-	if err := f.fromEnv(cmd.Flags(), environ); err != nil {
-		return nil, err
-	}
-	first, err := f.config(cmd.ErrOrStderr())
-	return func() (_ dial.Config, err error) {
-		cfg := first
-		cfg.TLS, err = f.tls()
-		return cfg, err
-	}, err
 }

@@ -255,10 +255,7 @@ func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyRea
 		hr.kube, err = newKubeHistory(config, prefix)
 		return hr, err
 	}
-	if err := f.client.fromEnv(cmd.Flags(), f.environ); err != nil {
-		return nil, err
-	}
-	cfg, err := f.client.config(cmd.ErrOrStderr())
+	cfg, err := f.client.config(cmd, f.environ)
 	if err != nil {
 		return nil, err
 	}
