@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -109,11 +110,7 @@ func (m *manual) commands(parent *cobra.Command) {
 		}
 		if cmd.Runnable() {
 			m.macro("SS", cmd.UseLine())
-			long := cmd.Long
-			if long == "" {
-				long = cmd.Short + "."
-			}
-			m.text(long)
+			m.text(cmp.Or(cmd.Long, cmd.Short+"."))
 			m.flags(cmd.LocalFlags())
 		}
 		m.commands(cmd)

@@ -94,11 +94,9 @@ func open(ctx context.Context, env *Env) (server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--auth-token: %w", err)
 	}
-	traces, err := newTraces(c, env.Logger)
-	if err != nil {
+	if s.traces, err = newTraces(c, env.Logger); err != nil {
 		return nil, err
 	}
-	s.traces = traces
 	s.startGCPacer()
 	s.startCodePageRelease()
 	tuneGOMAXPROCS(env.Logger)
@@ -109,7 +107,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	if err != nil {
 		s.hub.Close()
 		s.end()
-		traces.stop(context.Background())
+		s.traces.stop(context.Background())
 		return nil, err
 	}
 	if err := member.MakePrivate(c.DataDir); err != nil {
@@ -277,7 +275,7 @@ func (s *memberServer) startAutoCompaction() {
 			Leads:    func() bool { return s.member.Leader() == s.member.Status().MemberID },
 			Revision: s.member.Revision,
 			Compact: func(ctx context.Context, rev int64) error {
-				if g := s.atomicGateway.Load(); g != nil && g.IsCorrupt() {
+				if s.gateway.IsCorrupt() {
 					return errors.New("a CORRUPT alarm is active") // Keep the old revisions: they may show where the members diverged.
 				}
 				_, err := s.member.Do(ctx, &evaluate.Compact{Revision: rev}, member.TableVersion{})
@@ -300,10 +298,7 @@ func newHub(env *Env, prefix route.Prefix) *watchcache.Hub {
 	cfg := watchcache.Config{Registerer: env.Registry}
 	if c.WatchCache {
 		cfg.Resources, cfg.MaxBytes = prefix, c.WatchCacheBytes
-		cfg.BufferEvents = c.WatchCacheSize
-		if cfg.BufferEvents == 0 {
-			cfg.BufferEvents = -1 // To disable the buffer, the flag uses 0 but watchcache expects -1.
-		}
+		cfg.BufferEvents = cmp.Or(c.WatchCacheSize, -1) // To disable the buffer, the flag uses 0 but watchcache expects -1.
 		cfg.BufferSizes = map[string]int{}
 		for _, n := range c.WatchCacheSizes {
 			cfg.BufferSizes[prefix.Join(n.Path)+"/"] = n.N
@@ -342,16 +337,14 @@ func (s *memberServer) Serve() error {
 			}
 			// Become ready before serving, so that even the first probe succeeds. Early clients wait in the backlog.
 			close(s.ready)
-			for _, ls := range [...][]Listener{env.ClientListeners, env.GroupListeners} {
-				for _, l := range ls {
-					go func() {
-						if l.Either != nil {
-							served <- s.gateway.ServeOptionalTLS(l, l.Either)
-							return
-						}
-						served <- s.gateway.Serve(l)
-					}()
-				}
+			for _, l := range slices.Concat(env.ClientListeners, env.GroupListeners) {
+				go func() {
+					if l.Either != nil {
+						served <- s.gateway.ServeOptionalTLS(l, l.Either)
+						return
+					}
+					served <- s.gateway.Serve(l)
+				}()
 			}
 		case err := <-served:
 			if err != nil {

@@ -28,13 +28,9 @@ type sideFlags struct {
 	insecureSkipVerify        bool
 }
 
-func (f *sideFlags) add(fs *pflag.FlagSet, side, what, fallback string) {
+func (f *sideFlags) add(fs *pflag.FlagSet, side, what string, defaultURLs ...string) {
 	f.side = side
-	var urls []string
-	if fallback != "" {
-		urls = []string{fallback}
-	}
-	options.ListVar(fs, &f.urls, side, urls, "Client URLs of "+what+", comma-separated. If one fails, the next is used.")
+	options.ListVar(fs, &f.urls, side, defaultURLs, "Client URLs of "+what+", comma-separated. If one fails, the next is used.")
 	fs.StringVar(&f.caFile, side+"-cacert", "", "File with the CA certificates used to verify the server certificate of --"+side+". If "+
 		"empty, the system's certificate authorities are used.")
 	fs.StringVar(&f.certFile, side+"-cert", "", "Client certificate for --"+side+".")
@@ -76,7 +72,7 @@ type migrateFlags struct {
 }
 
 func (f *migrateFlags) add(fs *pflag.FlagSet) {
-	f.from.add(fs, "from", "the cluster to migrate", "")
+	f.from.add(fs, "from", "the cluster to migrate")
 	f.to.add(fs, "to", "the Pebbledash to migrate to", "http://127.0.0.1:2379")
 	fs.StringVar(&f.workDir, "work-dir", ".", "Directory for temporary files: the old cluster's snapshot, and changes "+
 		"that arrive during the copy. The files are deleted at the end.")

@@ -17,45 +17,26 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// screen is the terminal that shows a command's output.
-type screen struct {
-	coloured bool
-	// pager is the shell command of the pager, or "".
-	pager   string
-	environ []string
-}
-
 func isTerminal(out io.Writer) bool {
 	f, ok := terminal.Raw(out).(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// screenOf describes the terminal that out writes to. It returns nil if out is not a terminal.
-func screenOf(out io.Writer, environ []string) *screen {
-	if !isTerminal(out) {
-		return nil
-	}
-	noColour, _ := lookupEnv(environ, "NO_COLOR")
+// pagerOf returns the shell command of the user's pager, or "".
+func pagerOf(environ []string) string {
 	kind, _ := lookupEnv(environ, "TERM")
-	s := &screen{coloured: noColour == "" && kind != "dumb", environ: environ}
 	pager, given := lookupEnv(environ, "PAGER")
 	if _, err := exec.LookPath("less"); !given && err == nil && kind != "dumb" {
-		pager = "less"
+		return "less"
 	}
-	if pager != "cat" {
-		s.pager = pager
-	}
-	if _, given := lookupEnv(environ, "LESS"); !given {
-		// With FRX, the pager "less" shows colours, exits if the text fits the screen, and does not clear it.
-		s.environ = append(slices.Clone(environ), "LESS=FRX")
-	}
-	return s
+	return pager
 }
 
 // isColoured reports whether the writer is a terminal with colours enabled.
 func isColoured(out io.Writer, environ []string) bool {
-	s := screenOf(out, environ)
-	return s != nil && s.coloured
+	noColour, _ := lookupEnv(environ, "NO_COLOR")
+	kind, _ := lookupEnv(environ, "TERM")
+	return isTerminal(out) && noColour == "" && kind != "dumb"
 }
 
 // ANSI colours.
@@ -82,8 +63,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 		}
 		return write(out)
 	}
-	if s := screenOf(to, environ); s != nil && s.pager != "" {
-		return s.page(cmd, to, withColours)
+	if pager := pagerOf(environ); isTerminal(to) && pager != "" && pager != "cat" {
+		return page(cmd, pager, environ, withColours)
 	}
 	return buffered(to, withColours)
 }
@@ -101,11 +82,15 @@ func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 }
 
 // page shows the output in a pager. It returns when the user quits the pager or cmd's context is cancelled.
-func (s *screen) page(cmd *cobra.Command, to io.Writer, write func(*terminal.Writer) error) error {
-	pager := exec.CommandContext(cmd.Context(), "/bin/sh", "-c", s.pager)
+func page(cmd *cobra.Command, shellCommand string, environ []string, write func(*terminal.Writer) error) error {
+	if _, given := lookupEnv(environ, "LESS"); !given {
+		// With FRX, the pager "less" shows colours, exits if the text fits the screen, and does not clear it.
+		environ = append(slices.Clone(environ), "LESS=FRX")
+	}
+	pager := exec.CommandContext(cmd.Context(), "/bin/sh", "-c", shellCommand)
 	// Send SIGTERM instead of SIGKILL, so that the pager can restore the terminal.
 	pager.Cancel = func() error { return pager.Process.Signal(syscall.SIGTERM) }
-	pager.Env, pager.Stdout, pager.Stderr = s.environ, to, terminal.Raw(cmd.ErrOrStderr())
+	pager.Env, pager.Stdout, pager.Stderr = environ, terminal.Raw(cmd.OutOrStdout()), terminal.Raw(cmd.ErrOrStderr())
 	in, err := pager.StdinPipe()
 	if err == nil {
 		err = pager.Start()
@@ -115,7 +100,7 @@ func (s *screen) page(cmd *cobra.Command, to io.Writer, write func(*terminal.Wri
 	}
 	err = buffered(in, write)
 	_ = in.Close()
-	return cmp.Or(err, pagerError(s.pager, pager.Wait()))
+	return cmp.Or(err, pagerError(shellCommand, pager.Wait()))
 }
 
 // pagerError returns an error only if the pager does not exist (exit code 127). It ignores other exit codes.

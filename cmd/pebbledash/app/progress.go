@@ -144,15 +144,12 @@ func (p *progress) set(done, total int64, note string) {
 func (p *progress) add(n int64) { p.set(p.done+n, p.total, p.note) }
 
 func (p *progress) show(now time.Time) {
-	share := 1.0
+	seconds := max(now.Sub(p.began).Seconds(), 0.001)
+	rate := humanBytes(int64(float64(p.done) / seconds))
+	share, text := -1.0, fmt.Sprintf("%s: %s/s", p.what, rate)
 	if p.total > 0 {
 		share = min(1, float64(p.done)/float64(p.total))
-	}
-	seconds := max(now.Sub(p.began).Seconds(), 0.001)
-	text := fmt.Sprintf("%s: %3.0f%% %s of %s, %s/s", p.what, 100*share,
-		humanBytes(p.done), humanBytes(p.total), humanBytes(int64(float64(p.done)/seconds)))
-	if p.total == 0 {
-		share, text = -1, fmt.Sprintf("%s: %s/s", p.what, humanBytes(int64(float64(p.done)/seconds)))
+		text = fmt.Sprintf("%s: %3.0f%% %s of %s, %s/s", p.what, 100*share, humanBytes(p.done), humanBytes(p.total), rate)
 	}
 	if p.note != "" {
 		text += ", " + p.note

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -40,9 +41,7 @@ func (f *restoreFlags) config() (member.RestoreConfig, error) {
 	if f.bump > math.MaxInt64/2 {
 		return member.RestoreConfig{}, usageError{errors.New("--bump-revision is too large")}
 	}
-	if f.dataDir == "" {
-		f.dataDir = f.name + ".etcd"
-	}
+	f.dataDir = cmp.Or(f.dataDir, f.name+".etcd")
 	if f.walDir != "" && !isBelow(f.dataDir, f.walDir) {
 		return member.RestoreConfig{}, usageError{fmt.Errorf("--wal-dir=%s is not supported: the raft log is "+
 			"always stored in --data-dir", f.walDir)}

@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -46,8 +47,7 @@ type Env struct {
 }
 
 func (e *Env) closeListeners() error {
-	return errors.Join(closeAll(e.ClientListeners), closeAll(e.GroupListeners),
-		closeAll(e.MetricsListeners), closeAll(e.OperatorListeners), closeAll(e.PeerListeners))
+	return closeAll(slices.Concat(e.ClientListeners, e.GroupListeners, e.MetricsListeners, e.OperatorListeners, e.PeerListeners))
 }
 
 // server is the interface through which Run starts and stops the gateway and its member.
@@ -114,14 +114,15 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	if err != nil {
 		return err
 	}
-	env, err := r.newEnv(cfg, certs, logger)
-	if err != nil {
+	env := &Env{Config: cfg, Logger: logger, Clock: r.clock, Registry: newRegistry()}
+	certs.register(env.Registry)
+	defer func() { err = errors.Join(err, env.closeListeners()) }()
+	if err := env.listen(certs); err != nil {
 		return err
 	}
 	setPrivateUmask()
 	stopFollowing := startCertReload(certs)
 	defer stopFollowing()
-	defer func() { err = errors.Join(err, env.closeListeners()) }()
 	for _, l := range env.PeerListeners {
 		logger.Info("listening for other members", "url", l.URL.String(), "address", l.Addr().String())
 	}
@@ -139,16 +140,6 @@ func unlessStopped(ctx context.Context, logger *slog.Logger, err error) error {
 	}
 	logger.Warn("stopped before startup was complete", "error", err)
 	return nil
-}
-
-// newEnv creates the metrics registry and opens the listeners. It does not open the store.
-func (r *runner) newEnv(cfg *options.CompletedConfig, certs *certificates, logger *slog.Logger) (*Env, error) {
-	env := &Env{Config: cfg, Logger: logger, Clock: r.clock, Registry: newRegistry()}
-	certs.register(env.Registry)
-	if err := env.listen(certs); err != nil {
-		return nil, errors.Join(err, env.closeListeners())
-	}
-	return env, nil
 }
 
 // serve runs the server until ctx is done or the server fails, and then stops the server.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -66,7 +67,10 @@ func addSkipExisting(cmd *cobra.Command) {
 			_ = os.Remove(staging)
 			return err
 		}
-		if err := renameDurably(staging, dir); err != nil {
+		if err := os.Rename(staging, dir); err != nil {
+			return err
+		}
+		if err := engine.SyncDir(engine.OSFS(), filepath.Dir(dir)); err != nil {
 			return err
 		}
 		_, err = fmt.Fprintf(cmd.OutOrStdout(), "renamed %s to %s\n", staging, dir)
@@ -99,16 +103,4 @@ func emptyAndLock(staging string) (unlock func(), err error) {
 		return nil, err
 	}
 	return unlock, nil
-}
-
-// renameDurably renames a file within its directory, and syncs the directory.
-func renameDurably(from, to string) error {
-	if err := os.Rename(from, to); err != nil {
-		return err
-	}
-	parent, err := os.Open(filepath.Dir(to))
-	if err != nil {
-		return err
-	}
-	return errors.Join(parent.Sync(), parent.Close())
 }

@@ -70,24 +70,14 @@ func selfSign(config *serving.TLSConfig, side string, urls []url.URL, c *options
 	return nil
 }
 
-// run reloads changed files until ctx is done.
-func (cs *certificates) run(ctx context.Context) {
-	var both sync.WaitGroup
-	both.Go(func() { cs.clients.Run(ctx) })
-	both.Go(func() { cs.members.Run(ctx) })
-	both.Wait()
-}
-
 // startCertReload starts reloading certificates whenever their files change, until stop is called.
 func startCertReload(cs *certificates) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		cs.run(ctx)
-	}()
+	var both sync.WaitGroup
+	both.Go(func() { cs.clients.Run(ctx) })
+	both.Go(func() { cs.members.Run(ctx) })
 	return func() {
 		cancel()
-		<-done
+		both.Wait()
 	}
 }

@@ -1,6 +1,7 @@
 package discovery
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,10 +19,7 @@ var services = [2]struct{ name, scheme string }{{"etcd-server-ssl", "https"}, {"
 // findInDomain finds the members in the SRV records of a domain. The domain needs records for etcd-server-ssl,
 // etcd-server or both.
 func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
-	resolver := cfg.Resolver
-	if resolver == nil {
-		resolver = net.DefaultResolver
-	}
+	resolver := cmp.Or(cfg.Resolver, net.DefaultResolver)
 	own, err := addressesOf(ctx, resolver, cfg)
 	if err != nil {
 		return Cluster{}, err
