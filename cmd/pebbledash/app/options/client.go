@@ -1,6 +1,7 @@
 package options
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -148,9 +149,7 @@ func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
 	// In etcd, a MinTime of 0 selects gRPC's default, which disconnects clients that ping more often than every five
 	// minutes. kube-apiserver does ping more often, so use our shorter default.
-	if k.MinTime == 0 {
-		k.MinTime = d.MinTime
-	}
+	k.MinTime = cmp.Or(k.MinTime, d.MinTime)
 	// As in etcd, a value of 0 selects the defaults rather than disabling pings.
 	if k.Interval == 0 || k.Timeout == 0 {
 		k.Interval, k.Timeout = d.Interval, d.Timeout
@@ -165,10 +164,7 @@ func (o *ClientOptions) applyTo(c *CompletedConfig) {
 	c.AdvertiseClientURLs = o.AdvertiseURLs.list()
 	c.MaxRequestBytes = int(o.MaxRequestBytes)
 	c.MaxTxnOps = int(o.MaxTxnOps)
-	c.MaxConcurrentStreams = o.MaxConcurrentStreams
-	if c.MaxConcurrentStreams == 0 {
-		c.MaxConcurrentStreams = math.MaxUint32
-	}
+	c.MaxConcurrentStreams = cmp.Or(o.MaxConcurrentStreams, math.MaxUint32)
 	c.KeepAlive = o.KeepAlive.withDefaults()
 	c.WatchProgressNotifyInterval = o.WatchProgressInterval
 	switch {

@@ -71,9 +71,6 @@ func (v *gatesValue) Set(s string) error {
 // features parses --feature-gates.
 func (o *CheckOptions) features() (map[string]bool, error) {
 	on := map[string]bool{}
-	if o.Gates == "" {
-		return on, nil
-	}
 	for part := range strings.SplitSeq(o.Gates, ",") {
 		if strings.TrimSpace(part) == "" {
 			continue

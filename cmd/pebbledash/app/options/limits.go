@@ -42,17 +42,13 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 // Validate returns an error for each problem with the options.
 func (o *LimitOptions) Validate() []error {
 	var errs []error
-	for _, f := range []struct {
-		flag  string
-		value int
-	}{
-		{"max-requests-inflight", o.MaxRequestsInflight},
-		{"max-mutating-requests-inflight", o.MaxMutatingRequestsInflight},
-	} {
-		if f.value < 0 || f.value > maxInflight {
-			errs = append(errs, fmt.Errorf("--%s must be between 0 and %d, not %d", f.flag, maxInflight, f.value))
+	check := func(flag string, n int) {
+		if n < 0 || n > maxInflight {
+			errs = append(errs, fmt.Errorf("--%s must be between 0 and %d, not %d", flag, maxInflight, n))
 		}
 	}
+	check("max-requests-inflight", o.MaxRequestsInflight)
+	check("max-mutating-requests-inflight", o.MaxMutatingRequestsInflight)
 	if _, err := o.resources(); err != nil {
 		errs = append(errs, fmt.Errorf("--resource-max-inflight: %w", err))
 	}

@@ -53,13 +53,6 @@ func (o *MemberOptions) AddFlags(fs *pflag.FlagSet) {
 		"At startup, begin an election early if no leader is found. Always on; false has no effect.")
 }
 
-// Complete fills in the values that depend on other flags.
-func (o *MemberOptions) Complete() {
-	if o.DataDir == "" {
-		o.DataDir = o.Name + ".etcd"
-	}
-}
-
 // Validate checks the flags of this section, and returns an error for each problem that it finds.
 func (o *MemberOptions) Validate() []error {
 	var errs []error

@@ -1,6 +1,7 @@
 package options
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -70,27 +71,24 @@ func New() *Options {
 // shows them.
 func (o *Options) Flags() cliflag.NamedFlagSets {
 	var fss cliflag.NamedFlagSets
-	add := func(section string, addFlags func(*pflag.FlagSet)) {
-		addFlags(fss.FlagSet(section))
-	}
-	add("member", o.Member.AddFlags)
-	add("cluster", o.Cluster.AddFlags)
-	add("discovery", o.Discovery.AddFlags)
-	add("raft group", o.Groups.AddFlags)
-	add("client traffic", o.Client.AddFlags)
-	add("HTTP", o.HTTP.AddFlags)
-	add("in-flight limit", o.Limits.AddFlags)
-	add("watch cache", o.WatchCache.AddFlags)
-	add("storage", o.Storage.AddFlags)
-	add("history", o.History.AddFlags)
-	add("corruption check", o.Checks.AddFlags)
-	add("security", o.Security.AddFlags)
-	add("authentication", o.Auth.AddFlags)
-	add("monitoring", o.Monitoring.AddFlags)
-	add("tracing", o.Tracing.AddFlags)
-	add("logging", o.Logging.AddFlags)
-	add("ignored etcd", o.Noop.AddFlags)
-	add("global", o.Global.AddFlags)
+	o.Member.AddFlags(fss.FlagSet("member"))
+	o.Cluster.AddFlags(fss.FlagSet("cluster"))
+	o.Discovery.AddFlags(fss.FlagSet("discovery"))
+	o.Groups.AddFlags(fss.FlagSet("raft group"))
+	o.Client.AddFlags(fss.FlagSet("client traffic"))
+	o.HTTP.AddFlags(fss.FlagSet("HTTP"))
+	o.Limits.AddFlags(fss.FlagSet("in-flight limit"))
+	o.WatchCache.AddFlags(fss.FlagSet("watch cache"))
+	o.Storage.AddFlags(fss.FlagSet("storage"))
+	o.History.AddFlags(fss.FlagSet("history"))
+	o.Checks.AddFlags(fss.FlagSet("corruption check"))
+	o.Security.AddFlags(fss.FlagSet("security"))
+	o.Auth.AddFlags(fss.FlagSet("authentication"))
+	o.Monitoring.AddFlags(fss.FlagSet("monitoring"))
+	o.Tracing.AddFlags(fss.FlagSet("tracing"))
+	o.Logging.AddFlags(fss.FlagSet("logging"))
+	o.Noop.AddFlags(fss.FlagSet("ignored etcd"))
+	o.Global.AddFlags(fss.FlagSet("global"))
 	markSecretFlags(&fss)
 	return fss
 }
@@ -116,8 +114,11 @@ type CompletedOptions struct{ o *Options }
 // Complete fills in the values that depend on other flags. wasSet reports whether the user set a flag.
 func (o *Options) Complete(wasSet func(flag string) bool) CompletedOptions {
 	o.Obsolete.Complete()
-	o.Member.Complete()
-	host := o.host()
+	o.Member.DataDir = cmp.Or(o.Member.DataDir, o.Member.Name+".etcd")
+	host := "localhost"
+	if o.HostAddress != nil {
+		host = cmp.Or(o.HostAddress(), host)
+	}
 	if o.Cluster.InitialCluster == "" {
 		o.Cluster.AdvertisePeerURLs.replaceLocalhost(host, o.Member.ListenPeerURLs, defaultPeerURL)
 	}
@@ -128,41 +129,31 @@ func (o *Options) Complete(wasSet func(flag string) bool) CompletedOptions {
 	return CompletedOptions{o}
 }
 
-// host returns this machine's address, or "localhost".
-func (o *Options) host() string {
-	if o.HostAddress != nil {
-		if address := o.HostAddress(); address != "" {
-			return address
-		}
-	}
-	return "localhost"
-}
-
 // Validate checks the flags of all sections, and returns an error for each problem that it finds.
 func (c CompletedOptions) Validate() []error {
-	var errs []error
-	errs = append(errs, c.o.Obsolete.Validate()...)
-	errs = append(errs, c.o.Member.Validate()...)
-	errs = append(errs, c.o.Cluster.Validate(c.o.Member.Name)...)
 	old := c.o.HoldsMember != nil && c.o.HoldsMember(c.o.Member.DataDir)
-	errs = append(errs, c.o.Discovery.Validate(c.o.Cluster.InitialCluster != "", old)...)
-	errs = append(errs, c.o.Groups.Validate()...)
-	errs = append(errs, c.o.Client.Validate()...)
-	errs = append(errs, c.o.HTTP.Validate()...)
-	errs = append(errs, c.o.Limits.Validate()...)
-	errs = append(errs, c.o.WatchCache.Validate()...)
-	errs = append(errs, c.o.Storage.Validate()...)
-	errs = append(errs, c.o.History.Validate()...)
-	errs = append(errs, c.o.Security.Validate()...)
-	errs = append(errs, c.o.Auth.Validate()...)
-	errs = append(errs, c.o.Monitoring.Validate()...)
-	errs = append(errs, c.o.Tracing.Validate()...)
-	errs = append(errs, c.o.Logging.Validate()...)
-	errs = append(errs, c.o.Checks.Validate()...)
-	errs = append(errs, c.o.Noop.Validate()...)
-	errs = append(errs, c.validateListeners()...)
-	errs = append(errs, c.validateAuditWebhook()...)
-	return errs
+	return slices.Concat(
+		c.o.Obsolete.Validate(),
+		c.o.Member.Validate(),
+		c.o.Cluster.Validate(c.o.Member.Name),
+		c.o.Discovery.Validate(c.o.Cluster.InitialCluster != "", old),
+		c.o.Groups.Validate(),
+		c.o.Client.Validate(),
+		c.o.HTTP.Validate(),
+		c.o.Limits.Validate(),
+		c.o.WatchCache.Validate(),
+		c.o.Storage.Validate(),
+		c.o.History.Validate(),
+		c.o.Security.Validate(),
+		c.o.Auth.Validate(),
+		c.o.Monitoring.Validate(),
+		c.o.Tracing.Validate(),
+		c.o.Logging.Validate(),
+		c.o.Checks.Validate(),
+		c.o.Noop.Validate(),
+		c.validateListeners(),
+		c.validateAuditWebhook(),
+	)
 }
 
 // validateListeners checks the listen URLs of all sections. Their addresses must not collide, and each TLS listener
@@ -186,9 +177,9 @@ func (c CompletedOptions) validateListeners() []error {
 	}
 	listened := append(clients, c.o.Member.ListenPeerURLs...)
 	for i, u := range listened {
-		for j, other := range listened[:i] {
+		for _, other := range listened[:i] {
 			// A client address may be listed twice: once with TLS and once without.
-			if SameAddress(u, other) && (i >= len(shared) || j >= len(shared) || Secure(u) == Secure(other)) {
+			if SameAddress(u, other) && (i >= len(shared) || Secure(u) == Secure(other)) {
 				errs = append(errs, fmt.Errorf("cannot listen on both %s and %s: "+
 					"they have the same address; only a TLS client URL and a non-TLS client URL can share an address",
 					other.String(), u.String()))

@@ -113,14 +113,8 @@ func (o *StorageOptions) retention() (period time.Duration, revisions int64, err
 }
 
 func (o *StorageOptions) applyTo(c *CompletedConfig) {
-	c.SnapshotCount = o.SnapshotCount
-	if c.SnapshotCount == 0 {
-		c.SnapshotCount = defaultSnapshotCount
-	}
-	c.CatchUpEntries = o.CatchUpEntries
-	if c.CatchUpEntries == 0 {
-		c.CatchUpEntries = defaultCatchUpCount
-	}
+	c.SnapshotCount = cmp.Or(o.SnapshotCount, defaultSnapshotCount)
+	c.CatchUpEntries = cmp.Or(o.CatchUpEntries, defaultCatchUpCount)
 	c.QuotaBytes = o.QuotaBytes
 	c.CacheBytes = int64(o.BlockCacheMiB) << 20
 	c.MemTableBytes = uint64(o.MemTableMiB) << 20

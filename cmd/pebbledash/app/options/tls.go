@@ -43,17 +43,11 @@ type sideOptions struct {
 }
 
 func newSecurityOptions() *SecurityOptions {
-	return &SecurityOptions{Peer: sideOptions{prefix: "peer-"}, ValidityYears: 1, MinVersion: tlsVersions[0].name}
+	return &SecurityOptions{Peer: sideOptions{prefix: "peer-"}, ValidityYears: 1, MinVersion: "TLS1.2"}
 }
 
 // maxValidityYears limits the lifetime of a self-signed certificate, so that its expiry date can still be encoded.
 const maxValidityYears = 100
-
-// tlsVersions lists the TLS versions under etcd's names, oldest first.
-var tlsVersions = []struct {
-	name    string
-	version uint16
-}{{"TLS1.2", tls.VersionTLS12}, {"TLS1.3", tls.VersionTLS13}}
 
 // AddFlags adds the section's flags to fs.
 func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
@@ -250,13 +244,13 @@ func (o *sideOptions) warn(c *CompletedConfig, urls []url.URL) {
 
 // tlsVersion parses the name of a TLS version. It returns 0 for an empty name, and 0 with an error for an unknown name.
 func tlsVersion(flag, name string) (uint16, error) {
-	if name == "" {
+	switch name {
+	case "":
 		return 0, nil
-	}
-	for _, v := range tlsVersions {
-		if v.name == name {
-			return v.version, nil
-		}
+	case "TLS1.2":
+		return tls.VersionTLS12, nil
+	case "TLS1.3":
+		return tls.VersionTLS13, nil
 	}
 	return 0, fmt.Errorf("--%s: unexpected TLS version %q (must be one of: TLS1.2, TLS1.3)", flag, name)
 }

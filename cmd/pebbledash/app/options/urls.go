@@ -16,10 +16,6 @@ type URLs []url.URL
 
 // Set implements pflag.Value.
 func (us *URLs) Set(s string) error {
-	if s == "" {
-		*us = nil
-		return nil
-	}
 	urls, err := parseURLs(s)
 	if err != nil {
 		return err
