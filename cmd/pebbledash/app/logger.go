@@ -26,7 +26,7 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 		h, err := newJournalHandler(cfg, stderr)
 		return slog.New(h), closers{}, err
 	}
-	var writers []io.Writer
+	var writers logOutputs
 	var files closers
 	for _, output := range cfg.Outputs {
 		switch output {
@@ -50,11 +50,18 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 			writers = append(writers, f)
 		}
 	}
-	w := writers[0]
-	if len(writers) > 1 {
-		w = io.MultiWriter(writers...)
+	return slog.New(newHandler(cfg, writers)), files, nil
+}
+
+// logOutputs is like io.MultiWriter, but continues after an error. A full disk must not silence the other outputs.
+type logOutputs []io.Writer
+
+func (outputs logOutputs) Write(line []byte) (_ int, err error) {
+	for _, w := range outputs {
+		_, failure := w.Write(line)
+		err = errors.Join(err, failure)
 	}
-	return slog.New(newHandler(cfg, w)), files, nil
+	return len(line), err
 }
 
 // newHandler returns a handler that writes each log line to w in a single Write.

@@ -149,3 +149,15 @@ func TestNewLogger(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "before\n"+stdout.String(), string(file))
 }
+
+// A log file on a full disk does not silence the other outputs.
+func TestLogOutputFails(t *testing.T) {
+	var stderr bytes.Buffer
+	_, broken := io.Pipe()
+	require.NoError(t, broken.Close())
+	logger, log, err := newLogger(options.LogConfig{Outputs: []string{"stdout", "stderr"}}, broken, &stderr)
+	require.NoError(t, err)
+	logger.Error("the disk is full")
+	require.NoError(t, log.Close())
+	require.Contains(t, stderr.String(), "the disk is full")
+}
