@@ -240,12 +240,12 @@ func (hr *historyReader) objectsAtMoment(targets []target, selector labels.Selec
 			if seen[string(v.Key)] {
 				return nil
 			}
-			seen[string(v.Key)] = true
 			obj, err := objects.Decode(v.Value)
 			switch {
 			case err != nil && !t.explicit && errors.Is(err, objects.ErrNoObject):
 				// Skip values that are not Kubernetes objects, such as those that kube-apiservers use to coordinate
 				// with each other.
+				return nil
 			case err != nil:
 				unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
 			case matches(selector, obj) && t.shouldPrint(obj):
@@ -255,7 +255,10 @@ func (hr *historyReader) objectsAtMoment(targets []target, selector labels.Selec
 				} else {
 					all = append(all, obj)
 				}
+			default:
+				return nil // A later argument may still name this object.
 			}
+			seen[string(v.Key)] = true
 			return nil
 		})
 		if note := hr.coverageNote(); err == nil && note != "" {

@@ -263,3 +263,16 @@ func TestChangesOfEncryptedObjects(t *testing.T) {
 	require.Zero(t, code, stderr)
 	require.Contains(t, stderr, "1 changes are not shown")
 }
+
+// A named object is printed once, even if another argument covers it and would omit it.
+func TestManifestsOfOverlappingArguments(t *testing.T) {
+	_, addr := startSingle(t)
+	_, err := connect(t, nil, "http://"+addr).Put(t.Context(), "/registry/configmaps/default/c", `{"apiVersion":"v1","kind":"ConfigMap",
+		"metadata":{"name":"c","ownerReferences":[{"apiVersion":"apps/v1","kind":"Deployment","name":"web","uid":"1","controller":true}]}}`)
+	require.NoError(t, err)
+	for _, args := range []string{"cm/c cm", "cm/c cm/c", "cm cm/c"} {
+		code, stdout, stderr := runMain(t, nil, words("history manifests "+args+" --endpoints=http://"+addr)...)
+		require.Zero(t, code, "%s: %s", args, stderr)
+		require.Equal(t, 1, strings.Count(stdout, "kind: ConfigMap"), args)
+	}
+}
