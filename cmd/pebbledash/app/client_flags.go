@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -85,14 +86,23 @@ func (f *clientFlags) config(cmd *cobra.Command, environ []string) (dial.Config,
 	if cfg.User, cfg.Password, given = strings.Cut(f.user, ":"); given {
 		return cfg, nil
 	}
-	stdin := int(os.Stdin.Fd())
-	if !term.IsTerminal(stdin) {
+	stdin, ok := cmd.InOrStdin().(*os.File)
+	if !ok || !isTerminal(stdin) {
 		return cfg, usageError{fmt.Errorf("--user=%s has no password: set --password, or use --user=name:password", f.user)}
 	}
+	fd := int(stdin.Fd())
+	state, err := term.GetState(fd)
+	if err = cmp.Or(err, cmd.Context().Err()); err != nil {
+		return cfg, err
+	}
+	// After Ctrl-C, ReadPassword still waits and has turned the terminal's echo off.
+	defer func() { _ = term.Restore(fd, state) }()
 	fmt.Fprint(cmd.ErrOrStderr(), "Password: ")
-	password, err := term.ReadPassword(stdin)
+	cfg.Password, err = awaitInput(cmd.Context(), func() (string, error) {
+		password, err := term.ReadPassword(fd)
+		return string(password), err
+	})
 	fmt.Fprintln(cmd.ErrOrStderr())
-	cfg.Password = string(password)
 	return cfg, err
 }
 

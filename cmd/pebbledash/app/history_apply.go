@@ -141,7 +141,7 @@ func nameOf(ref undo.Ref) string { return terminal.EscapeLine(ref.String()) }
 // confirm asks whether to carry out the plan.
 func (u *undoRun) confirm(plan *undo.Plan, server string) error {
 	fmt.Fprintf(u.cmd.ErrOrStderr(), "Create %d objects and change %d at %s? [y/N] ", plan.Count(undo.Create), plan.Count(undo.Update), server)
-	answer, err := readLine(u.cmd.Context(), u.cmd.InOrStdin())
+	answer, err := awaitInput(u.cmd.Context(), func() (string, error) { return bufio.NewReader(u.cmd.InOrStdin()).ReadString('\n') })
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
@@ -154,15 +154,15 @@ func (u *undoRun) confirm(plan *undo.Plan, server string) error {
 	return nil
 }
 
-// readLine reads a line. It returns early if ctx is done.
-func readLine(ctx context.Context, in io.Reader) (string, error) {
+// awaitInput returns the result of readLine. It returns early if ctx is done.
+func awaitInput(ctx context.Context, readLine func() (string, error)) (string, error) {
 	type result struct {
 		line string
 		err  error
 	}
 	read := make(chan result, 1)
 	go func() {
-		line, err := bufio.NewReader(in).ReadString('\n')
+		line, err := readLine()
 		read <- result{line, err}
 	}()
 	select {
