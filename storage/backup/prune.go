@@ -115,11 +115,12 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// If a manifest is unreadable, Prune would delete that backup. But the backup may merely need another
-		// encryption key or a newer release. So refuse to prune if the retention rule might want to keep the backup.
-		// This applies to all age-based rules, because the backup's age is unknown.
+		// Prune would delete a backup whose manifest is unreadable. But the backup may merely need another encryption
+		// key. So refuse if the rule might keep the backup, as any age-based rule might. Always refuse if the backup
+		// has a newer format, because a newer release may still be adding segments to it.
 		err, n := c.Damaged[id], len(c.Backups)
-		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
+		mightKeep := rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID
+		if err != nil && mightKeep || errors.Is(err, ErrNeedsUpgrade) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
 		}
 	}

@@ -281,8 +281,8 @@ func TestRefuses(t *testing.T) {
 	require.ErrorContains(t, err, "use a newer pebbledash")
 }
 
-// TestNewerManifest checks that an intact manifest in a newer format is not reported as damaged, and that the other
-// backups stay usable.
+// TestNewerManifest checks that an intact manifest in a newer format is not reported as damaged, that the other
+// backups stay usable, and that Prune does not remove it.
 func TestNewerManifest(t *testing.T) {
 	cfg := backup.Config{Dir: t.TempDir()}
 	older, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
@@ -298,6 +298,14 @@ func TestNewerManifest(t *testing.T) {
 	require.ErrorIs(t, c.Damaged[newer.ID], backup.ErrNeedsUpgrade)
 	require.NotContains(t, c.Damaged[newer.ID].Error(), "damaged")
 	check(t, cfg, older.ID, content{"x": "1"})
+
+	// A newer release keeps adding segments to its backup, while this release adds a backup and prunes.
+	addToLine(t, cfg, "ours", 7, second(2))
+	addSegment(t, cfg, "theirs", 6, 9, second(3))
+	p, err := prune(t.Context(), cfg, 1)
+	require.Empty(t, p)
+	require.ErrorIs(t, err, backup.ErrNeedsUpgrade)
+	require.Contains(t, list(t, cfg), newer.ID)
 }
 
 // TestPruneKeepsWhatItCantRead damages a backup's manifest. Prune must fail, because it cannot tell which files that
