@@ -89,6 +89,7 @@ type Restore struct {
 	// Run sets these fields to the current revision and the compacted revision of the restored state.
 	Revision, Compacted int64
 
+	routes *route.Table
 	groups []mvcc.GroupID
 	replay *mvcc.Replay
 	// position identifies the revision that the restore has reached.
@@ -101,12 +102,11 @@ type Restore struct {
 }
 
 // Run brings the database checkpoint in rs.DB forward to the plan's target point in time.
-func (rs *Restore) Run(ctx context.Context, p *Plan) error {
-	routes, err := route.Decode(p.Backup.Routes)
-	if err != nil {
+func (rs *Restore) Run(ctx context.Context, p *Plan) (err error) {
+	if rs.routes, err = route.Decode(p.Backup.Routes); err != nil {
 		return err
 	}
-	for _, g := range routes.Groups() {
+	for _, g := range rs.routes.Groups() {
 		rs.groups = append(rs.groups, g.ID)
 	}
 	checkpoint := p.Backup.Checkpoint()
@@ -115,7 +115,7 @@ func (rs *Restore) Run(ctx context.Context, p *Plan) error {
 		if err := rs.adopt(ctx, 0); err != nil {
 			return err
 		}
-		if err := rs.advance(ctx, routes, p.Backup.Increments, p); err != nil {
+		if err := rs.advance(ctx, p.Backup.Increments, p); err != nil {
 			return err
 		}
 	}
@@ -154,14 +154,14 @@ func (rs *Restore) adopt(ctx context.Context, bump int64) error {
 }
 
 // advance applies the given incremental backups, and then p.Segments.
-func (rs *Restore) advance(ctx context.Context, routes *route.Table, increments []File, p *Plan) error {
+func (rs *Restore) advance(ctx context.Context, increments []File, p *Plan) error {
 	r := rs.Repository
 	leases, err := storedLeases(rs.DB)
 	if err != nil {
 		return err
 	}
 	rs.leases, rs.state = newLeaseSet(leases), nil
-	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, routes.Of, rs.position.Revision)
+	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, rs.routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
 		// The fallback map keeps revoked leases, in case a restored key is attached to one. This increment brings all

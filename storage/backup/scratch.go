@@ -9,7 +9,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
-	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 const (
@@ -27,17 +26,10 @@ type Scratch struct {
 }
 
 // Restored is a state that has been restored into a scratch directory.
-type Restored struct {
-	restore *Restore
-	routes  *route.Table
-}
+type Restored struct{ restore *Restore }
 
 // WithRestored runs the planned restore in a scratch directory, and calls fn with the restored state.
 func (r *Repository) WithRestored(ctx context.Context, p *Plan, s Scratch, fn func(*Restored) error) (err error) {
-	routes, err := route.Decode(p.Backup.Routes)
-	if err != nil {
-		return err
-	}
 	if err := s.FS.MkdirAll(s.Dir, dirMode); err != nil {
 		return err
 	}
@@ -59,13 +51,13 @@ func (r *Repository) WithRestored(ctx context.Context, p *Plan, s Scratch, fn fu
 		if err := rs.Run(ctx, p); err != nil {
 			return err
 		}
-		return fn(&Restored{rs, routes})
+		return fn(&Restored{rs})
 	})
 }
 
 // advance applies the changes in p.Segments. The plan must start from the backup that r was restored from.
 func (r *Restored) advance(ctx context.Context, p *Plan) error {
-	if err := r.restore.advance(ctx, r.routes, nil, p); err != nil {
+	if err := r.restore.advance(ctx, nil, p); err != nil {
 		return err
 	}
 	return r.restore.adopt(ctx, 0)

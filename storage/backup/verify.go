@@ -188,9 +188,10 @@ func (v *Verified) checkRows(ctx context.Context, restored *Restored) (all mvcc.
 	if err != nil {
 		return all, err
 	}
-	for i, g := range restored.routes.Groups() {
+	routes := restored.restore.routes
+	for i, g := range routes.Groups() {
 		damaged := 0
-		rows, err := stores[i].Verify(ctx, func(key []byte) bool { return restored.routes.Of(key) == g.ID }, func(damage string) {
+		rows, err := stores[i].Verify(ctx, func(key []byte) bool { return routes.Of(key) == g.ID }, func(damage string) {
 			if damaged++; damaged <= maxDamage {
 				v.damage("group %s: %s", g.Name, damage)
 			}
