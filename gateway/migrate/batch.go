@@ -54,7 +54,6 @@ type batch struct {
 	lastAdded int64
 	// lastAcked is the last revision that the destination has acknowledged.
 	lastAcked int64
-	unacked   int
 	// subs is the next unused sub-revision of revision lastAdded.
 	subs int64
 	// gapEnd is the end of the [gap], if any: the revisions that the migration missed because the source compacted
@@ -93,7 +92,7 @@ func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValu
 		return fmt.Errorf("the source sent revisions out of order: %d after %d", revision, b.lastAdded)
 	}
 	if revision > b.lastAdded {
-		if err := b.startRevision(ctx, revision); err != nil {
+		if err := b.startRevision(revision); err != nil {
 			return err
 		}
 	}
@@ -123,9 +122,9 @@ func (b *batch) nextSub(revision int64) int64 {
 }
 
 // startRevision starts a new revision in the batch. If the batch is full, it is flushed first.
-func (b *batch) startRevision(ctx context.Context, revision int64) error {
+func (b *batch) startRevision(revision int64) error {
 	if b.size >= batchBytes {
-		if err := b.flush(ctx); err != nil {
+		if err := b.flush(); err != nil {
 			return err
 		}
 	}
@@ -169,21 +168,16 @@ func (b *batch) revoke(id int64) {
 
 // flushLeases sends the batch if its lease grants and revocations have reached the size of one gRPC message. A batch
 // can span several messages, but all its lease changes must fit in the first.
-func (b *batch) flushLeases(ctx context.Context) error {
+func (b *batch) flushLeases() error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil
 	}
-	return b.flush(ctx)
-}
-
-func (b *batch) isEmpty() bool {
-	n := b.next
-	return len(n.Grants)+len(n.Revisions)+len(n.Revokes) == 0 && n.CompactRevision == 0
+	return b.flush()
 }
 
 // flush sends the batch. If too many batches are in flight, it waits for an acknowledgement.
-func (b *batch) flush(context.Context) error {
-	if b.isEmpty() {
+func (b *batch) flush() error {
+	if n := b.next; len(n.Grants)+len(n.Revisions)+len(n.Revokes) == 0 && n.CompactRevision == 0 {
 		return nil
 	}
 	// The revisions in a [gap] are incomplete, so compact them before clients can read them.
@@ -196,20 +190,19 @@ func (b *batch) flush(context.Context) error {
 			return b.receive(err)
 		}
 	}
-	b.unacked++
 	b.begin()
-	if b.unacked < maxUnacked {
+	if len(b.sent) < maxUnacked {
 		return nil
 	}
 	return b.receive(nil)
 }
 
 // drain flushes the batch and waits until the destination has acknowledged everything.
-func (b *batch) drain(ctx context.Context) error {
-	if err := b.flush(ctx); err != nil {
+func (b *batch) drain() error {
+	if err := b.flush(); err != nil {
 		return err
 	}
-	for b.unacked > 0 {
+	for len(b.sent) > 0 {
 		if err := b.receive(nil); err != nil {
 			return err
 		}
@@ -235,7 +228,6 @@ func (b *batch) receive(sendErr error) error {
 		if err != nil {
 			return err
 		}
-		b.unacked--
 		b.lastAcked = max(b.lastAcked, r.Revision)
 		if came := b.sent[0].firstArrival; !came.IsZero() {
 			b.m.lag = b.m.cfg.Clock.Since(came)

@@ -65,7 +65,7 @@ func TestManyLeasesFitIntoMessages(t *testing.T) {
 	m.batch = &batch{m: m, stream: stream, sentLeases: map[int64]bool{}}
 	m.batch.begin()
 	require.NoError(t, m.followLeases(t.Context(), true))
-	require.NoError(t, m.batch.drain(t.Context()))
+	require.NoError(t, m.batch.drain())
 	require.Equal(t, 2*count, stream.leases)
 	require.LessOrEqual(t, stream.largest, messageBytes)
 }
@@ -122,7 +122,7 @@ func TestSlowBatchIsNotInStep(t *testing.T) {
 			now.Advance(delay)
 		}}}
 		m.batch.begin()
-		require.NoError(t, m.batch.startRevision(t.Context(), 2))
+		require.NoError(t, m.batch.startRevision(2))
 		require.NoError(t, m.mirrorWatched(t.Context()))
 		require.EqualValues(t, 2, m.batch.lastAcked)
 		require.Equal(t, want, m.phase())
@@ -159,13 +159,49 @@ func TestTooLargeRevision(t *testing.T) {
 		stream := &refusingStream{err: status.Error(codes.ResourceExhausted, "a batch exceeds the limit")}
 		b := &batch{m: &mirror{source: &migrationpb.Source{}}, stream: stream}
 		b.begin()
-		require.NoError(t, b.startRevision(t.Context(), 2))
-		require.NoError(t, b.flush(t.Context()))
+		require.NoError(t, b.startRevision(2))
+		require.NoError(t, b.flush())
 		stream.isClosed = isClosed
-		require.NoError(t, b.startRevision(t.Context(), 3))
-		err := b.drain(t.Context())
+		require.NoError(t, b.startRevision(3))
+		err := b.drain()
 		require.ErrorContains(t, err, "source revision 3: the revision is too large to migrate")
 		require.ErrorContains(t, err, "compact the source at revision 103 or later")
 		require.False(t, isTransient(err))
 	}
+}
+
+// subsStream is a fake Mirror stream. It records the sub-revisions that are sent.
+type subsStream struct {
+	countingStream
+	subs []int64
+}
+
+func (s *subsStream) Send(r *migrationpb.MirrorRequest) error {
+	for _, revision := range r.Revisions {
+		for _, c := range revision.Changes {
+			s.subs = append(s.subs, c.Sub)
+		}
+	}
+	return nil
+}
+
+// The changes of each revision are numbered from 0, even if the revision spans two fragments of a watch response.
+func TestSubRevisions(t *testing.T) {
+	t.Parallel()
+	now, stream := clock.NewManual(time.Unix(1, 0)), &subsStream{}
+	spool, err := newSpool(t.TempDir())
+	require.NoError(t, err)
+	defer spool.close()
+	m := &mirror{cfg: Config{Clock: now, Report: func(Progress) {}}, source: &migrationpb.Source{}, src: &cluster{}, spool: spool}
+	m.batch = &batch{m: m, stream: stream, lastAdded: 2, lastAcked: 2}
+	m.batch.begin()
+	for i, revisions := range [][]int64{{2, 2, 3, 3}, {3, 4, 4}} {
+		r := &pb.WatchResponse{Fragment: i == 0}
+		for _, revision := range revisions {
+			r.Events = append(r.Events, &mvccpb.Event{Kv: &mvccpb.KeyValue{ModRevision: revision}})
+		}
+		require.NoError(t, spool.put(r, now.Now()))
+	}
+	require.NoError(t, m.mirrorWatched(t.Context()))
+	require.Equal(t, []int64{0, 1, 2, 0, 1}, stream.subs)
 }

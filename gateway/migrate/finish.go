@@ -156,7 +156,7 @@ func (m *mirror) catchUp(ctx context.Context, revision int64, refreshTTLs bool) 
 	if err := m.followLeases(ctx, refreshTTLs); err != nil {
 		return err
 	}
-	return m.batch.drain(ctx)
+	return m.batch.drain()
 }
 
 // end finishes the migration at the destination's current revision, and returns that revision.

@@ -70,20 +70,16 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 		}
 		if r == nil {
 			began := m.cfg.Clock.Now()
-			err := m.batch.drain(ctx)
+			err := m.batch.drain()
 			m.refreshHeadIfOld(began)
 			return err
 		}
 		for _, e := range r.Events {
-			if !m.src.runsPebbledash && e.Kv.ModRevision > max(m.batch.lastAdded, m.batch.lastAcked)+1 {
+			revision := e.Kv.ModRevision
+			if !m.src.runsPebbledash && revision > max(m.batch.lastAdded, m.batch.lastAcked)+1 {
 				return errSkipped
 			}
-			if e.Kv.ModRevision == m.revision {
-				m.sub++
-			} else {
-				m.revision, m.sub = e.Kv.ModRevision, 0
-			}
-			if err := m.batch.add(ctx, m.revision, m.sub, e.Kv, e.Type == mvccpb.Event_DELETE, came); err != nil {
+			if err := m.batch.add(ctx, revision, m.batch.nextSub(revision), e.Kv, e.Type == mvccpb.Event_DELETE, came); err != nil {
 				return err
 			}
 		}
@@ -91,7 +87,7 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 		// Pebbledash. Ignore etcd's notifications, because they can overtake events (etcd issue 15220).
 		if at := r.Header.GetRevision(); m.src.runsPebbledash && len(r.Events) == 0 &&
 			at > max(m.batch.lastAdded, m.batch.lastAcked) {
-			if err := m.batch.startRevision(ctx, at); err != nil {
+			if err := m.batch.startRevision(at); err != nil {
 				return err
 			}
 		}
@@ -133,7 +129,7 @@ func (m *mirror) followLeasesAndCompactions(ctx context.Context) error {
 	if err := m.followLeases(ctx, false); err != nil {
 		return err
 	}
-	return m.batch.drain(ctx)
+	return m.batch.drain()
 }
 
 // forwardCompaction queues the source's latest compaction for the destination. It does nothing until all changes up to
@@ -168,7 +164,7 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 		if ttl > 0 {
 			m.batch.grant(id, ttl)
 		}
-		if err := m.batch.flushLeases(ctx); err != nil {
+		if err := m.batch.flushLeases(); err != nil {
 			return err
 		}
 	}
@@ -176,7 +172,7 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 		if !want[id] {
 			m.batch.revoke(id)
 		}
-		if err := m.batch.flushLeases(ctx); err != nil {
+		if err := m.batch.flushLeases(); err != nil {
 			return err
 		}
 	}

@@ -114,10 +114,10 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {
-		err = g.batch.startRevision(ctx, revision-1)
+		err = g.batch.startRevision(revision - 1)
 	}
 	if err == nil {
-		err = g.batch.drain(ctx)
+		err = g.batch.drain()
 	}
 	if err != nil {
 		return err

@@ -44,8 +44,6 @@ type mirror struct {
 	// sentCompacted is the last compacted revision sent to the destination.
 	sentCompacted int64
 	lag           time.Duration
-	// The revision and sub-revision of the last change received from the watch.
-	revision, sub int64
 	// needsSnapshot makes this attempt catch up from a snapshot of the source instead of a watch. It is set if the
 	// previous attempt's watch skipped revisions, because a new watch might do the same.
 	needsSnapshot bool

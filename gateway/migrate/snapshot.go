@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -98,9 +99,6 @@ func (m *mirror) fetch(ctx context.Context, path string) (err error) {
 		m.cfg.Report(Progress{Phase: Fetching, Source: m.head, Bytes: came, Of: came + int64(r.RemainingBytes)})
 	}
 	if errors.Is(err, io.EOF) {
-		err = nil
-	}
-	if err == nil {
 		err = file.Sync()
 	}
 	err = errors.Join(err, file.Close())
@@ -216,10 +214,7 @@ func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int6
 		}
 		return failed
 	})
-	if failed != nil {
-		return failed
-	}
-	if err != nil {
+	if err := cmp.Or(failed, err); err != nil {
 		return err
 	}
 	last = max(last, compacted)
@@ -227,12 +222,12 @@ func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int6
 		return err
 	}
 	if last > m.batch.lastAdded {
-		if err := m.batch.startRevision(ctx, last); err != nil {
+		if err := m.batch.startRevision(last); err != nil {
 			return err
 		}
 	}
 	m.head = max(m.head, last)
 	m.compacted = compacted
 	m.forwardCompaction()
-	return m.batch.drain(ctx)
+	return m.batch.drain()
 }
