@@ -76,15 +76,14 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 	isGap := v.CreateRevision != d.last.GetCreateRevision() || v.Version > d.last.GetVersion()+1
 	d.last = v
 	if v.Time > 0 {
-		at := time.UnixMilli(v.Time).UTC()
-		r.Time = &at
+		r.Time = new(time.UnixMilli(v.Time).UTC())
 	}
 	if v.Deleted {
 		r.What = Deleted
 		d.Object, d.lastKnown = nil, true
 		return r
 	}
-	before, known := d.Object, d.lastKnown && !isGap
+	known := d.lastKnown && !isGap
 	obj, err := objects.Decode(v.Value)
 	d.Object, d.lastKnown = obj, err == nil
 	if v.Version == 1 {
@@ -98,17 +97,13 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 		r.Note = d.Plain(v.Key, v.Value)
 	case err != nil && !errors.Is(err, objects.ErrMetadataOnly):
 		r.Note = err.Error()
+	case r.What == Created:
+		r.By = objects.Managers(nil, obj)
+	case d.Before == nil || !known:
+		r.Note = "the previous version is unknown"
 	default:
-		if r.What == Created {
-			r.By = objects.Managers(nil, obj)
-			break
-		}
-		if before == nil || !known {
-			r.Note = "the previous version is unknown"
-			break
-		}
-		r.By = objects.Managers(before, obj)
-		if r.Changes = objects.Changes(before, obj); len(r.Changes) == 0 {
+		r.By = objects.Managers(d.Before, obj)
+		if r.Changes = objects.Changes(d.Before, obj); len(r.Changes) == 0 {
 			r.What = Unchanged
 		}
 	}
