@@ -1,6 +1,7 @@
 package clock
 
 import (
+	"slices"
 	"sync"
 	"time"
 )
@@ -13,23 +14,19 @@ type Manual struct {
 	// mu guards the fields below, and the fields of every [alarm]. Never block or take another lock while holding mu.
 	mu  sync.Mutex
 	now time.Time
-	// alarms holds the running timers and tickers. It is unordered, because tests have only a few.
-	alarms map[*alarm]struct{}
-	// seq numbers the alarms as they are started. It breaks ties between equal due times.
-	seq uint64
-	// changed is closed and replaced whenever a timer or ticker starts. This wakes WaitForTimers.
-	changed chan struct{}
+	// alarms holds the running timers and tickers, in the order in which they were started.
+	alarms []*alarm
+	// started wakes WaitForTimers whenever a timer or ticker starts.
+	started sync.Cond
 }
 
 var _ Clock = (*Manual)(nil)
 
 // NewManual returns a clock that is set to the given time.
 func NewManual(start time.Time) *Manual {
-	return &Manual{
-		now:     start,
-		alarms:  map[*alarm]struct{}{},
-		changed: make(chan struct{}),
-	}
+	m := &Manual{now: start}
+	m.started.L = &m.mu
+	return m
 }
 
 // Now returns the clock's current time.
@@ -68,7 +65,11 @@ func (m *Manual) Advance(d time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	end := m.now.Add(d)
-	for next := m.nextLocked(end); next != nil; next = m.nextLocked(end) {
+	for len(m.alarms) > 0 {
+		next := slices.MinFunc(m.alarms, func(a, b *alarm) int { return a.due.Compare(b.due) })
+		if next.due.After(end) {
+			break
+		}
 		m.now = next.due
 		m.fireLocked(next)
 	}
@@ -84,29 +85,11 @@ func (m *Manual) Timers() int {
 
 // WaitForTimers blocks until at least n timers and tickers are running. A pending call of After counts as a timer.
 func (m *Manual) WaitForTimers(n int) {
-	for {
-		m.mu.Lock()
-		enough, changed := len(m.alarms) >= n, m.changed
-		m.mu.Unlock()
-		if enough {
-			return
-		}
-		<-changed
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for len(m.alarms) < n {
+		m.started.Wait()
 	}
-}
-
-// nextLocked returns the earliest alarm that is due at or before the given time, or nil.
-func (m *Manual) nextLocked(end time.Time) *alarm {
-	var first *alarm
-	for a := range m.alarms {
-		if a.due.After(end) {
-			continue
-		}
-		if first == nil || a.due.Before(first.due) || a.due.Equal(first.due) && a.seq < first.seq {
-			first = a
-		}
-	}
-	return first
 }
 
 func (m *Manual) fireLocked(a *alarm) {
@@ -114,19 +97,20 @@ func (m *Manual) fireLocked(a *alarm) {
 	case a.c <- m.now:
 	default: // drop the tick for a slow receiver
 	}
+	m.removeLocked(a)
 	if a.period > 0 {
 		m.startLocked(a, a.period)
-	} else {
-		delete(m.alarms, a)
 	}
 }
 
 func (m *Manual) startLocked(a *alarm, d time.Duration) {
-	m.seq++
-	a.seq, a.due = m.seq, m.now.Add(d)
-	m.alarms[a] = struct{}{}
-	close(m.changed)
-	m.changed = make(chan struct{})
+	a.due = m.now.Add(d)
+	m.alarms = append(m.alarms, a)
+	m.started.Broadcast()
+}
+
+func (m *Manual) removeLocked(a *alarm) {
+	m.alarms = slices.DeleteFunc(m.alarms, func(other *alarm) bool { return other == a })
 }
 
 // alarm is the common part of a Manual's timers and tickers.
@@ -135,7 +119,6 @@ type alarm struct {
 	// c has a buffer of one. m.mu must be held to send on it.
 	c      chan time.Time
 	due    time.Time
-	seq    uint64
 	period time.Duration // a ticker's interval, or 0 for a one-shot timer
 }
 
@@ -144,8 +127,8 @@ func (a *alarm) C() <-chan time.Time { return a.c }
 
 // stopLocked stops the alarm and drains its channel, to match the behavior of [time.Timer.Stop].
 func (a *alarm) stopLocked() bool {
-	_, running := a.m.alarms[a]
-	delete(a.m.alarms, a)
+	running := slices.Contains(a.m.alarms, a)
+	a.m.removeLocked(a)
 	select {
 	case <-a.c:
 		return true

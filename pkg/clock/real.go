@@ -22,14 +22,10 @@ func (Real) NewTimer(d time.Duration) Timer { return realTimer{time.NewTimer(d)}
 // NewTicker returns a running ticker.
 func (Real) NewTicker(d time.Duration) Ticker { return realTicker{time.NewTicker(d)} }
 
-type realTimer struct{ t *time.Timer }
+type realTimer struct{ *time.Timer }
 
-func (t realTimer) C() <-chan time.Time        { return t.t.C }
-func (t realTimer) Stop() bool                 { return t.t.Stop() }
-func (t realTimer) Reset(d time.Duration) bool { return t.t.Reset(d) }
+func (t realTimer) C() <-chan time.Time { return t.Timer.C }
 
-type realTicker struct{ t *time.Ticker }
+type realTicker struct{ *time.Ticker }
 
-func (t realTicker) C() <-chan time.Time   { return t.t.C }
-func (t realTicker) Stop()                 { t.t.Stop() }
-func (t realTicker) Reset(d time.Duration) { t.t.Reset(d) }
+func (t realTicker) C() <-chan time.Time { return t.Ticker.C }
