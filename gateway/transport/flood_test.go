@@ -157,7 +157,7 @@ func TestHeaderBomb(t *testing.T) {
 	r := dialRaw(t, srv, false)
 	c := connsOf(srv)[0]
 	for range 20 {
-		b, id := r.request(pathUnary, 0, "x", strings.Repeat("y", 3900))
+		b, id := r.request(pathUnary, 0, strings.Repeat("n", 2*recentBytes), "v", "x", strings.Repeat("y", 3900))
 		bomb := make([]byte, 10_000)
 		for i := range bomb {
 			bomb[i] = 0x80 | staticEntries + 1 // the index of "x", the newest table entry
@@ -169,7 +169,7 @@ func TestHeaderBomb(t *testing.T) {
 	require.NoError(t, r.Close())
 	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, pollInterval) // Once the connection is gone, c may be read without a lock.
 	for _, f := range c.decoder.recent {
-		require.True(t, f == nil || len(f.raw) <= recentBytes)
+		require.True(t, f == nil || len(f.name)+len(f.raw) <= recentBytes)
 	}
 	require.LessOrEqual(t, len(c.decoder.fields), maxHeaderList/entryOverhead)
 	requireServed(t, srv)

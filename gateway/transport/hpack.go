@@ -177,7 +177,7 @@ func (d *decoder) literal(b []byte, bits uint) (f *field, rest []byte, err error
 		return nil, nil, err
 	}
 	var slot **field
-	if len(raw) <= recentBytes && name != headerTimeout {
+	if len(name)+len(raw) <= recentBytes && name != headerTimeout {
 		slot = &d.recent[(len(name)*7+len(raw)*5+int(raw[len(raw)-1])+int(raw[len(raw)/2])*3)%recentSlots]
 		if f := *slot; f != nil && f.raw == string(raw) && f.name == name {
 			return f, b, nil
