@@ -107,6 +107,8 @@ type Config struct {
 
 	// handleCorruption, if set, is called for corrupt data. If it returns true, the database keeps running.
 	handleCorruption func(err error) bool
+	// noBlobFiles keeps all values next to their keys.
+	noBlobFiles bool
 	// manifestBytes and longManifest, if not 0, override the constants of the same names. Only tests set them.
 	manifestBytes, longManifest int64
 }
@@ -153,7 +155,7 @@ func Open(cfg Config) (*DB, error) {
 	setTableOptions(opts)
 	if cfg.Packed {
 		pack(opts)
-	} else {
+	} else if !cfg.noBlobFiles {
 		separation := valueSeparation
 		separation.MaxBlobReferenceDepth *= cfg.runs() / minRuns
 		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return separation }

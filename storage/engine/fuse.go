@@ -86,6 +86,8 @@ func (f *Fuse) Do(fn func() error) error {
 // times out, the returned error wraps ErrStillOpen.
 func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
 	cfg.Fatal = f.Fatal
+	// Pebble 2.1.7 panics if it opens a corrupt blob file. A Fuse cannot recover from that in an LSM compaction.
+	cfg.noBlobFiles = true
 	// Until this method returns, keep a corrupt database running. A stopped one might never finish opening or closing.
 	var returned atomic.Bool
 	defer returned.Store(true)

@@ -78,3 +78,21 @@ func TestFuseOpenClosesDatabaseDamagedDuringOpen(t *testing.T) {
 	require.NoError(t, err, "the database is still open")
 	require.NoError(t, lock.Close())
 }
+
+// A database behind a Fuse must have no blob files, because Pebble panics if it opens a corrupt one.
+func TestFuseOpenWritesNoBlobFiles(t *testing.T) {
+	cfg := Config{Dir: t.TempDir(), Log: true, Logger: slog.New(slog.DiscardHandler)}
+	var db *DB
+	require.NoError(t, NewFuse(func(err error) error { return err }).Open(cfg, func(opened *DB) error {
+		db = opened
+		return nil
+	}))
+	require.NoError(t, db.Set(AppendPrefix([]byte("k")), make([]byte, 2*valueSeparation.MinimumSize), Sync))
+	require.NoError(t, db.Flush())
+	require.NoError(t, db.Close())
+	for pattern, want := range map[string]int{"*.sst": 1, "*.blob": 0} {
+		files, err := filepath.Glob(filepath.Join(cfg.Dir, pattern))
+		require.NoError(t, err)
+		require.Len(t, files, want)
+	}
+}
