@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"k8s.io/client-go/rest"
+	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 
 	"github.com/pebbledash/pebbledash/gateway/search"
 )
@@ -30,4 +31,13 @@ func TestUnavailableThroughKube(t *testing.T) {
 		require.ErrorContains(t, err, "any text")
 		require.Equal(t, wantAdvice, strings.Contains(err.Error(), "register it"), err)
 	}
+}
+
+// A kubeconfig may use OIDC. Only a blank import registers that provider.
+func TestKubeconfigWithOIDC(t *testing.T) {
+	const neverContacted = "https://127.0.0.1"
+	_, err := newKubeHistory(&rest.Config{Host: neverContacted, AuthProvider: &clientcmdapi.AuthProviderConfig{
+		Name: "oidc", Config: map[string]string{"idp-issuer-url": neverContacted, "client-id": "kubectl"},
+	}}, "/registry")
+	require.NoError(t, err)
 }
