@@ -55,8 +55,9 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 			if clean == "" {
 				continue
 			}
-			if _, comment, ok := strings.Cut(strings.ReplaceAll(clean, "\t", " "), " #"); ok && name != passwordFlag {
-				errs = append(errs, fmt.Errorf("%s: the value contains the comment %q; in an environment file, put comments on separate lines", key, "#"+comment))
+			if strings.Contains(strings.ReplaceAll(clean, "\t", " "), " #") && name != passwordFlag {
+				// Do not quote the value, which may be a secret.
+				errs = append(errs, fmt.Errorf("%s: the value contains a comment (#); in an environment file, put comments on separate lines", key))
 				continue
 			}
 			if serr := fs.Set(name, clean); serr != nil {

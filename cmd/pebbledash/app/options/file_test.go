@@ -220,7 +220,8 @@ func TestVariablesAsPeopleSaveThem(t *testing.T) {
 	}
 	_, errs = parse(nil, []string{"ETCD_DATA_DIR=/var/lib/etcd\t # the fast disk", "ETCD_DISCOVERY_PASSWORD=a #b", "ETCD_RESOURCE_GROUPS=events#events"})
 	require.Len(t, errs, 1)
-	require.ErrorContains(t, errs[0], `ETCD_DATA_DIR: the value contains the comment "# the fast disk"`)
+	require.ErrorContains(t, errs[0], "ETCD_DATA_DIR: the value contains a comment")
+	require.NotContains(t, errs[0].Error(), "fast disk", "the text might be part of a password")
 	c, errs := parse(nil, []string{"etcd_name=a", "ETCD_DISCOVERY_PASSWORD=\"\""})
 	require.Empty(t, errs)
 	require.Equal(t, "unrecognized environment variable etcd_name: did you mean ETCD_NAME?", c.Warnings[0])
