@@ -3,10 +3,12 @@ package app
 import (
 	"errors"
 	"os"
+	"path/filepath"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pebbledash/pebbledash/storage/backup"
+	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 // newBackupCommand returns the command "backup".
@@ -40,7 +42,10 @@ cannot be read.`
 			return err
 		}
 		_, err = file.WriteString(content)
-		return errors.Join(err, file.Sync(), file.Close())
+		if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
+			return errors.Join(err, os.Remove(args[0]))
+		}
+		return engine.SyncDir(engine.OSFS(), filepath.Dir(args[0]))
 	}
 	return cmd
 }
