@@ -2,6 +2,7 @@ package operators
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -59,16 +60,8 @@ func (c *collection) list(ctx context.Context) ([]object, uint64, error) {
 	if err := c.refreshLocked(ctx); err != nil {
 		return nil, 0, err
 	}
-	return c.sortedLocked(), c.version, nil
-}
-
-func (c *collection) sortedLocked() []object {
-	all := make([]object, 0, len(c.objects))
-	for _, o := range c.objects {
-		all = append(all, o)
-	}
-	slices.SortFunc(all, func(a, b object) int { return strings.Compare(a.GetName(), b.GetName()) })
-	return all
+	byName := func(a, b object) int { return strings.Compare(a.GetName(), b.GetName()) }
+	return slices.SortedFunc(maps.Values(c.objects), byName), c.version, nil
 }
 
 func (c *collection) refreshLocked(ctx context.Context) error {

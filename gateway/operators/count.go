@@ -24,8 +24,6 @@ const (
 	minRest    = 10 * time.Second
 	// maxShares is how many namespaces and how many field managers are shown for each resource.
 	maxShares = 10
-	// otherKeys is the resource name shown for keys that belong to no resource.
-	otherKeys = "other"
 )
 
 // counter counts the stored keys by resource.
@@ -38,8 +36,8 @@ type counter struct {
 	clock    clock.Clock
 	// paths maps the name of each resource to the prefix of its keys.
 	paths sync.Map
-	// shares maps each resource's name to its latest usage figures, broken down by namespace and by field manager.
-	shares atomic.Pointer[map[string]shares]
+	// tallies holds the result of the last successful count, by resource name. It must not be modified.
+	tallies atomic.Pointer[map[string]tally]
 
 	// mu guards the fields below, and is held during a count.
 	mu    sync.Mutex
@@ -74,7 +72,7 @@ func (c *counter) load(context.Context) ([]object, error) {
 		c.again = now.Add(restFactor * now.Sub(began))
 		return nil, err
 	}
-	all := map[string]shares{}
+	all := map[string]tally{}
 	for path, t := range tallies {
 		r := &v1alpha1.StoredResource{Status: t.status}
 		r.Name = c.nameOf(path)
@@ -83,9 +81,9 @@ func (c *counter) load(context.Context) ([]object, error) {
 		r.Status.Namespaces = largest(t.namespaces, func(s *v1alpha1.Share) int64 { return s.Bytes })
 		r.Status.FieldManagers = largest(t.managers, func(s *v1alpha1.Share) int64 { return s.Writes })
 		c.last = append(c.last, r)
-		all[r.Name] = shares{flatten(t.namespaces), flatten(t.managers)}
+		all[r.Name] = *t
 	}
-	c.shares.Store(&all)
+	c.tallies.Store(&all)
 	c.again = now.Add(max(minRest, restFactor*now.Sub(began)))
 	return copies(c.last), nil
 }
@@ -104,7 +102,7 @@ func copies(all []object) []object {
 // nameOf returns kubectl's name, such as widgets.example.com, for the resource at a path.
 func (c *counter) nameOf(path string) string {
 	if path == "" {
-		return otherKeys
+		return route.OtherName
 	}
 	name := c.prefix.ResourceName(path)
 	if group, resource, ok := strings.Cut(name, "/"); ok {

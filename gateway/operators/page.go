@@ -58,7 +58,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	if err != nil {
 		return nil, err
 	}
-	done, err := s.acquireSlot(ctx)
+	done, err := s.cfg.AcquireHistorySlot(ctx)
 	if errors.Is(err, rpctypes.ErrGRPCCorrupt) {
 		return nil, asStatus(err)
 	}
@@ -66,7 +66,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		return nil, apierrors.NewTooManyRequests("too many concurrent reads of the history", 1)
 	}
 	defer done()
-	p := &page{versions: s, query: q, may: may, past: historyclient.Describer{Authors: s.authors, Plain: func(_, value []byte) string {
+	p := &page{versions: s, query: q, may: may, past: historyclient.Describer{Authors: s.cfg.Authors, Plain: func(_, value []byte) string {
 		return fmt.Sprintf("%d bytes (not a Kubernetes object)", len(value))
 	}}}
 	p.list.Items = []v1alpha1.ObjectVersion{}
@@ -82,13 +82,13 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 			}
 			return p.begin(h)
 		}
-		err = s.source.Versions(ctx, &rest, begin, func(v *member.PastVersion) error {
+		err = s.cfg.Source.Versions(ctx, &rest, begin, func(v *member.PastVersion) error {
 			return p.add(v, v.Rev.Main <= q.after.Revision)
 		})
 		r.Start = append(q.after.Key, 0)
 	}
 	if err == nil {
-		err = s.source.Versions(ctx, &r, p.begin, func(v *member.PastVersion) error { return p.add(v, false) })
+		err = s.cfg.Source.Versions(ctx, &r, p.begin, func(v *member.PastVersion) error { return p.add(v, false) })
 	}
 	switch {
 	case errors.Is(err, errFull):
@@ -116,14 +116,14 @@ func (p *page) span() member.VersionsRequest {
 		// resource.
 		at.name = ""
 	}
-	r.Key, r.End = at.keys(p.prefix)
+	r.Key, r.End = at.keys(p.cfg.Prefix)
 	return r
 }
 
 // visible reports whether key matches the query and the user may read it. The scan skips all other keys, so they cannot
 // leak through the page's continue token.
 func (p *page) visible(key []byte) (bool, error) {
-	if at := objectRefOf(p.prefix, key); at == nil || !p.wants(at) {
+	if at := objectRefOf(p.cfg.Prefix, key); at == nil || !p.wants(at) {
 		return false, nil
 	}
 	return p.may(key)
@@ -149,7 +149,7 @@ func microTime(t time.Time) *metav1.MicroTime {
 // that the key's next version can be compared with v.
 func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 	p.scanned += len(v.Key) + len(v.Value)
-	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.prefix, v.Key))
+	item, matchesLabels, err := p.toObjectVersion(v, objectRefOf(p.cfg.Prefix, v.Key))
 	if err != nil {
 		return err
 	}

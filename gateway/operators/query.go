@@ -43,12 +43,6 @@ type continueToken struct {
 	Revision int64 `json:"revision"`
 }
 
-// setResource restricts the query to the resource with the given kubectl name.
-func (q *query) setResource(resource string) (err error) {
-	q.path, err = route.PathOf(objects.Resource(resource))
-	return err
-}
-
 func (q *query) parse(options *internalversion.ListOptions, now time.Time) error {
 	if options.Limit > 0 {
 		q.limit = int(min(options.Limit, pageVersions))
@@ -93,7 +87,7 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 		var err error
 		switch r.Field {
 		case v1alpha1.FieldResource:
-			err = q.setResource(r.Value)
+			q.path, err = route.PathOf(objects.Resource(r.Value))
 		case v1alpha1.FieldObjectName:
 			q.name = r.Value
 		case v1alpha1.FieldFrom:

@@ -49,10 +49,10 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 		return nil, err
 	}
 	r := &searchpb.FindRequest{Query: scope.String() + " " + text, After: after, Limit: min(options.Limit, search.MaxLimit)}
-	found, err := s.search(ctx, r, func(key []byte) (bool, error) {
+	found, err := s.cfg.Search(ctx, r, func(key []byte) (bool, error) {
 		// Hide the objects of other namespaces. Let cluster-scoped objects pass, because the search also reads
 		// CustomResourceDefinitions through this filter.
-		if at := objectRefOf(s.prefix, key); at == nil || scope.Namespace != "" && at.namespace != "" && at.namespace != scope.Namespace {
+		if at := objectRefOf(s.cfg.Prefix, key); at == nil || scope.Namespace != "" && at.namespace != "" && at.namespace != scope.Namespace {
 			return false, nil
 		}
 		return may(key)

@@ -171,7 +171,7 @@ func storages(cfg *Config, g *gate, mayRead *versionAuthorizer, count *counter) 
 		s.clock, s.gate = cfg.Clock, g
 		all[s.plural] = s
 	}
-	v := newVersions(cfg, mayRead)
+	v := &versions{kind: objectVersions(cfg.Clock.Now), cfg: cfg, rights: mayRead}
 	all[v.plural] = v
 	return all
 }

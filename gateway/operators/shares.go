@@ -8,17 +8,6 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 )
 
-// shares breaks down a resource's keys, bytes and writes by namespace and by field manager.
-type shares struct{ namespaces, managers []v1alpha1.Share }
-
-func flatten(byName map[string]*v1alpha1.Share) []v1alpha1.Share {
-	all := make([]v1alpha1.Share, 0, len(byName))
-	for _, s := range byName {
-		all = append(all, *s)
-	}
-	return all
-}
-
 // Shares returns two rankings for the given resources: the namespaces that store the most bytes, and the field managers
 // with the most writes since the last compaction. The figures come from the latest scan of all stored versions.
 //
@@ -28,11 +17,11 @@ func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Sha
 }
 
 func (c *counter) sum(resources []string) (namespaces, managers []v1alpha1.Share) {
-	counted := c.shares.Load()
+	counted := c.tallies.Load()
 	if counted == nil {
 		return nil, nil
 	}
-	add := func(to map[string]*v1alpha1.Share, all []v1alpha1.Share) {
+	add := func(to, all map[string]*v1alpha1.Share) {
 		for _, s := range all {
 			sum := share(to, s.Name)
 			sum.Keys += s.Keys
@@ -63,7 +52,10 @@ func share(shares map[string]*v1alpha1.Share, name string) *v1alpha1.Share {
 
 // largest returns the entries with the highest metric, in descending order. It returns at most maxShares entries.
 func largest(shares map[string]*v1alpha1.Share, metric func(*v1alpha1.Share) int64) []v1alpha1.Share {
-	all := flatten(shares)
+	all := make([]v1alpha1.Share, 0, len(shares))
+	for _, s := range shares {
+		all = append(all, *s)
+	}
 	slices.SortFunc(all, func(a, b v1alpha1.Share) int {
 		return cmp.Or(cmp.Compare(metric(&b), metric(&a)), strings.Compare(a.Name, b.Name))
 	})

@@ -14,11 +14,8 @@ import (
 	"k8s.io/apiserver/pkg/endpoints/request"
 	"k8s.io/apiserver/pkg/registry/rest"
 
-	"github.com/pebbledash/pebbledash/gateway"
-	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
-	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -27,14 +24,8 @@ import (
 // versions serves the history of objects. It shows an object only if the caller currently has permission to read it.
 type versions struct {
 	kind
-	source Source
-	prefix route.Prefix
-	clock  clock.Clock
+	cfg    *Config
 	rights *versionAuthorizer
-	// acquireSlot is Config.AcquireHistorySlot.
-	acquireSlot func(context.Context) (done func(), err error)
-	authors     historyclient.AuthorsFunc
-	search      gateway.SearchFunc
 }
 
 var _ interface {
@@ -45,13 +36,6 @@ var _ interface {
 	rest.Getter
 	rest.Lister
 } = (*versions)(nil)
-
-func newVersions(cfg *Config, a *versionAuthorizer) *versions {
-	return &versions{
-		kind: objectVersions(cfg.Clock.Now), source: cfg.Source, prefix: cfg.Prefix, clock: cfg.Clock, rights: a,
-		acquireSlot: cfg.AcquireHistorySlot, authors: cfg.Authors, search: cfg.Search,
-	}
-}
 
 // NamespaceScoped implements rest.Scoper.
 func (*versions) NamespaceScoped() bool { return true }
@@ -103,7 +87,7 @@ func (s *versions) List(ctx context.Context, options *internalversion.ListOption
 	}
 	q := query{namespace: request.NamespaceValue(ctx), limit: pageVersions}
 	if options != nil {
-		if err := q.parse(options, s.clock.Now()); err != nil {
+		if err := q.parse(options, s.cfg.Clock.Now()); err != nil {
 			return nil, apierrors.NewBadRequest(err.Error())
 		}
 	}
