@@ -39,10 +39,8 @@ type line struct {
 type diffPage struct {
 	Key, From, To string
 	Before, After *historypb.Version
-	// First and Last are the revisions that From and To resolve to.
-	First, Last int64
-	Columns     bool
-	Lines       []line
+	Columns       bool
+	Lines         []line
 	// Covered is set if the page hides secret values. Reveal is set if the user has asked to see them.
 	Covered, Reveal bool
 	Note            string
@@ -70,11 +68,11 @@ func (c *console) diff(r *http.Request) (string, any, error) {
 	p := diffPage{Key: string(key), From: q.Get("from"), To: q.Get("to"), Columns: q.Get("view") != "lines", Reveal: q.Get("reveal") == "yes"}
 	err := c.History(r.Context(), callerOf(r), ask,
 		func(h *historypb.Head) error {
-			p.Head, p.First, p.Last, p.Lacks = h, h.From, h.To, h.From < h.Since
+			p.Head, p.Lacks = h, h.From < h.Since
 			return nil
 		},
 		func(v *historypb.Version) error {
-			if v.Revision <= p.First {
+			if v.Revision <= p.Head.From {
 				p.Before = v
 			}
 			p.After = v

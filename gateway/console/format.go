@@ -51,13 +51,7 @@ func percent(part, of int64) share {
 func size(bytes int64) string { return humanize.IBytes(uint64(bytes)) }
 
 // count formats a number with spaces between the thousands.
-func count(n int64) string {
-	text := fmt.Sprint(n)
-	for i := len(text) - 3; i > 0; i -= 3 {
-		text = text[:i] + "\u202f" + text[i:]
-	}
-	return text
-}
+func count(n int64) string { return strings.ReplaceAll(humanize.Comma(n), ",", "\u202f") }
 
 // maxShown limits how many bytes of a value a page shows. The limit does not apply to Kubernetes objects.
 const maxShown = 64 << 10

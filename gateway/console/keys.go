@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
@@ -51,16 +52,7 @@ type keysPage struct {
 }
 
 // endOf returns the end of the range of a prefix, as in etcd's API.
-func endOf(prefix string) []byte {
-	end := []byte(prefix)
-	for i := len(end) - 1; i >= 0; i-- {
-		if end[i] < 0xff {
-			end[i]++
-			return end[:i+1]
-		}
-	}
-	return []byte{0}
-}
+func endOf(prefix string) []byte { return []byte(clientv3.GetPrefixRangeEnd(prefix)) }
 
 func (c *console) keys(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
@@ -72,10 +64,6 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	if p.Then, err = c.parsePageMoment(r, "keys", field{"prefix", p.Prefix}); err != nil {
 		return "", nil, err
 	}
-	start, end := []byte(p.Prefix), endOf(p.Prefix)
-	if len(start) == 0 {
-		start = []byte{0}
-	}
 	for i := range p.Prefix {
 		if p.Prefix[i] == '/' && i > 0 {
 			above := p.Prefix[:i+1]
@@ -83,7 +71,7 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 			p.Above = append(p.Above, entry{Name: name, Key: above, IsFolder: true})
 		}
 	}
-	at := start
+	at, end := scope{Prefix: p.Prefix}.keys()
 	if p.After != "" {
 		at = keyAfter(p.Prefix, p.After)
 	}
@@ -245,9 +233,6 @@ func (c *console) listAt(r *http.Request, t *pageMoment, l *lister) error {
 			skipped = 0
 			return nil
 		})
-		if err == nil {
-			return nil
-		}
 		if !errors.Is(err, errEnough) {
 			return err
 		}
