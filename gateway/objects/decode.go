@@ -44,10 +44,7 @@ func (e *EncryptedError) Error() string {
 
 // Decode decodes a stored object. If the error is ErrMetadataOnly, the returned object holds only the metadata.
 func Decode(value []byte) (*unstructured.Unstructured, error) {
-	if rest, ok := bytes.CutPrefix(value, encrypted); ok {
-		return nil, &EncryptedError{By: providerOf(rest)}
-	}
-	value, err := unframe(value)
+	value, err := Decompress(value)
 	if err != nil {
 		return nil, err
 	}

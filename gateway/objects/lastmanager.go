@@ -53,12 +53,7 @@ func managerOfProtobuf(unknown []byte) string {
 	name, latest := "", int64(0)
 	_, metadata := find(unknown, unknownRaw)
 	_, metadata = find(metadata, objectMetadata)
-	for len(metadata) > 0 {
-		rest, entry := find(metadata, metaFields)
-		if entry == nil {
-			break
-		}
-		metadata = rest
+	for rest, entry := find(metadata, metaFields); entry != nil; rest, entry = find(rest, metaFields) {
 		_, manager := find(entry, entryManager)
 		_, at := find(entry, entryTime)
 		if seconds := number(at, timestampSeconds); name == "" || seconds >= latest {

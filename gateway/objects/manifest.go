@@ -57,10 +57,8 @@ var (
 func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	obj = obj.DeepCopy()
 	headless, _, _ := unstructured.NestedString(obj.Object, "spec", "clusterIP")
-	for _, fields := range [][][]string{serverMade, ownFields[kindOf(obj)]} {
-		for _, f := range fields {
-			unstructured.RemoveNestedField(obj.Object, f...)
-		}
+	for _, f := range slices.Concat(serverMade, ownFields[kindOf(obj)]) {
+		unstructured.RemoveNestedField(obj.Object, f...)
 	}
 	switch kindOf(obj) {
 	case "Service/":
@@ -89,7 +87,10 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	for _, name := range serverAnnotations {
 		delete(annotations, name)
 	}
-	obj.SetAnnotations(orNil(annotations))
+	if len(annotations) == 0 {
+		annotations = nil
+	}
+	obj.SetAnnotations(annotations)
 	finalizers := slices.DeleteFunc(obj.GetFinalizers(), func(f string) bool { return slices.Contains(serverFinalizers, f) })
 	if len(finalizers) == 0 {
 		finalizers = nil
@@ -99,13 +100,6 @@ func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	obj.SetOwnerReferences(nil)
 	dropNulls(obj)
 	return obj
-}
-
-func orNil(m map[string]string) map[string]string {
-	if len(m) == 0 {
-		return nil
-	}
-	return m
 }
 
 // kindOf returns an object's kind and API group, as in "Deployment/apps". It omits the API version.
