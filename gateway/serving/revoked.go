@@ -56,11 +56,7 @@ func (f *crlFile) load() error {
 // numbers.
 func parseRevoked(content []byte) (map[string]struct{}, error) {
 	var lists [][]byte
-	for rest := content; ; {
-		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
-			break
-		}
+	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
 		lists = append(lists, block.Bytes)
 	}
 	if len(lists) == 0 {
