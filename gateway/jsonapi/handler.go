@@ -32,11 +32,7 @@ const (
 const jsonGrowth = 2
 
 // errTooLargeJSON means that a JSON request exceeds the server's size limit.
-var errTooLargeJSON = bodyError(status.Convert(rpctypes.ErrGRPCRequestTooLarge).Message())
-
-type bodyError string
-
-func (e bodyError) Error() string { return string(e) }
+var errTooLargeJSON = errors.New(status.Convert(rpctypes.ErrGRPCRequestTooLarge).Message())
 
 // Config configures a Handler.
 type Config struct {

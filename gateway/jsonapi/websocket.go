@@ -107,7 +107,7 @@ func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next htt
 	}
 	answer := &webSocketWriter{conn: conn, header: http.Header{}, timeout: h.cfg.StallTimeout}
 	next.ServeHTTP(answer, request)
-	if answer.end() == nil {
+	if answer.send() == nil {
 		_ = conn.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(websocket.CloseNormalClosure, ""))
 	}
 }
@@ -143,9 +143,7 @@ func (w *webSocketWriter) Write(b []byte) (int, error) {
 	}
 }
 
-// end sends the buffered incomplete line, if there is one.
-func (w *webSocketWriter) end() error { return w.send() }
-
+// send sends the buffered line, if there is one.
 func (w *webSocketWriter) send() error {
 	if len(w.line) == 0 {
 		return nil
