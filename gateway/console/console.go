@@ -23,6 +23,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
+	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -184,7 +185,7 @@ func (c *console) guard(next http.Handler) http.Handler {
 			return
 		}
 		who, err := c.Caller(r)
-		if isLoginUnavailable(err) {
+		if users.IsLoginUnavailable(err) {
 			http.Error(w, "this member cannot check credentials now: "+failureOf(err).Text, http.StatusServiceUnavailable)
 			return
 		}

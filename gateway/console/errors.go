@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"strings"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -70,17 +69,6 @@ func codeOf(err error) int {
 		return http.StatusTooManyRequests
 	default:
 		return http.StatusServiceUnavailable
-	}
-}
-
-// isLoginUnavailable reports whether err means that the member could not check the credentials. They may be correct.
-func isLoginUnavailable(err error) bool {
-	switch status.Code(err) {
-	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.ResourceExhausted, codes.Internal:
-		return true
-	default:
-		// A learner's refusal has the same code as "user not found", so compare the whole error.
-		return errors.Is(err, rpctypes.ErrGRPCNotSupportedForLearner)
 	}
 }
 

@@ -5,15 +5,16 @@ import (
 	"errors"
 	"net/http"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apiserver/pkg/authentication/authenticator"
 	"k8s.io/apiserver/pkg/authentication/user"
 	"k8s.io/apiserver/pkg/authorization/authorizer"
+	"k8s.io/apiserver/pkg/endpoints/handlers/responsewriters"
 	"k8s.io/apiserver/pkg/endpoints/request"
 
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/httpaccess"
+	"github.com/pebbledash/pebbledash/gateway/users"
 )
 
 // caller is a user of the store (not of kube-apiserver) who has sent a request.
@@ -62,6 +63,34 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 	})
 }
 
+// errLoginUnavailable omits the cause, which could reveal how far the login came, and so whether the password was right.
+var errLoginUnavailable = errors.New("this member cannot check credentials now; try again, or use another member")
+
+// badLoginKey marks the context of a request whose login has failed, so that the slow password check is not repeated.
+type badLoginKey struct{}
+
+// withLogin answers 503 if a request's password cannot be checked. An authenticator cannot do that, because
+// k8s.io/apiserver turns all its errors into 401. A successful login is cached (gateway/users).
+func (d directAuthenticator) withLogin(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, _, hasPassword := r.BasicAuth(); hasPassword {
+			ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
+			_, ok, err := d.AuthenticateRequest(r.WithContext(ctx))
+			cancel()
+			if err != nil {
+				answer := responsewriters.ErrorToAPIStatus(apierrors.NewServiceUnavailable(err.Error()))
+				w.Header().Set("Connection", "close") // k8s.io/apiserver also hangs up on unauthenticated clients.
+				responsewriters.WriteRawJSON(http.StatusServiceUnavailable, answer, w)
+				return
+			}
+			if !ok {
+				r = r.WithContext(context.WithValue(r.Context(), badLoginKey{}, true))
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
 // AuthenticateRequest implements authenticator.Request.
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
 	if _, proxied := r.Header[proxiedUser]; proxied {
@@ -69,13 +98,15 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 		// mistaken for a Pebbledash user.
 		return nil, false, nil
 	}
+	if r.Context().Value(badLoginKey{}) != nil {
+		return nil, false, nil
+	}
 	who, err := d.identify(r)
-	switch status.Code(err) {
-	case codes.OK:
-	case codes.Unavailable, codes.DeadlineExceeded:
-		return nil, false, err // k8s.io/apiserver logs the error, and still answers 401.
-	default:
-		return nil, false, nil // The credentials are bad, or this member refused to check them.
+	switch {
+	case users.IsLoginUnavailable(err):
+		return nil, false, errLoginUnavailable
+	case err != nil:
+		return nil, false, nil //nolint:nilerr // The credentials are bad, which k8s.io/apiserver need not log.
 	}
 	name := who.User()
 	if name == "" {

@@ -38,6 +38,9 @@ func withOriginalRequest(next http.Handler) http.Handler {
 // REQUIRES: the request has gone through withOriginalRequest.
 func (g *gate) recheck(ctx context.Context) (context.Context, error) {
 	answer, ok, err := g.authenticator.AuthenticateRequest(ctx.Value(originalKey{}).(*http.Request).Clone(ctx))
+	if errors.Is(err, errLoginUnavailable) {
+		return nil, apierrors.NewServiceUnavailable(errLoginUnavailable.Error())
+	}
 	if err != nil || !ok {
 		return nil, apierrors.NewUnauthorized("the credentials are no longer valid")
 	}

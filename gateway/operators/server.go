@@ -140,7 +140,7 @@ func (s *Server) build(cfg *Config) error {
 	}
 	server.Authentication.Authenticator, server.Authorization.Authorizer = g.authenticator, g.authorizer
 	server.BuildHandlerChainFunc = func(api http.Handler, c *genericapiserver.Config) http.Handler {
-		return withOriginalRequest(genericapiserver.DefaultBuildHandlerChain(api, c))
+		return s.direct.withLogin(withOriginalRequest(genericapiserver.DefaultBuildHandlerChain(api, c)))
 	}
 
 	api, err := server.Complete(nil).New("pebbledash", genericapiserver.NewEmptyDelegate())

@@ -3,6 +3,7 @@ package users
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"net"
 	"net/http"
 	"net/netip"
@@ -10,9 +11,11 @@ import (
 	"sync"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
+	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
@@ -50,6 +53,17 @@ func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
 		err = auth.ErrAuthOldRevision
 	}
 	return by, err
+}
+
+// IsLoginUnavailable reports whether err means that the member could not check the credentials. They may be correct.
+func IsLoginUnavailable(err error) bool {
+	switch status.Code(err) {
+	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.ResourceExhausted, codes.Internal:
+		return true
+	default:
+		// A learner's refusal has the same code as "user not found", so compare the whole error.
+		return errors.Is(err, rpctypes.ErrGRPCNotSupportedForLearner)
+	}
 }
 
 // IsKnown reports whether the request comes from an authenticated user or has a verified client certificate.
