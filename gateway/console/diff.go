@@ -141,7 +141,7 @@ func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructure
 		p.Note = "These versions cannot be compared: " + err.Error() + "."
 		return nil, "", false
 	}
-	text, cut := textOrHexDump(v.Value)
+	text, cut := textOrHexDump(v.Value, maxShown)
 	p.Cut = p.Cut || cut
 	return nil, text, isSecret
 }

@@ -67,10 +67,10 @@ func asYAML(v any) string {
 	return string(text)
 }
 
-// textOrHexDump returns a value as text, or as a hex dump if it is not text.
-func textOrHexDump(value []byte) (text string, cut bool) {
-	if len(value) > maxShown {
-		value, cut = value[:maxShown], true
+// textOrHexDump returns up to limit bytes of a value as text, or as a hex dump if they are not text.
+func textOrHexDump(value []byte, limit int) (text string, cut bool) {
+	if len(value) > limit {
+		value, cut = value[:limit], true
 	}
 	valid := value
 	for n := 0; cut && n < utf8.UTFMax-1 && !utf8.Valid(valid); n++ {
@@ -95,9 +95,9 @@ func (c *console) summarizeValue(key, value []byte) string {
 // shorten truncates a value to one short line.
 func shorten(value []byte) string {
 	const most = 60
-	text, cut := textOrHexDump(value[:min(len(value), most)])
+	text, cut := textOrHexDump(value, most)
 	text, _, more := strings.Cut(text, "\n")
-	if more || cut || len(value) > most {
+	if more || cut {
 		text += "…"
 	}
 	return text

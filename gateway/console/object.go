@@ -104,7 +104,7 @@ func (p *objectPage) show(value []byte, reveal bool) {
 		}
 		p.Text = asYAML(obj.Object)
 	case !p.Covered:
-		p.Text, p.Cut = textOrHexDump(value)
+		p.Text, p.Cut = textOrHexDump(value, maxShown)
 	}
 }
 
