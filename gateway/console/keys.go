@@ -125,7 +125,7 @@ func (c *console) fillTimes(ctx context.Context, e *entry) (err error) {
 // keyAfter returns the key at which a listing continues after prefix+name. If name is a folder (ends with "/"), the
 // result is past all keys in the folder.
 func keyAfter(prefix, name string) []byte {
-	if strings.HasSuffix(name, "/") {
+	if name != "/" && strings.HasSuffix(name, "/") { // A lone slash is a key; see lister.add.
 		return endOf(prefix + name)
 	}
 	return append([]byte(prefix+name), 0)

@@ -1,0 +1,17 @@
+package console
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// The key "/" is no folder, so a listing must not skip the keys that begin with it.
+func TestListSlashKey(t *testing.T) {
+	l := lister{end: endOf("")}
+	require.True(t, l.add([]byte("/")))
+	require.False(t, l.all[0].IsFolder)
+	require.Equal(t, "/\x00", string(l.nextKey))
+	require.True(t, l.add([]byte("/registry/pods")))
+	require.Equal(t, "/registry0", string(l.nextKey))
+}
