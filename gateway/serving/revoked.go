@@ -32,12 +32,13 @@ func loadRevoked(file string, onChange func()) (*crlFile, error) {
 
 // load reads the file. On failure the previous content stays in use.
 func (f *crlFile) load() error {
+	// Read under the lock, or a slow load could replace a newer list with an older one.
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	content, err := os.ReadFile(f.file)
 	if err != nil {
 		return fmt.Errorf("cannot load the certificate revocation list: %w", err)
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
 	if f.serials != nil && bytes.Equal(content, f.content) {
 		return nil
 	}
