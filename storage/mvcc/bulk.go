@@ -2,7 +2,6 @@ package mvcc
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -195,9 +194,7 @@ func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, e
 func (s *Store) addIngestedBulk(more bulkDeletes) {
 	s.noteBulk(more...)
 	l := append(slices.Clone(s.pending()), more...)
-	slices.SortFunc(l, func(a, b *bulkDelete) int {
-		return cmp.Or(cmp.Compare(a.Rev.Main, b.Rev.Main), cmp.Compare(a.Rev.Sub, b.Rev.Sub))
-	})
+	slices.SortFunc(l, func(a, b *bulkDelete) int { return a.Rev.Compare(b.Rev) })
 	s.setPending(slices.CompactFunc(l, func(a, b *bulkDelete) bool { return a.Rev == b.Rev }))
 }
 

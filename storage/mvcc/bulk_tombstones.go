@@ -36,16 +36,6 @@ type bulkKeys struct {
 	err  error
 }
 
-// bulkKeys returns an iterator over the keys for which d has yet to write tombstones. It uses the read view of the
-// given Pebble iterator.
-//
-// REQUIRES: if an earlier bulk delete lacks tombstones in that read view, it is listed in unfinishedDeletes.
-func (s *Store) bulkKeys(
-	ctx context.Context, it *engine.Iterator, d *bulkDelete, unfinishedDeletes bulkDeletes,
-) (*bulkKeys, error) {
-	return s.bulkKeysIn(ctx, it, d, d.rest(), unfinishedDeletes)
-}
-
 // rest returns the span of the keys that still lack tombstones.
 func (d *bulkDelete) rest() Span {
 	span := d.Span()
@@ -55,8 +45,10 @@ func (d *bulkDelete) rest() Span {
 	return span
 }
 
-// bulkKeysIn returns an iterator over the keys of the bulk delete d within span. It has the same requirements as
-// [Store.bulkKeys].
+// bulkKeysIn returns an iterator over the keys of the bulk delete d within span. It uses the read view of the given
+// Pebble iterator.
+//
+// REQUIRES: if an earlier bulk delete lacks tombstones in that read view, it is listed in pending.
 func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDelete, span Span, pending bulkDeletes) (*bulkKeys, error) {
 	k := &bulkKeys{store: s, d: d, earlier: pending.before(d.Rev.Main)}
 	lower, upper := s.group.dataBounds(span)
@@ -130,16 +122,9 @@ func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, ma
 	if !data.SeekPrefixGE(*seek) {
 		return h, false, data.Error()
 	}
-	_, rev, err := splitDataKey(data.Key())
-	if err != nil {
-		return h, false, err
-	}
-	rec, err := data.ValueAndErr()
-	if err != nil || len(rec) == 0 {
-		return h, false, err
-	}
-	h, _, err = splitRecord(rec, rev.Main)
-	return h, err == nil, err
+	var v Version
+	err = v.read(data)
+	return v.Head, err == nil && !v.Tombstone, err
 }
 
 // lease returns the lease that the current key was attached to.
@@ -151,16 +136,10 @@ func (k *bulkKeys) lease() (int64, error) {
 }
 
 func (k *bulkKeys) close() error {
-	var err error
 	if k.scan != nil {
-		err = k.scan.Close()
+		return k.scan.Close()
 	}
-	for _, it := range []*engine.Iterator{k.attached, k.data} {
-		if it != nil {
-			err = errors.Join(err, it.Close())
-		}
-	}
-	return err
+	return errors.Join(k.attached.Close(), k.data.Close())
 }
 
 // ErrBulkDiffers means that this replica has diverged: its keys for a [BulkDelete] do not match the logged count or
@@ -232,7 +211,7 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 		return nil, false, fmt.Errorf("mvcc: cannot read the keys for a bulk delete: %w", err)
 	}
 	defer func() { err = errors.Join(err, view.Close()) }()
-	keys, err := s.bulkKeys(ctx, view, d, nil)
+	keys, err := s.bulkKeysIn(ctx, view, d, d.rest(), nil)
 	if err != nil {
 		return nil, false, err
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"slices"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
@@ -143,11 +144,11 @@ func (v *ChangesView) Each(ctx context.Context, span Span, fn func(*mvccpb.Event
 		if !span.Contains(w.key) {
 			continue
 		}
-		ev, err := w.event()
-		if err != nil {
+		var changed Version
+		if err := w.read(&changed); err != nil {
 			return err
 		}
-		if err := fn(ev); err != nil {
+		if err := fn(changed.event()); err != nil {
 			return err
 		}
 	}
@@ -224,23 +225,15 @@ type keyChanges struct {
 
 // readEvent returns the event of the iterator's current version.
 func (k *keyChanges) readEvent(it *engine.Iterator) (*mvccpb.Event, error) {
-	_, rev, err := splitDataKey(it.Key())
-	if err != nil {
-		return nil, err
-	}
-	rec, err := it.ValueAndErr()
-	if err != nil {
-		return nil, fmt.Errorf("mvcc: cannot read the value of a changed key: %w", err)
-	}
-	ev, err := makeEvent(k.key, rec, rev)
-	if err != nil {
+	var v Version
+	if err := v.read(it); err != nil {
 		return nil, err
 	}
 	k.last = nil
-	if len(k.bulk) > 0 && len(rec) > 0 {
-		k.last = &Head{Mod: rev.Main, Lease: ev.Kv.Lease}
+	if len(k.bulk) > 0 && !v.Tombstone {
+		k.last = &Head{Mod: v.Head.Mod, Lease: v.Head.Lease}
 	}
-	return ev, nil
+	return v.event(), nil
 }
 
 // maybeEmitDelete emits a delete event if a bulk delete removes the given version of the key. It considers only bulk
@@ -255,17 +248,10 @@ func (k *keyChanges) maybeEmitDelete(version *Head, upTo int64) error {
 	return nil
 }
 
-// makeEvent builds an event from copies of key and rec. rec is a row of [tableData], and is empty for a tombstone.
-func makeEvent(key, rec []byte, rev Revision) (*mvccpb.Event, error) {
-	buf := make([]byte, len(key)+len(rec))
-	copy(buf[copy(buf, key):], rec)
-	key = buf[:len(key):len(key)]
-	if len(rec) == 0 {
-		return deletion(key, rev.Main), nil
+// event returns the change that wrote v, with copies of its key and value.
+func (v *Version) event() *mvccpb.Event {
+	if v.Tombstone {
+		return deletion(slices.Clip(bytes.Clone(v.Key)), v.Rev.Main)
 	}
-	h, value, err := splitRecord(buf[len(key):], rev.Main)
-	if err != nil {
-		return nil, err
-	}
-	return &mvccpb.Event{Type: mvccpb.Event_PUT, Kv: h.keyValue(key, value)}, nil
+	return &mvccpb.Event{Type: mvccpb.Event_PUT, Kv: v.Head.cloneKeyValue(v.Key, v.Value)}
 }

@@ -33,13 +33,7 @@ func (d *Delta) Next() bool { return d.w.next() }
 func (d *Delta) Revision() Revision { return d.w.rev }
 
 // Read fills v with the current version. Its key and value are valid until the next call on d.
-func (d *Delta) Read(v *Version) error {
-	rec, err := d.w.record()
-	if err != nil {
-		return err
-	}
-	return v.set(d.w.rev, d.w.key, rec)
-}
+func (d *Delta) Read(v *Version) error { return d.w.read(v) }
 
 // Err returns the error that made Next return false, if any.
 func (d *Delta) Err() error { return d.w.err }

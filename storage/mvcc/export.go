@@ -29,20 +29,6 @@ const (
 	chunkEndLen = 1 + 8 + chunkSumLen
 )
 
-// chunkSums computes the running checksum of a stream of chunks.
-type chunkSums struct {
-	table *crc32.Table
-	sum   uint32
-}
-
-func newChunkSums() chunkSums { return chunkSums{table: crc32.MakeTable(crc32.Castagnoli)} }
-
-// next adds chunk to the running checksum, and returns the checksum of all chunks so far.
-func (c *chunkSums) next(chunk []byte) uint32 {
-	c.sum = crc32.Update(c.sum, c.table, chunk)
-	return c.sum
-}
-
 // Export reads all rows of a group as of one instant, a chunk at a time. An open Export keeps Pebble from deleting old
 // files, so it must be closed. It is not safe for concurrent use.
 type Export struct {
@@ -52,7 +38,7 @@ type Export struct {
 	conf     []byte
 	// closedKey and restoredKey name the rows that are not exported, because they describe the member, not the group.
 	closedKey, restoredKey []byte
-	sums                   chunkSums
+	sum                    uint32 // the running checksum
 	rows                   uint64
 	buf                    []byte
 	started                bool // the iterator is positioned
@@ -68,25 +54,16 @@ func (s *Store) Export(maxBytes int) (*Export, error) {
 		return nil, fmt.Errorf("mvcc: cannot open a read view for a snapshot: %w", err)
 	}
 	e := &Export{
-		it: it, maxBytes: maxBytes, sums: newChunkSums(),
+		it: it, maxBytes: maxBytes,
 		closedKey: s.group.metaKey(metaClosed), restoredKey: s.group.metaKey(metaRestored),
 	}
-	if err := e.readMeta(s.group); err != nil {
+	if e.applied, err = s.viewApplied(it); err == nil {
+		e.conf, err = viewRow(it, s.group.metaKey(metaConfState))
+	}
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("mvcc: cannot read the metadata for a snapshot: %w", err), it.Close())
 	}
 	return e, nil
-}
-
-func (e *Export) readMeta(g GroupID) error {
-	e.applied.Revision = FirstRevision
-	row, err := viewRow(e.it, g.metaKey(metaApplied))
-	if err == nil && row != nil {
-		e.applied, err = decodeApplied(row)
-	}
-	if err == nil {
-		e.conf, err = viewRow(e.it, g.metaKey(metaConfState))
-	}
-	return err
 }
 
 // Applied returns the applied log position of the exported state.
@@ -132,7 +109,8 @@ func (e *Export) Next() ([]byte, error) {
 		e.buf = append(e.buf[:0], chunkEnd)
 		e.buf = binary.BigEndian.AppendUint64(e.buf, e.rows)
 	}
-	e.buf = binary.BigEndian.AppendUint32(e.buf, e.sums.next(e.buf))
+	e.sum = crc32.Update(e.sum, castagnoli, e.buf)
+	e.buf = binary.BigEndian.AppendUint32(e.buf, e.sum)
 	return e.buf, nil
 }
 

@@ -12,11 +12,7 @@ import (
 // belongs to the caller.
 func (s *Store) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	var kv *mvccpb.KeyValue
-	err := s.point(key, rev, func(h Head, value []byte) {
-		buf := make([]byte, len(key)+len(value))
-		copy(buf[copy(buf, key):], value)
-		kv = h.keyValue(buf[:len(key):len(key)], buf[len(key):])
-	})
+	err := s.point(key, rev, func(h Head, value []byte) { kv = h.cloneKeyValue(key, value) })
 	return kv, err
 }
 
@@ -52,38 +48,13 @@ func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
 		return err
 	}
 	if it.SeekPrefixGE(seek) {
-		if len(pending) == 0 {
-			err = s.pointRow(it, fn)
-		} else {
-			err = s.pointRow(it, func(h Head, value []byte) {
-				if !pending.deletesHead(key, h, rev) {
-					fn(h, value)
-				}
-			})
+		var v Version
+		if err = v.read(it); err == nil && !v.Tombstone && !pending.deletesHead(key, v.Head, rev) {
+			fn(v.Head, v.Value)
 		}
 	}
 	if cerr := it.Close(); err == nil && cerr != nil {
 		err = fmt.Errorf("mvcc: cannot close the iterator after reading a key: %w", cerr)
 	}
 	return err
-}
-
-func (s *Store) pointRow(it *engine.Iterator, found func(Head, []byte)) error {
-	_, rev, err := splitDataKey(it.Key())
-	if err != nil {
-		return err
-	}
-	rec, err := it.ValueAndErr()
-	if err != nil {
-		return fmt.Errorf("mvcc: cannot read a key's value: %w", err)
-	}
-	if len(rec) == 0 {
-		return nil
-	}
-	h, value, err := splitRecord(rec, rev.Main)
-	if err != nil {
-		return err
-	}
-	found(h, value)
-	return nil
 }

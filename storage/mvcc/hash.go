@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -72,11 +73,7 @@ func anyLive(ctx context.Context, stores []*Store, rev int64) (bool, error) {
 		return false, err
 	}
 	ok := sc.Next()
-	err = sc.Err()
-	if cerr := sc.Close(); err == nil {
-		err = cerr
-	}
-	return ok, err
+	return ok, cmp.Or(sc.Err(), sc.Close())
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -112,12 +109,9 @@ func (h *hasher) addAll(w *walk, compacted, liveRev int64) error {
 
 // add hashes the change at which w is positioned.
 func (h *hasher) add(w *walk) error {
-	rec, err := w.record()
-	if err != nil {
-		return err
-	}
 	var v Version
-	if err := v.set(w.rev, w.key, rec); err != nil {
+	err := w.read(&v)
+	if err != nil {
 		return err
 	}
 	h.buf = binary.BigEndian.AppendUint64(h.buf[:0], uint64(w.rev.Main))

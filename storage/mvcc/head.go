@@ -44,6 +44,14 @@ func (h Head) keyValue(key, value []byte) *mvccpb.KeyValue {
 	return kv
 }
 
+// cloneKeyValue builds a KeyValue from copies of key and value, which share one allocation.
+func (h Head) cloneKeyValue(key, value []byte) *mvccpb.KeyValue {
+	buf := make([]byte, len(key)+len(value))
+	n := copy(buf, key)
+	copy(buf[n:], value)
+	return h.keyValue(buf[:n:n], buf[n:])
+}
+
 func (h Head) setKeyValue(kv *mvccpb.KeyValue, key, value []byte) {
 	kv.Key, kv.Value = key, value
 	kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease = h.Create, h.Mod, h.Version, h.Lease

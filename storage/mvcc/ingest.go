@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"math/rand/v2"
 	"os"
 	"strings"
@@ -31,7 +32,7 @@ type Ingest struct {
 
 	table *engine.TableWriter
 	paths []string
-	sums  chunkSums
+	sum   uint32 // the running checksum
 	rows  uint64
 	// last is the greatest row key received from the snapshot so far.
 	last []byte
@@ -61,7 +62,7 @@ type Ingest struct {
 // REQUIRES: db and dir are both on fs.
 func NewIngest(db *engine.DB, fs engine.FS, dir string, g GroupID) (*Ingest, error) {
 	in := &Ingest{
-		db: db, fs: fs, group: g, sums: newChunkSums(), tableBytes: maxTableBytes,
+		db: db, fs: fs, group: g, tableBytes: maxTableBytes,
 		dir: fs.PathJoin(dir, fmt.Sprintf("%s%d-%016x", ingestPrefix, g, rand.Uint64())),
 	}
 	in.keys.applied = g.metaKey(metaApplied)
@@ -112,7 +113,7 @@ func (in *Ingest) add(chunk []byte) error {
 		return errors.New("received a chunk after the last chunk")
 	}
 	// Verify the checksum before trusting any part of the chunk.
-	if in.sums.next(chunk[:n]) != binary.BigEndian.Uint32(chunk[n:]) {
+	if in.sum = crc32.Update(in.sum, castagnoli, chunk[:n]); in.sum != binary.BigEndian.Uint32(chunk[n:]) {
 		return errors.New("checksum mismatch: a chunk is damaged or out of order")
 	}
 	switch kind, body := chunk[0], chunk[1:n]; kind {
@@ -316,7 +317,8 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 			return fmt.Errorf("mvcc: cannot save the closed revision after applying the snapshot: %w", err)
 		}
 	}
-	return s.reload()
+	// Cached key counts stay valid: each is for a fixed revision, and an ingest does not change past revisions.
+	return s.load()
 }
 
 // Drop removes the temporary files. It may be called more than once, and after Commit.
@@ -341,28 +343,4 @@ func IngestCount(stores []*Store) (n int64) {
 		n += s.ingestCount.Load()
 	}
 	return n
-}
-
-// reload reloads the store after an ingest. Only the applying goroutine may call it.
-func (s *Store) reload() error {
-	// Cached key counts stay valid: each is for a fixed revision, and an ingest does not change past revisions.
-	applied, compacted, scrubbed, err := s.load()
-	if err != nil {
-		return err
-	}
-	s.applied, s.decided = applied, compacted
-	if err := s.loadBytes(); err != nil {
-		return err
-	}
-	s.scrubbed.Store(scrubbed)
-	s.partlyScrubbed.Store(false)
-	s.resumed = false
-	s.Compact(scrubbed)
-	if !s.deferred {
-		s.Compact(compacted)
-	}
-	// Store the revision last, so that all its effects are visible once a reader sees the revision. Batch.Commit does
-	// the same.
-	s.revision.Store(applied.Revision)
-	return nil
 }

@@ -53,16 +53,17 @@ func (b *Batch) leaseTTL(id int64) (int64, error) {
 		return 0, err
 	}
 	ttl, _, err := splitLease(row)
-	if cerr := closer.Close(); err == nil {
-		err = cerr
-	}
-	return ttl, err
+	return ttl, cmp.Or(err, closer.Close())
 }
 
 // Leases calls fn for every lease, in the order of their ids.
 func (s *Store) Leases(fn func(id, ttl, remaining int64)) error {
-	lower, upper := s.group.bounds(tableLease)
-	return s.each(lower, upper, func(key, row []byte) error {
+	return s.group.readLeases(s.each, fn)
+}
+
+func (g GroupID) readLeases(each rowSource, fn func(id, ttl, remaining int64)) error {
+	lower, upper := g.bounds(tableLease)
+	return each(lower, upper, func(key, row []byte) error {
 		ttl, remaining, err := splitLease(row)
 		if err != nil {
 			return err

@@ -2,6 +2,7 @@ package mvcc
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -153,14 +154,17 @@ func (s *Store) DurableApplied() (Applied, error) {
 	if err != nil {
 		return Applied{}, fmt.Errorf("mvcc: cannot read the applied index from disk: %w", err)
 	}
-	a := Applied{Revision: FirstRevision}
-	if it.First() && string(it.Key()) == string(key) {
-		a, err = decodeApplied(it.Value())
+	a, err := s.viewApplied(it)
+	return a, cmp.Or(err, it.Close())
+}
+
+// viewApplied returns the applied position in the iterator's read view.
+func (s *Store) viewApplied(it *engine.Iterator) (Applied, error) {
+	row, err := viewRow(it, s.group.metaKey(metaApplied))
+	if err != nil || row == nil {
+		return Applied{Revision: FirstRevision}, err
 	}
-	if cerr := it.Close(); err == nil {
-		err = cerr
-	}
-	return a, err
+	return decodeApplied(row)
 }
 
 // Restored returns the index and the term of the last ingested snapshot, or 0 if there was none.

@@ -47,12 +47,16 @@ func recordsVersion(row []byte) (int64, error) {
 
 // Records returns a table's version and its rows. It may be called concurrently with any method.
 func (s *Store) Records(table string) (version int64, rows map[string][]byte, err error) {
-	first := s.group.recordKey(nil, table, "")
+	return s.group.readRecords(s.each, table)
+}
+
+func (g GroupID) readRecords(each rowSource, table string) (version int64, rows map[string][]byte, err error) {
+	first := g.recordKey(nil, table, "")
 	prefix := len(first) - 1
-	upper := engine.AppendPrefix(append(append(s.group.table(nil, tableRecord), table...), 1))
+	upper := engine.AppendPrefix(append(append(g.table(nil, tableRecord), table...), 1))
 	rows = map[string][]byte{}
 	// Read the table's version and its rows in one pass, so that they are consistent.
-	err = s.each(first, upper, func(key, row []byte) (err error) {
+	err = each(first, upper, func(key, row []byte) (err error) {
 		if name := key[prefix : len(key)-1]; len(name) > 0 {
 			rows[string(name)] = bytes.Clone(row)
 		} else {
@@ -106,21 +110,7 @@ func (b *Batch) addRecords(r *effectReader) error {
 
 // Records is like Store.Records, but reads from the view.
 func (v *View) Records(table string) (version int64, rows map[string][]byte, err error) {
-	first := CoreGroup.recordKey(nil, table, "")
-	prefix := first[:len(first)-1]
-	rows = map[string][]byte{}
-	err = v.each(tableRecord, func(key, row []byte) (err error) {
-		name, ok := bytes.CutPrefix(key[:len(key)-1], prefix)
-		switch {
-		case !ok:
-		case len(name) > 0:
-			rows[string(name)] = bytes.Clone(row)
-		default:
-			version, err = recordsVersion(row)
-		}
-		return err
-	})
-	return version, rows, err
+	return CoreGroup.readRecords(v.each, table)
 }
 
 // Records creates a table with the given rows, at version 1.
@@ -146,21 +136,17 @@ func (s *Store) RecordTables(fn func(RecordTable)) error {
 	lower, upper := s.group.bounds(tableRecord)
 	var at RecordTable
 	err := s.each(lower, upper, func(key, row []byte) error {
-		rest := key[tablePrefixLen : len(key)-1]
-		n := 0
-		for n < len(rest) && rest[n] != 0 {
-			n++
-		}
-		if n == 0 || n == len(rest) {
+		table, name, ok := bytes.Cut(key[tablePrefixLen:len(key)-1], []byte{0})
+		if !ok || len(table) == 0 {
 			return fmt.Errorf("mvcc: an internal record has a malformed key: %x", key)
 		}
-		if name := string(rest[:n]); name != at.Name {
+		if string(table) != at.Name {
 			if at.Name != "" {
 				fn(at)
 			}
-			at = RecordTable{Name: name}
+			at = RecordTable{Name: string(table)}
 		}
-		if n+1 < len(rest) {
+		if len(name) > 0 {
 			at.Records++
 			return nil
 		}

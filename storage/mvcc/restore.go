@@ -45,7 +45,7 @@ func (r *Restore) Version(v *Version) error {
 	switch last := r.last; {
 	case rev.Main <= 0 || rev.Sub < 0 || rev.Sub > maxSub:
 		return fmt.Errorf("mvcc: cannot restore a change with the invalid revision %d.%d", rev.Main, rev.Sub)
-	case rev.Main < last.Main || rev.Main == last.Main && rev.Sub <= last.Sub:
+	case rev.Compare(last) <= 0:
 		return fmt.Errorf("mvcc: restore: revision %d.%d is out of order: the previous revision is %d.%d", rev.Main, rev.Sub, last.Main, last.Sub)
 	case len(v.Key) == 0:
 		return fmt.Errorf("mvcc: restore: revision %d.%d has no key", rev.Main, rev.Sub)

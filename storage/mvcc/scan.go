@@ -2,6 +2,7 @@ package mvcc
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 
@@ -62,7 +63,7 @@ type Scanner struct {
 	steps int
 
 	key     []byte
-	head    Head
+	mod     int64
 	seekBuf []byte
 }
 
@@ -195,7 +196,7 @@ func (sc *Scanner) settle() (live, ok bool) {
 		}
 		if rev.Main <= sc.main {
 			sc.key = key
-			sc.head.Mod = rev.Main
+			sc.mod = rev.Main
 			lv := sc.it.LazyValue()
 			live = lv.Len() > 0
 			if live && len(sc.deletes) > 0 {
@@ -226,7 +227,7 @@ func (sc *Scanner) Head() (Head, error) {
 }
 
 // Mod returns the main revision of the key version at the scanner's position.
-func (sc *Scanner) Mod() int64 { return sc.head.Mod }
+func (sc *Scanner) Mod() int64 { return sc.mod }
 
 func (sc *Scanner) fail(err error) {
 	if err != nil && sc.err == nil {
@@ -243,7 +244,7 @@ func (sc *Scanner) record() (h Head, value []byte, err error) {
 	if err != nil {
 		return Head{}, nil, fmt.Errorf("mvcc: cannot read a value during a range scan: %w", err)
 	}
-	return splitRecord(rec, sc.head.Mod)
+	return splitRecord(rec, sc.mod)
 }
 
 // BorrowKV implements Cursor.
@@ -255,8 +256,7 @@ func (sc *Scanner) BorrowKV(kv *mvccpb.KeyValue, keysOnly bool) error {
 	if keysOnly {
 		value = nil
 	}
-	kv.Key, kv.Value = sc.key, value
-	kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease = h.Create, h.Mod, h.Version, h.Lease
+	h.setKeyValue(kv, sc.key, value)
 	return nil
 }
 
@@ -267,7 +267,7 @@ func (sc *Scanner) MaxSize() int {
 	const tags = 6
 	value := sc.it.LazyValue()
 	n := value.Len()
-	return tags + protowire.SizeBytes(len(sc.key)) + protowire.SizeVarint(uint64(sc.head.Mod)) + protowire.SizeBytes(n)
+	return tags + protowire.SizeBytes(len(sc.key)) + protowire.SizeVarint(uint64(sc.mod)) + protowire.SizeBytes(n)
 }
 
 // KV returns the current key and value; keysOnly leaves the value out. The
@@ -280,10 +280,7 @@ func (sc *Scanner) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
 	if keysOnly {
 		return h.keyValue(bytes.Clone(sc.key), nil), nil
 	}
-	buf := make([]byte, len(sc.key)+len(value))
-	copy(buf[copy(buf, sc.key):], value)
-	n := len(sc.key)
-	return h.keyValue(buf[:n:n], buf[n:]), nil
+	return h.cloneKeyValue(sc.key, value), nil
 }
 
 // CountRest implements Cursor.
@@ -302,9 +299,7 @@ func (sc *Scanner) Err() error { return sc.err }
 func (sc *Scanner) Close() error {
 	err := sc.close()
 	for i := range sc.rest {
-		if cerr := sc.rest[i].close(); err == nil {
-			err = cerr
-		}
+		err = cmp.Or(err, sc.rest[i].close())
 	}
 	sc.rest = nil
 	return err

@@ -87,40 +87,53 @@ type Store struct {
 // Open opens the group's state in db. The database may be empty.
 func Open(db *engine.DB, group GroupID) (*Store, error) {
 	s := &Store{db: db, group: group, longBytes: defaultLongBytes}
-	applied, compacted, scrubbed, err := s.load()
-	if err != nil {
+	if err := s.load(); err != nil {
 		return nil, err
 	}
-	s.applied, s.decided = applied, compacted
-	s.revision.Store(s.applied.Revision)
-	s.compacted.Store(max(compacted, scrubbed))
-	s.scrubbed.Store(scrubbed)
-	return s, s.loadBytes()
+	return s, nil
 }
 
-// load reads the store's metadata from its rows.
-func (s *Store) load() (applied Applied, compacted, scrubbed int64, err error) {
+// load reads the store's metadata from its rows, in Open and after an ingest.
+func (s *Store) load() error {
 	row, err := s.readMeta(metaApplied)
 	if err != nil {
-		return applied, 0, 0, err
+		return err
 	}
-	applied.Revision = FirstRevision
+	applied := Applied{Revision: FirstRevision}
 	if row != nil {
 		if applied, err = decodeApplied(row); err != nil {
-			return applied, 0, 0, err
+			return err
 		}
 	}
-	if compacted, err = s.readMetaRevision(metaCompacted); err != nil {
-		return applied, 0, 0, err
+	compacted, err := s.readMetaRevision(metaCompacted)
+	if err != nil {
+		return err
 	}
 	if s.unfinished, err = s.readMetaRevision(metaUnfinished); err != nil {
-		return applied, 0, 0, err
+		return err
 	}
 	if err = errors.Join(s.loadStaged(), s.loadBulk()); err != nil {
-		return applied, 0, 0, err
+		return err
 	}
-	scrubbed, err = s.readMetaRevision(metaScrubbed)
-	return applied, compacted, scrubbed, err
+	scrubbed, err := s.readMetaRevision(metaScrubbed)
+	if err != nil {
+		return err
+	}
+	s.applied, s.decided = applied, compacted
+	if err := s.loadBytes(); err != nil {
+		return err
+	}
+	s.scrubbed.Store(scrubbed)
+	s.partlyScrubbed.Store(false)
+	s.resumed = false
+	s.Compact(scrubbed)
+	if !s.deferred {
+		s.Compact(compacted)
+	}
+	// Store the revision last, so that all its effects are visible once a reader sees the revision. Batch.Commit does
+	// the same.
+	s.revision.Store(applied.Revision)
+	return nil
 }
 
 // DeferCompactions lets the caller decide when compactions take effect. The caller must then call [Store.Compact] for
@@ -170,8 +183,15 @@ func (s *Store) Applied() Applied { return s.applied }
 
 // Members calls fn for each cluster member. An empty row marks a removed member. fn may retain row.
 func (s *Store) Members(fn func(id uint64, row []byte)) error {
-	lower, upper := s.group.bounds(tableMember)
-	return s.each(lower, upper, func(key, row []byte) error {
+	return s.group.readMembers(s.each, fn)
+}
+
+// rowSource is Store.each or View.each.
+type rowSource func(lower, upper []byte, fn func(key, row []byte) error) error
+
+func (g GroupID) readMembers(each rowSource, fn func(id uint64, row []byte)) error {
+	lower, upper := g.bounds(tableMember)
+	return each(lower, upper, func(key, row []byte) error {
 		if len(key) < tablePrefixLen+8 {
 			return fmt.Errorf("mvcc: a member record has a malformed key: %x", key)
 		}

@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -141,9 +142,7 @@ func (s *Store) ForgetTimes(t time.Time) error {
 		return err
 	}
 	first, ok, err := momentAt(it, it.First())
-	if cerr := it.Close(); err == nil {
-		err = cerr
-	}
+	err = cmp.Or(err, it.Close())
 	if err != nil || !ok || first.Revision >= last.Revision || t.Sub(first.Time).Abs() < timesSlack {
 		return err // Let expired timestamps pile up for a while, to delete many at once.
 	}

@@ -3,7 +3,6 @@ package mvcc
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"math"
@@ -321,8 +320,7 @@ func (v *verifier) attachRow(key, _ []byte) error {
 		v.damage("a row that attaches a key to a lease is malformed: %x", key)
 		return nil
 	}
-	lease := int64(binary.BigEndian.Uint64(key[tablePrefixLen:]))
-	user := append([]byte{}, key[tablePrefixLen+8:len(key)-1]...)
+	lease, user := splitAttachKey(key)
 	switch h, live, err := v.Head(user); {
 	case err != nil:
 		v.damage("cannot read key %q, which is attached to lease %016x: %v", user, uint64(lease), err)

@@ -27,6 +27,19 @@ func (v *Version) set(rev Revision, key, rec []byte) (err error) {
 	return err
 }
 
+// read decodes the iterator's current row of [tableData] into v.
+func (v *Version) read(it *engine.Iterator) error {
+	key, rev, err := splitDataKey(it.Key())
+	if err != nil {
+		return err
+	}
+	rec, err := it.ValueAndErr()
+	if err != nil {
+		return fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
+	}
+	return v.set(rev, key, rec)
+}
+
 // DecodeVersion decodes the arguments of [Keeper.Keep] into a Version. The result shares memory with the key and record
 // slices.
 func DecodeVersion(rev Revision, key, record []byte) (v Version, err error) {
@@ -185,28 +198,18 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		user, rev, err := splitDataKey(it.Key())
-		if err != nil {
-			return err
+		var row Version
+		if err := row.read(it); err != nil {
+			return fmt.Errorf("key %q: %w", key, err)
 		}
-		if string(user) != string(key) {
+		if !bytes.Equal(row.Key, key) {
 			continue
 		}
-		rec, err := it.ValueAndErr()
-		if err != nil {
-			return fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
-		}
-		if err := maybeEmitTombstone(rev.Main - 1); err != nil {
+		if err := maybeEmitTombstone(row.Rev.Main - 1); err != nil {
 			return err
 		}
-		row := Version{Rev: rev, Key: user, Tombstone: len(rec) == 0}
-		if !row.Tombstone {
-			if row.Head, row.Value, err = splitRecord(rec, rev.Main); err != nil {
-				return fmt.Errorf("key %q: %w", key, err)
-			}
-			if len(bulk) > 0 {
-				last = &Head{Mod: row.Head.Mod, Lease: row.Head.Lease}
-			}
+		if !row.Tombstone && len(bulk) > 0 {
+			last = &Head{Mod: row.Head.Mod, Lease: row.Head.Lease}
 		}
 		if err := fn(&row); err != nil {
 			return err

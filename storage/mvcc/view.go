@@ -3,7 +3,6 @@ package mvcc
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"fmt"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -168,28 +167,15 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest
 
 // Leases calls fn for every lease, in ID order. Leases have no revisions, so fn may see changes made after v.Revision.
 func (v *View) Leases(fn func(id, ttl, remaining int64)) error {
-	return v.each(tableLease, func(key, row []byte) error {
-		ttl, remaining, err := splitLease(row)
-		if err == nil {
-			fn(int64(binary.BigEndian.Uint64(key[tablePrefixLen:])), ttl, remaining)
-		}
-		return err
-	})
+	return CoreGroup.readLeases(v.each, fn)
 }
 
 // Members is like Store.Members, but reads from the view.
 func (v *View) Members(fn func(id uint64, row []byte)) error {
-	return v.each(tableMember, func(key, row []byte) error {
-		if len(key) < tablePrefixLen+8 {
-			return fmt.Errorf("mvcc: a cluster member's record has a malformed key: %x", key)
-		}
-		fn(binary.BigEndian.Uint64(key[tablePrefixLen:]), bytes.Clone(row))
-		return nil
-	})
+	return CoreGroup.readMembers(v.each, fn)
 }
 
-func (v *View) each(table byte, fn func(key, row []byte) error) error {
-	lower, upper := v.walk.stores[0].store.group.bounds(table)
+func (v *View) each(lower, upper []byte, fn func(key, row []byte) error) error {
 	for ok := v.core.SeekGE(lower); ok && engine.Compare(v.core.Key(), upper) < 0; ok = v.core.Next() {
 		row, err := v.core.ValueAndErr()
 		if err == nil {

@@ -4,10 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
-
-	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
 // A View returns versions in revision order, but they are stored in key order. To avoid decompressing a block for each
@@ -51,8 +48,6 @@ type batcher struct {
 	order []int
 	seek  []byte
 }
-
-func newBatcher(w *walk) *batcher { return &batcher{w: w, rows: firstBatchRows} }
 
 // read fills b with the next batch of versions. It leaves b empty when none remain.
 func (bt *batcher) read(b *rowBatch) error {
@@ -115,11 +110,13 @@ func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 				return false, err
 			}
 		}
-		data, err := bt.w.dataOf(&bt.w.stores[rows[i].store])
+		s := &bt.w.stores[rows[i].store]
+		data, err := bt.w.dataOf(s)
 		if err != nil {
 			return false, err
 		}
-		rec, err := bt.row(data, &rows[i], key(i))
+		bt.seek = s.store.group.dataKey(bt.seek[:0], key(i), rows[i].rev)
+		rec, err := recordAt(data, data.SeekGE(bt.seek), bt.seek, key(i), rows[i].rev)
 		if err != nil {
 			return false, err
 		}
@@ -134,22 +131,6 @@ func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 		row.end = len(b.data)
 	}
 	return true, nil
-}
-
-// row looks up one version of a key, and returns it in encoded form. The result is valid until the iterator moves.
-func (bt *batcher) row(data *engine.Iterator, at *batchRow, key []byte) ([]byte, error) {
-	bt.seek = bt.w.stores[at.store].store.group.dataKey(bt.seek[:0], key, at.rev)
-	if !data.SeekGE(bt.seek) || string(data.Key()) != string(bt.seek) {
-		if err := data.Error(); err != nil {
-			return nil, fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
-		}
-		return nil, fmt.Errorf("mvcc: the database is damaged: the data for revision %d.%d of key %q is missing", at.rev.Main, at.rev.Sub, key)
-	}
-	rec, err := data.ValueAndErr()
-	if err != nil {
-		return nil, fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
-	}
-	return rec, nil
 }
 
 // each calls fn for every row of a batch.
@@ -182,7 +163,7 @@ func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
 	var failed error // The goroutine below sets failed before it closes the channel.
 	go func() {
 		defer close(full)
-		r := newBatcher(w)
+		r := batcher{w: w, rows: firstBatchRows}
 		for b := range free {
 			if failed = caller.Err(); failed == nil {
 				failed = r.read(b)
@@ -209,8 +190,5 @@ func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
 		free <- b
 	}
 	cancel()
-	if err == nil {
-		err = failed
-	}
-	return err
+	return cmp.Or(err, failed)
 }

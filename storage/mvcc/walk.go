@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"runtime"
 
-	"go.etcd.io/etcd/api/v3/mvccpb"
-
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
@@ -169,8 +167,6 @@ func (w *walk) moveBulk(s *storeWalk) {
 // rewind restarts the iteration at the first change.
 func (w *walk) rewind() { w.cur, w.err = nil, nil }
 
-func (w *walk) data() (*engine.Iterator, error) { return w.dataOf(w.cur) }
-
 func (w *walk) dataOf(s *storeWalk) (*engine.Iterator, error) {
 	if s.data == nil {
 		data, err := s.store.cloneForData(s.revs)
@@ -182,13 +178,13 @@ func (w *walk) dataOf(s *storeWalk) (*engine.Iterator, error) {
 	return s.data, nil
 }
 
-// event returns a copy of the change at the current revision.
-func (w *walk) event() (*mvccpb.Event, error) {
+// read decodes the current change into v, which is valid until the next call on w.
+func (w *walk) read(v *Version) error {
 	rec, err := w.record()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return makeEvent(w.key, rec, w.rev)
+	return v.set(w.rev, w.key, rec)
 }
 
 // record returns the value and metadata that the current change wrote, as stored on disk. The result is empty for a
@@ -197,12 +193,12 @@ func (w *walk) record() ([]byte, error) {
 	if w.cur.keys != nil {
 		return nil, nil
 	}
-	data, err := w.data()
+	data, err := w.dataOf(w.cur)
 	if err != nil {
 		return nil, err
 	}
 	w.seekBuf = w.cur.store.group.dataKey(w.seekBuf[:0], w.key, w.rev)
-	return recordAt(data, w.seekBuf, w.key, w.rev)
+	return recordAt(data, data.SeekPrefixGE(w.seekBuf), w.seekBuf, w.key, w.rev)
 }
 
 // live reports whether the current change is a put that is still the newest version of its key at mainRev.
@@ -210,7 +206,7 @@ func (w *walk) live(mainRev int64) (bool, error) {
 	if w.cur.keys != nil {
 		return false, nil
 	}
-	data, err := w.data()
+	data, err := w.dataOf(w.cur)
 	if err != nil {
 		return false, err
 	}
@@ -227,12 +223,9 @@ func (w *walk) live(mainRev int64) (bool, error) {
 		return false, nil
 	}
 	deleted, err := w.cur.bulk.deletes(w.key, at.Main, mainRev, func() (int64, error) {
-		rec, err := data.ValueAndErr()
-		if err != nil {
-			return 0, err
-		}
-		h, _, err := splitRecord(rec, at.Main)
-		return h.Lease, err
+		var v Version
+		err := v.read(data)
+		return v.Head.Lease, err
 	})
 	return !deleted, err
 }
@@ -264,9 +257,9 @@ func (s *Store) cloneForData(it *engine.Iterator) (*engine.Iterator, error) {
 }
 
 // recordAt returns the encoded version of key at exactly rev. rowKey is the engine key under which that version is
-// stored.
-func recordAt(data *engine.Iterator, rowKey, key []byte, rev Revision) ([]byte, error) {
-	if !data.SeekPrefixGE(rowKey) || string(data.Key()) != string(rowKey) {
+// stored, and found is the result of the seek to it.
+func recordAt(data *engine.Iterator, found bool, rowKey, key []byte, rev Revision) ([]byte, error) {
+	if !found || string(data.Key()) != string(rowKey) {
 		if err := data.Error(); err != nil {
 			return nil, fmt.Errorf("mvcc: cannot read a version of a key: %w", err)
 		}
