@@ -108,7 +108,7 @@ func (e *Evaluator) Applied() {
 }
 
 // mayAttach implements [scope]. It checks that this group is allowed to attach keys to the lease.
-func (e *Evaluator) mayAttach(id int64, _ []byte) error {
+func (e *Evaluator) mayAttach(id int64) error {
 	switch {
 	case e.group != mvcc.CoreGroup:
 		// Core lists the groups that use each existing lease. If this group is not listed yet, the request must add it

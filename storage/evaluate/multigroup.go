@@ -94,7 +94,7 @@ func (m *MultiGroup) Seal() []GroupEffects {
 }
 
 // mayAttach implements [scope].
-func (m *MultiGroup) mayAttach(id int64, _ []byte) error {
+func (m *MultiGroup) mayAttach(id int64) error {
 	if !m.leaseExists(id) {
 		return lease.ErrNotFound
 	}

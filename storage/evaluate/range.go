@@ -193,10 +193,7 @@ func runRange(ctx context.Context, src source, r *Range) (Result, error) {
 		return Result{}, err
 	}
 	res, err := collect(src, cur, span, r, MaxAnswer(ctx))
-	if cerr := cur.Close(); err == nil {
-		err = cerr
-	}
-	return res, err
+	return res, cmp.Or(err, cur.Close())
 }
 
 func runGet(src source, r *Range) (Result, error) {
@@ -297,10 +294,7 @@ func countAll(ctx context.Context, src source, span mvcc.Span) (int64, error) {
 		return 0, err
 	}
 	n, err := cur.CountRest()
-	if cerr := cur.Close(); err == nil {
-		err = cerr
-	}
-	return n, err
+	return n, cmp.Or(err, cur.Close())
 }
 
 func matchesFilters(r *Range, kv *mvccpb.KeyValue) bool {

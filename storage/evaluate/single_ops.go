@@ -50,7 +50,7 @@ func (r *request) run(op Op, res *Result) error {
 
 func (r *request) checkPut(p *Put) error {
 	if p.Lease != 0 {
-		if err := r.s.scope.mayAttach(p.Lease, p.Key); err != nil {
+		if err := r.s.scope.mayAttach(p.Lease); err != nil {
 			return err
 		}
 	}
@@ -98,7 +98,7 @@ func (r *request) put(p *Put, res *Result) error {
 		v.head.Lease = before.Lease
 	}
 	r.change(p.Key, v, before.Lease)
-	res.Revision = r.currentRevision()
+	res.Revision = r.main
 	return nil
 }
 

@@ -11,8 +11,8 @@ import (
 // scope abstracts the differences between single-group and multi-group evaluation: which leases a request may
 // touch, and where its effects go.
 type scope interface {
-	// mayAttach returns an error unless key may be attached to the lease.
-	mayAttach(lease int64, key []byte) error
+	// mayAttach returns an error unless keys may be attached to the lease.
+	mayAttach(lease int64) error
 	// mayRevoke returns an error if the lease must not be revoked.
 	// REQUIRES: the lease exists.
 	mayRevoke(lease int64) error

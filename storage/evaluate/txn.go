@@ -98,7 +98,7 @@ func (r *request) holds(c *Compare) (bool, error) {
 		}
 		return err == nil && relation(compareHead(h, c), c.Result), err
 	}
-	return holds(r.scanContext(), &r.s.w, r.s.w.head, c)
+	return holds(r.scanContext(), &r.s.w, c)
 }
 
 func (r *request) checkTxn(t *Txn, b *branches) error {
@@ -145,22 +145,12 @@ func (r *request) runTxn(t *Txn, b *branches, res *Result) error {
 	return nil
 }
 
-// holds reports whether the comparison c is true in src. readHead is a cheaper way to read one key's metadata.
-func holds(ctx context.Context, src source, readHead func([]byte) (mvcc.Head, bool, error), c *Compare) (bool, error) {
-	if len(c.End) == 0 && c.Target != CompareValue {
-		h, ok, err := readHead(c.Key)
-		if err != nil {
-			return false, err
-		}
-		if !ok {
-			h = mvcc.Head{}
-		}
-		return relation(compareHead(h, c), c.Result), nil
-	}
+// holds reports whether the comparison c is true in src.
+func holds(ctx context.Context, src source, c *Compare) (bool, error) {
 	if len(c.End) == 0 {
 		kv, err := src.get(c.Key)
 		if err != nil || kv == nil {
-			return false, err
+			return err == nil && holdsIfMissing(c), err
 		}
 		return relation(compareKV(kv, c), c.Result), nil
 	}
@@ -183,8 +173,12 @@ func holds(ctx context.Context, src source, readHead func([]byte) (mvcc.Head, bo
 	if err := cur.Err(); err != nil || found {
 		return found && err == nil, err
 	}
-	// Treat an empty range like a missing key.
-	return c.Target != CompareValue && relation(compareHead(mvcc.Head{}, c), c.Result), nil
+	return holdsIfMissing(c), nil
+}
+
+// holdsIfMissing reports whether c is true for a missing key or an empty range.
+func holdsIfMissing(c *Compare) bool {
+	return c.Target != CompareValue && relation(compareHead(mvcc.Head{}, c), c.Result)
 }
 
 func compareKV(kv *mvccpb.KeyValue, c *Compare) int {
@@ -228,17 +222,7 @@ func relation(order int, want CompareResult) bool {
 // ReadTxn answers a read-only transaction at revision head. It has the same requirements as Read.
 func ReadTxn(ctx context.Context, state Reader, head int64, t *Txn) (Result, error) {
 	src := revisionView{state, head}
-	b, err := decide(t, func(c *Compare) (bool, error) {
-		return holds(ctx, src, func(key []byte) (h mvcc.Head, ok bool, err error) {
-			kv, err := src.get(key)
-			if err != nil || kv == nil {
-				return h, false, err
-			}
-			return mvcc.Head{
-				Mod: kv.ModRevision, Create: kv.CreateRevision, Version: kv.Version, Lease: kv.Lease,
-			}, true, nil
-		}, c)
-	})
+	b, err := decide(t, func(c *Compare) (bool, error) { return holds(ctx, src, c) })
 	if err != nil {
 		return Result{}, err
 	}

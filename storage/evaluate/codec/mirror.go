@@ -48,10 +48,7 @@ func (d *decoder) mirror() *evaluate.Mirror {
 		op.Grants = append(grow(op.Grants, n), evaluate.LeaseGrant{ID: d.int(), TTL: d.int()})
 	}
 	n = d.count(minMirrorRevision)
-	for range n {
-		if d.err != nil {
-			break
-		}
+	for i := 0; i < n && d.err == nil; i++ {
 		op.Revisions = append(grow(op.Revisions, n), d.mirrorRevision())
 	}
 	n = d.count(minLease)
@@ -65,10 +62,7 @@ func (d *decoder) mirror() *evaluate.Mirror {
 func (d *decoder) mirrorRevision() evaluate.MirrorRevision {
 	rev := evaluate.MirrorRevision{Revision: d.int()}
 	n := d.count(minMirrorChange)
-	for range n {
-		if d.err != nil {
-			break
-		}
+	for i := 0; i < n && d.err == nil; i++ {
 		deleted := d.flags(changeFlags)&changeDeleted != 0
 		c := evaluate.MirrorChange{Sub: d.int(), Key: d.bytes(), Deleted: deleted}
 		if !deleted {

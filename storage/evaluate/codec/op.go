@@ -193,10 +193,7 @@ func (d *decoder) op(depth int) evaluate.Op {
 	case kindLeaseCheckpoint:
 		op := new(evaluate.LeaseCheckpoint)
 		n := d.count(minRemaining)
-		for range n {
-			if d.err != nil {
-				break
-			}
+		for i := 0; i < n && d.err == nil; i++ {
 			op.Remaining = grow(op.Remaining, n)
 			op.Remaining = append(op.Remaining, evaluate.LeaseRemaining{ID: d.int(), Seconds: d.int()})
 		}
@@ -204,10 +201,7 @@ func (d *decoder) op(depth int) evaluate.Op {
 	case kindRecords:
 		op := &evaluate.Records{Table: string(d.bytes()), Version: d.int()}
 		n := d.count(minRecord)
-		for range n {
-			if d.err != nil {
-				break
-			}
+		for i := 0; i < n && d.err == nil; i++ {
 			set := d.flags(recordFlags)&recordSet != 0
 			w := mvcc.RecordWrite{Key: string(d.bytes()), Value: d.bytes()}
 			if !set {
@@ -257,10 +251,7 @@ func (d *decoder) txn(depth int) *evaluate.Txn {
 	}
 	op := new(evaluate.Txn)
 	n := d.count(minCompare)
-	for range n {
-		if d.err != nil {
-			break
-		}
+	for i := 0; i < n && d.err == nil; i++ {
 		op.Compare = grow(op.Compare, n)
 		op.Compare = append(op.Compare, evaluate.Compare{
 			Target: enum(d, evaluate.CompareLease, "compare target"),
@@ -281,10 +272,7 @@ func (d *decoder) txn(depth int) *evaluate.Txn {
 func (d *decoder) branch(depth int) []evaluate.Op {
 	var ops []evaluate.Op
 	n := d.count(minBranchOp)
-	for range n {
-		if d.err != nil {
-			break
-		}
+	for i := 0; i < n && d.err == nil; i++ {
 		if kind := d.peek(); kind > kindTxn {
 			d.fail("a transaction contains a type of request that is not allowed there")
 			break

@@ -105,10 +105,7 @@ func (d *decoder) result(r *evaluate.Result, depth int) {
 	}
 	if flags&resultResponses != 0 {
 		n := d.count(minResult)
-		for range n {
-			if d.err != nil {
-				break
-			}
+		for i := 0; i < n && d.err == nil; i++ {
 			r.Responses = append(grow(r.Responses, n), evaluate.Result{})
 			d.result(&r.Responses[len(r.Responses)-1], depth-1)
 		}
