@@ -59,8 +59,6 @@ func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 
 // Progress is a leader's view of another replica.
 type Progress struct {
-	// Leads is false if the local replica is not the leader. The other fields are then meaningless.
-	Leads bool
 	// Match is the index of the last entry that the other replica is known to have.
 	Match uint64
 	// Last is the index of the last entry in the local log.
@@ -77,7 +75,7 @@ func (g *Group) Progress(fn func(map[uint64]Progress)) error {
 		if s := g.rn.Status(); s.RaftState == raft.StateLeader {
 			last, _ := g.cfg.Log.LastIndex()
 			for id, p := range s.Progress {
-				out[id] = Progress{Leads: true, Match: p.Match, Last: max(last, p.Match), Active: p.RecentActive}
+				out[id] = Progress{Match: p.Match, Last: max(last, p.Match), Active: p.RecentActive}
 			}
 		}
 		fn(out)

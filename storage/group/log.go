@@ -486,13 +486,6 @@ func (l *Log) FirstIndex() (uint64, error) {
 	return l.truncated + 1, nil
 }
 
-// Bytes returns how many bytes of entries are in memory.
-func (l *Log) Bytes() int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.tailSize
-}
-
 // changesVote reports whether m changes the term or the vote of the log's hard state.
 func (l *Log) changesVote(m *raftpb.Message) bool {
 	if m.Term == nil {

@@ -548,7 +548,7 @@ func (h *logHistory) compare() {
 	}
 	// Applied entries are evicted from memory.
 	if unapplied := h.last() - h.applied; unapplied == 0 {
-		require.LessOrEqual(t, h.log.Bytes(), tailBytes+4*5*300<<10)
+		require.LessOrEqual(t, h.log.tailSize, tailBytes+4*5*300<<10)
 	}
 }
 
@@ -563,7 +563,7 @@ func TestTailIsBounded(t *testing.T) {
 		}
 		l.log.setApplied(i)
 		if i > 20 {
-			require.LessOrEqual(t, l.log.Bytes(), tailBytes+(1<<20)+100)
+			require.LessOrEqual(t, l.log.tailSize, tailBytes+(1<<20)+100)
 		}
 	}
 	entries, err := l.log.Entries(2, 40, 1<<62)
@@ -574,7 +574,7 @@ func TestTailIsBounded(t *testing.T) {
 	l.log.setAlone(true)
 	l.log.setApplied(39)
 	l.write(appendMessage(2, 1, 40, logEntry(40, 2, 1<<20), logEntry(41, 2, 1<<20)))
-	require.InDelta(t, 2<<20, l.log.Bytes(), 100)
+	require.InDelta(t, 2<<20, l.log.tailSize, 100)
 	entries, err = l.log.Entries(2, 42, 1<<62)
 	require.NoError(t, err)
 	require.Len(t, entries, 40)

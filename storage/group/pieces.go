@@ -3,6 +3,7 @@ package group
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/klauspost/compress/s2"
 
@@ -115,7 +116,7 @@ func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
 	if e.kind == KindPiece {
 		return e, false, batch.Stage(e.effects)
 	}
-	whole, err = joinPieces(append(batch.Staged()[:len(batch.Staged()):len(batch.Staged())], e.effects))
+	whole, err = joinPieces(append(slices.Clip(batch.Staged()), e.effects))
 	if err == nil && (whole.kind == KindFence || whole.kind >= KindPiece || whole.epoch != e.epoch || whole.number != e.number) {
 		err = fmt.Errorf("the pieces of a large raft entry (epoch %d, number %d) were joined, "+
 			"but the result has the wrong header: got kind %d, epoch %d, number %d",

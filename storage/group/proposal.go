@@ -110,14 +110,9 @@ func (g *Group) DoAsync(ps []*Proposal) {
 	}
 	taken := 0
 	err := g.inbox.enqueue(false, func(box *inputs) error {
-		for _, p := range ps {
-			if g.inbox.queued.Load() >= maxQueued {
-				break
-			}
-			g.inbox.queued.Add(1)
-			box.proposals = append(box.proposals, p)
-			taken++
-		}
+		taken = min(len(ps), max(maxQueued-int(g.inbox.queued.Load()), 0))
+		g.inbox.queued.Add(int64(taken))
+		box.proposals = append(box.proposals, ps[:taken]...)
 		return nil
 	})
 	if taken == len(ps) {

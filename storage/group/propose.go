@@ -2,6 +2,7 @@ package group
 
 import (
 	"errors"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 
@@ -138,17 +139,15 @@ func (g *Group) dropAbandoned() {
 	if len(g.queue) < max(few, 2*g.lenAfterScan) {
 		return
 	}
-	kept := g.queue[:0]
-	for _, p := range g.queue {
-		if err := p.ctx.Err(); err != nil {
+	g.queue = slices.DeleteFunc(g.queue, func(p *Proposal) bool {
+		err := p.ctx.Err()
+		if err != nil {
 			g.inbox.queued.Add(-1)
 			p.fail(err)
-		} else {
-			kept = append(kept, p)
 		}
-	}
-	clear(g.queue[len(kept):])
-	g.queue, g.lenAfterScan = kept, len(kept)
+		return err != nil
+	})
+	g.lenAfterScan = len(g.queue)
 }
 
 // evaluate evaluates queued requests until the queue is empty or evaluation must pause.
@@ -222,9 +221,7 @@ func (g *Group) evaluateEntry() {
 		p.res, p.err = res, err
 		changed = append(changed, p)
 	}
-	rest := copy(g.queue, g.queue[taken:])
-	clear(g.queue[rest:])
-	g.queue = g.queue[:rest]
+	g.queue = slices.Delete(g.queue, 0, taken)
 	g.inbox.queued.Add(-int64(taken))
 
 	g.counts.evaluated.Add(int64(taken))
@@ -296,7 +293,7 @@ func (u *unconfirmed) fail(err error) {
 
 // answerApplied answers ps once the entries now in flight are applied. It does not block.
 func (g *Group) answerApplied(ps []*Proposal) {
-	if len(ps) == 0 || g.applier.flight.wait(ps) {
+	if g.applier.flight.wait(ps) {
 		return
 	}
 	mark(ps, tracing.Confirmed)

@@ -3,6 +3,7 @@ package group
 import (
 	"fmt"
 	"runtime"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -73,7 +74,7 @@ func (g *Group) restore(m *raftpb.Message) {
 	index := m.GetSnapshot().GetMetadata().GetIndex()
 	for i, in := range g.incoming {
 		if in.Message.GetSnapshot().GetMetadata().GetIndex() == index {
-			g.incoming = append(g.incoming[:i], g.incoming[i+1:]...)
+			g.incoming = slices.Delete(g.incoming, i, i+1)
 			g.setConf(m.GetSnapshot().GetMetadata().GetConfState())
 			if g.restoring++; g.restoring > 1 {
 				// An earlier snapshot is being restored, and log writes are queued until it is done. The new snapshot
