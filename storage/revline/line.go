@@ -110,7 +110,7 @@ func New(cfg Config) *Line {
 		a := cfg.Applied[i]
 		l.groups[i] = groupLine{id: id, index: a.Index, revision: a.Revision, epoch: a.Epoch}
 	}
-	l.merge.init(len(cfg.Groups), cfg.MaxHeldBytes)
+	l.merge = merge{queues: make([]eventQueue, len(cfg.Groups)), maxBytes: cfg.MaxHeldBytes}
 	l.merge.missed(l.revisionLocked(), closed)
 	l.closed.Store(closed)
 	l.present.Store(closed)

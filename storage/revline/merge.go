@@ -1,7 +1,6 @@
 package revline
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 
@@ -46,11 +45,6 @@ const eventOverhead = 200
 
 func eventBytes(e *mvccpb.Event) int { return len(e.Kv.Key) + len(e.Kv.Value) + eventOverhead }
 
-func (m *merge) init(groups, maxBytes int) {
-	m.queues = make([]eventQueue, groups)
-	m.maxBytes = maxBytes
-}
-
 // missed records that some events up to revision are unavailable, and drops the queued events up to there.
 func (m *merge) missed(revision, closed int64) {
 	if revision <= closed {
@@ -88,9 +82,7 @@ func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []pu
 func (m *merge) add(group int, out *mvcc.Outcome) {
 	for _, d := range out.Bulk {
 		if d.Rev.Main > m.missingRev {
-			at, _ := slices.BinarySearchFunc(m.bulk, d, func(a, b mvcc.BulkDelete) int {
-				return cmp.Or(cmp.Compare(a.Rev.Main, b.Rev.Main), cmp.Compare(a.Rev.Sub, b.Rev.Sub))
-			})
+			at, _ := slices.BinarySearchFunc(m.bulk, d, func(a, b mvcc.BulkDelete) int { return a.Rev.Compare(b.Rev) })
 			m.bulk = slices.Insert(m.bulk, at, d)
 		}
 	}
