@@ -79,7 +79,7 @@ type Line struct {
 	multiGroups mvcc.GroupSet
 	promises    []Promise
 	merge       merge
-	waiters     waiters
+	waiters     []*waiter
 
 	// publishMu is held while calling Config.Sink. Acquire it before releasing mu, so that events are published in
 	// revision order. Take no other lock while holding it.
@@ -332,7 +332,7 @@ func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 		l.raisePresent(closed) // Raise the current revision first, so that it is never below the closed revision.
 		l.closed.Store(closed)
 	}
-	due := l.waiters.take()
+	due := l.takeReadyLocked()
 	sequencer := l.epoch != 0
 	var dropped bool
 	if closed > before && l.cfg.Sink != nil {
@@ -363,7 +363,7 @@ func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 		l.cfg.Advanced()
 	}
 	for _, w := range due {
-		w.call()
+		w.fn(w.err)
 	}
 	if closed > before && sequencer && l.cfg.Tell != nil {
 		l.cfg.Tell()

@@ -565,7 +565,7 @@ func TestWaitPoint(t *testing.T) {
 func (r *rig) waitFor(n int) {
 	for {
 		r.mu.Lock()
-		waiting := len(r.waiters.list)
+		waiting := len(r.waiters)
 		r.mu.Unlock()
 		if waiting == n {
 			return
@@ -586,6 +586,7 @@ func TestWaitClosed(t *testing.T) {
 	cancel()
 	require.ErrorIs(t, <-gaveUp, context.Canceled)
 	require.ErrorIs(t, r.WaitClosed(ctx, 4), context.Canceled)
+	require.Len(t, r.waiters, 1, "a member that applies nothing must not collect waiters")
 	r.begin(t, 1)
 	r.waitFor(1)
 	r.next(0)

@@ -24,33 +24,22 @@ type Point struct {
 	MinCoreIndex uint64
 }
 
-// waiters holds the callers that wait for the revision line to advance.
-type waiters struct{ list []*waiter }
-
 // waiter is a callback that waits for a condition.
 type waiter struct {
 	// ready reports whether the wait is over. It runs with Line.mu held, and may set err.
 	ready func(w *waiter) bool
 	fn    func(error)
 	err   error
-	gone  bool
 }
 
-func (w *waiter) call() { w.fn(w.err) }
-
-// take removes and returns the waiters that are ready.
-func (ws *waiters) take() (due []*waiter) {
-	if len(ws.list) == 0 {
-		return nil
-	}
-	ws.list = slices.DeleteFunc(ws.list, func(w *waiter) bool {
-		if !w.gone && !w.ready(w) {
-			return false
-		}
-		if !w.gone {
+// takeReadyLocked removes and returns the waiters that are ready.
+func (l *Line) takeReadyLocked() (due []*waiter) {
+	l.waiters = slices.DeleteFunc(l.waiters, func(w *waiter) bool {
+		ready := w.ready(w)
+		if ready {
 			due = append(due, w)
 		}
-		return true
+		return ready
 	})
 	return due
 }
@@ -61,11 +50,11 @@ func (l *Line) when(isReady func(w *waiter) bool, fn func(error)) *waiter {
 	l.mu.Lock()
 	done := isReady(w)
 	if !done {
-		l.waiters.list = append(l.waiters.list, w)
+		l.waiters = append(l.waiters, w)
 	}
 	l.mu.Unlock()
 	if done {
-		w.call()
+		w.fn(w.err)
 	}
 	return w
 }
@@ -84,7 +73,9 @@ func (l *Line) wait(ctx context.Context, isReady func(w *waiter) bool) error {
 		return err
 	case <-ctx.Done():
 		l.mu.Lock()
-		w.gone = true
+		if i := slices.Index(l.waiters, w); i >= 0 {
+			l.waiters = slices.Delete(l.waiters, i, i+1)
+		}
 		l.mu.Unlock()
 		return ctx.Err()
 	}
