@@ -33,6 +33,9 @@ type Batch struct {
 	// indexed counts the batch's events (in Batch.out) that already have a row in the revision index.
 	indexed int
 
+	// lastLeaseChange holds each lease's last grant or revocation in out.Leases[:leasesSeen]. leaseTTL fills it.
+	lastLeaseChange map[int64]LeaseChange
+	leasesSeen      int
 	// bulk holds the BulkDeletes that were added to the batch.
 	bulk bulkDeletes
 	// detached holds the obsolete rows of the lease index that an unfinished BulkDelete may need to find a lease's

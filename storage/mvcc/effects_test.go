@@ -53,6 +53,31 @@ func TestEffectsCutShort(t *testing.T) {
 	s.checkLayout(t)
 }
 
+// TestManyCheckpoints applies many checkpoints in one batch, as a member does when it replays its log. The test hangs
+// if each checkpoint searches the earlier ones.
+func TestManyCheckpoints(t *testing.T) {
+	e := mvcc.NewEffects(nil)
+	e.LeaseGrant(1, 600)
+	e.LeaseGrant(2, 600)
+	e.LeaseGrant(3, 600)
+	for range 500_000 {
+		e.LeaseCheckpoint(1, 300)
+	}
+	e.LeaseRevoke(2)
+	e.LeaseRevoke(3)
+	e.LeaseCheckpoint(2, 200)
+	e.LeaseGrant(3, 900)
+	e.LeaseCheckpoint(3, 100)
+	s := newScript(t)
+	b := s.store.NewBatch()
+	require.NoError(t, b.Add(1, 1, e.Bytes()))
+	_, err := b.Commit()
+	require.NoError(t, err)
+	leases, err := s.store.AllLeases()
+	require.NoError(t, err)
+	require.Equal(t, []mvcc.Lease{{ID: 1, TTL: 600, Remaining: 300}, {ID: 3, TTL: 900, Remaining: 100}}, leases)
+}
+
 // TestHasApplied applies a change, and checks that HasApplied recognizes it but rejects slightly different changes. The
 // answers must be the same before and after a bulk delete's tombstones are written.
 func TestHasApplied(t *testing.T) {

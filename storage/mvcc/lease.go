@@ -40,13 +40,20 @@ func splitLease(row []byte) (ttl, remaining int64, err error) {
 // leaseTTL returns a lease's granted TTL as of this batch, or
 // engine.ErrNotFound.
 func (b *Batch) leaseTTL(id int64) (int64, error) {
-	for i := len(b.out.Leases) - 1; i >= 0; i-- {
-		if c := b.out.Leases[i]; c.ID == id && (c.Kind == LeaseGranted || c.Kind == LeaseRevoked) {
-			if c.Kind == LeaseRevoked {
-				return 0, engine.ErrNotFound
-			}
-			return c.TTL, nil
+	if b.lastLeaseChange == nil {
+		b.lastLeaseChange = map[int64]LeaseChange{}
+	}
+	for _, c := range b.out.Leases[b.leasesSeen:] {
+		if c.Kind == LeaseGranted || c.Kind == LeaseRevoked {
+			b.lastLeaseChange[c.ID] = c
 		}
+	}
+	b.leasesSeen = len(b.out.Leases)
+	if c, ok := b.lastLeaseChange[id]; ok {
+		if c.Kind == LeaseRevoked {
+			return 0, engine.ErrNotFound
+		}
+		return c.TTL, nil
 	}
 	row, closer, err := b.store.db.Get(b.store.group.leaseKey(nil, id))
 	if err != nil {
