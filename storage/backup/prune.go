@@ -115,12 +115,13 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		return c.vanishedErr
 	}
 	for _, id := range c.IDs {
-		// Prune would delete a backup whose manifest is unreadable. But the backup may merely need another encryption
-		// key. So refuse if the rule might keep the backup, as any age-based rule might. Always refuse if the backup
-		// has a newer format, because a newer release may still be adding segments to it.
 		err, n := c.Damaged[id], len(c.Backups)
-		mightKeep := rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID
-		if err != nil && mightKeep || errors.Is(err, ErrNeedsUpgrade) {
+		if errors.Is(err, ErrNeedsUpgrade) { // A newer release may still be adding segments to this backup.
+			return fmt.Errorf("%w; prune with that version, or stop it and remove this backup's manifest", err)
+		}
+		// An unreadable backup may merely need another encryption key. Refuse if the rule might keep it. Any age-based
+		// rule might, because the backup's age is unknown.
+		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
 		}
 	}
