@@ -42,10 +42,10 @@ cannot be read.`
 			return err
 		}
 		_, err = file.WriteString(content)
-		if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
+		if err = errors.Join(err, file.Sync(), file.Close(), engine.SyncDir(engine.OSFS(), filepath.Dir(args[0]))); err != nil {
 			return errors.Join(err, os.Remove(args[0]))
 		}
-		return engine.SyncDir(engine.OSFS(), filepath.Dir(args[0]))
+		return nil
 	}
 	return cmd
 }
