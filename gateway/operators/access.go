@@ -63,7 +63,6 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 	})
 }
 
-// errLoginUnavailable omits the cause, which could reveal how far the login came, and so whether the password was right.
 var errLoginUnavailable = errors.New("this member cannot check credentials now; try again, or use another member")
 
 // badLoginKey marks the context of a request whose login has failed, so that the slow password check is not repeated.
