@@ -25,6 +25,9 @@ func (s *storage) Watch(ctx context.Context, options *internalversion.ListOption
 		// Send the current objects first. NB: k8s.io/apiserver panics if we send a bookmark to a client that does not
 		// allow bookmarks.
 		first, err = w.begin(ctx, initial && options.AllowWatchBookmarks)
+		if options != nil && options.SendInitialEvents != nil && !initial {
+			first = nil // The client wants only later changes.
+		}
 	} else {
 		version, bad := strconv.ParseUint(options.ResourceVersion, 10, 64)
 		if bad != nil {
