@@ -1,9 +1,11 @@
 package objects
 
 import (
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 
 	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/runtime/schema"
@@ -24,14 +26,14 @@ var shortNames = map[string]string{
 }
 
 // plurals maps the singular names of Kubernetes' built-in resources to their plurals.
-func plurals() map[string]string {
+var plurals = sync.OnceValue(func() map[string]string {
 	all := map[string]string{}
 	for kind := range scheme.Scheme.AllKnownTypes() {
 		plural, singular := meta.UnsafeGuessKindToResource(kind)
 		all[singular.Resource] = plural.Resource
 	}
 	return all
-}
+})
 
 // version matches the API version in a name of the form resource.version.group, which kubectl also accepts.
 var version = regexp.MustCompile(`^v[0-9]+((alpha|beta)[0-9]+)?\.`)
@@ -62,7 +64,10 @@ func PathOfStored(name string) (string, error) {
 }
 
 // Resources returns Kubernetes' built-in resources, indexed by their paths below kube-apiserver's --etcd-prefix.
-func Resources() map[string]schema.GroupResource {
+func Resources() map[string]schema.GroupResource { return maps.Clone(builtinResources()) }
+
+// builtinResources is like Resources, but its callers share the map, and must not change it.
+var builtinResources = sync.OnceValue(func() map[string]schema.GroupResource {
 	all := map[string]schema.GroupResource{}
 	for kind := range scheme.Scheme.AllKnownTypes() {
 		plural, _ := meta.UnsafeGuessKindToResource(kind)
@@ -78,18 +83,18 @@ func Resources() map[string]schema.GroupResource {
 		}
 	}
 	return all
-}
+})
 
 // IsBuiltin reports whether a resource is built into Kubernetes. The path is relative to --etcd-prefix, as in "pods".
 func IsBuiltin(path string) bool {
-	_, ok := Resources()[path]
+	_, ok := builtinResources()[path]
 	return ok || slices.Contains(clusterWide, path) || slices.Contains(route.EphemeralResources(), path)
 }
 
 // IsExperimental reports whether a built-in resource has only alpha and beta versions. Kubernetes disables such
 // resources by default. So a user who types that name probably means a custom resource with the same name.
 func IsExperimental(path string) bool {
-	r, ok := Resources()[path]
+	r, ok := builtinResources()[path]
 	for kind := range scheme.Scheme.AllKnownTypes() {
 		if plural, _ := meta.UnsafeGuessKindToResource(kind); plural.GroupResource() == r && kind.Version == "v1" {
 			return false

@@ -268,3 +268,8 @@ func FuzzValue(f *testing.F) {
 		require.Less(t, len(explain(value, []byte("a"))), 3*maxPathBytes)
 	})
 }
+
+// Parse runs before a search has its slot, so it must not build the tables of built-in resources for each term.
+func TestParseIsCheap(t *testing.T) {
+	require.Less(t, testing.AllocsPerRun(10, func() { _, _ = Parse("x/y") }), 100.0)
+}
