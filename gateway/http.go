@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"crypto/x509"
+	"errors"
 	"math"
 	"net/http"
 	"slices"
@@ -54,7 +55,10 @@ func (s *Server) initHTTP() {
 	if cfg.Admission != nil {
 		s.opsPages.Handle("/debug/flowcontrol/", cfg.Admission.Handler())
 	}
-	s.ops = pages.NewServer(s.opsPages)
+	s.ops = pages.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer s.logHTTPPanic(r)
+		s.opsPages.ServeHTTP(w, r)
+	}))
 	connections := entrance.LimitHTTP(s.ops)
 	promauto.With(cfg.Registerer).NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_gateway_metrics_connections", Help: "Number of open connections to --listen-metrics-urls.",
@@ -70,10 +74,21 @@ func (s *Server) CheckHost(w http.ResponseWriter, r *http.Request) bool {
 	return s.access.CheckHost(w, r)
 }
 
+// logHTTPPanic must be deferred. It logs a handler's panic, which our HTTP servers do not, and aborts the response.
+func (s *Server) logHTTPPanic(r *http.Request) {
+	if p := recover(); p != nil {
+		if err, _ := p.(error); !errors.Is(err, http.ErrAbortHandler) {
+			_ = s.panicError(r.URL.Path, p)
+		}
+		panic(http.ErrAbortHandler)
+	}
+}
+
 const grpcContentType = "application/grpc"
 
 // serveHTTP serves the HTTP requests of the client ports.
 func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
+	defer s.logHTTPPanic(r)
 	if s.cfg.Transport == TransportGRPCGo && r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), grpcContentType) {
 		s.serveGRPCOverHTTP(w, r)
 		return

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"regexp"
@@ -189,4 +190,23 @@ func TestOps(t *testing.T) {
 		code, _ := ask(s, http.MethodGet, path)
 		require.Equal(t, http.StatusOK, code, path)
 	}
+}
+
+// A page's panic aborts the response. It is logged, unless the page aborted on purpose.
+func TestPanicOfPage(t *testing.T) {
+	logged := &lockedBuffer{}
+	s := New(Config{Logger: slog.New(slog.NewTextHandler(logged, nil))}, newFakeStore())
+	t.Cleanup(s.Close)
+	for path, p := range map[string]any{"/broken": "the page failed", "/aborted": http.ErrAbortHandler} {
+		page := http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(p) })
+		s.clientPages.Handle(path, page)
+		s.opsPages.Handle(path, page)
+		for _, h := range []http.Handler{http.HandlerFunc(s.serveHTTP), s.ops.Handler} {
+			require.Panics(t, func() { askHandler(h, http.MethodGet, path+"?secret") })
+		}
+	}
+	require.Equal(t, 2, strings.Count(logged.String(), "the page failed"))
+	require.Contains(t, logged.String(), "http_test.go", "the log must include the stack")
+	require.NotContains(t, logged.String(), "/aborted")
+	require.NotContains(t, logged.String(), "secret")
 }
