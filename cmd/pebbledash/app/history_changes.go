@@ -84,12 +84,17 @@ name them.`
 		hr.onlyChanged = true
 		var all []*historyclient.Record
 		left, unreadable := 0, 0
-		for _, t := range targets {
+		firstTarget := map[string]int{} // Targets may overlap. Only the first one that has a key lists it.
+		for i, t := range targets {
 			before := historyclient.Describer{Plain: shortValue}
 			err := hr.versions(t, func(v *historypb.Version) error {
 				if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
 					return nil
 				}
+				if first, ok := firstTarget[string(v.Key)]; ok && first != i {
+					return nil
+				}
+				firstTarget[string(v.Key)] = i
 				r := before.Describe(v)
 				switch {
 				case v.Revision <= hr.head.From:

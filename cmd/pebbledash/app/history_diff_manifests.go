@@ -50,6 +50,7 @@ not the data itself.
 		hr.onlyChanged = true
 		return output(cmd, environ, func(out io.Writer) error {
 			d := differ{reader: hr, out: out, coloured: isColoured(cmd.OutOrStdout(), environ)}
+			seen := map[string]bool{} // Targets may overlap.
 			for _, t := range targets {
 				// Only the first and the last version of each object are compared.
 				var first, last *historypb.Version
@@ -57,6 +58,10 @@ not the data itself.
 					if last == nil || last.Revision <= hr.head.From || !t.explicit && historyclient.IsHeartbeat(t.key, string(last.Key)) {
 						return nil
 					}
+					if seen[string(last.Key)] {
+						return nil
+					}
+					seen[string(last.Key)] = true
 					return d.show(first, last, func(versions ...*unstructured.Unstructured) bool { return matches(selector, versions...) })
 				}
 				err := hr.versions(t, func(v *historypb.Version) error {

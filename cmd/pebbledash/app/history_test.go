@@ -276,3 +276,28 @@ func TestManifestsOfOverlappingArguments(t *testing.T) {
 		require.Equal(t, 1, strings.Count(stdout, "kind: ConfigMap"), args)
 	}
 }
+
+// An object that several arguments select is printed and counted once.
+func TestHistoryOverlappingArguments(t *testing.T) {
+	_, addr := startSingle(t)
+	client := connect(t, nil, "http://"+addr)
+	for _, name := range []string{"a", "b", "a"} {
+		_, err := client.Put(t.Context(), "/registry/configmaps/default/"+name,
+			`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"`+name+`","namespace":"default"}}`)
+		require.NoError(t, err)
+	}
+	for _, command := range []string{"changes", "diff"} {
+		t.Run(command, func(t *testing.T) {
+			run := func(args string) string {
+				var out bytes.Buffer
+				require.Zero(t, Main(t.Context(), words("history "+command+" "+args+" --from=1 --endpoints="+addr), nil, &out, &out), out.String())
+				return withoutTimes(out.String())
+			}
+			want := run("configmaps")
+			require.Contains(t, want, "configmaps/default/b")
+			for _, args := range []string{"configmaps,cm", "cm a b a", "cm/a configmaps/a cm/b"} {
+				require.Equal(t, want, run(args), args)
+			}
+		})
+	}
+}
