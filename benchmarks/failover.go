@@ -59,7 +59,7 @@ func runFailover(ctx context.Context, t *turn) (err error) {
 			return fmt.Errorf("failover test %d failed: %w", i+1, err)
 		}
 		next = append(next, took)
-		if err := leader.Restart(ctx); err != nil {
+		if err := leader.Start(ctx); err != nil {
 			return err
 		}
 		back = append(back, leader.Started)

@@ -85,7 +85,7 @@ func restartLarge(ctx context.Context, server process.Cluster, key []byte, one s
 		return err
 	}
 	began := time.Now()
-	if err := server[0].Restart(ctx); err != nil {
+	if err := server[0].Start(ctx); err != nil {
 		return err
 	}
 	conn, err := process.Dial(server[0].Address)

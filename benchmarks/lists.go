@@ -73,7 +73,7 @@ func runListSet(ctx context.Context, t *turn, set listSet) (err error) {
 	}
 	for _, how := range listing.Methods {
 		// Restart the server, so that memory left over from the previous method is not counted.
-		if err := errors.Join(server.Stop(), server[0].Restart(ctx)); err != nil {
+		if err := errors.Join(server.Stop(), server[0].Start(ctx)); err != nil {
 			return err
 		}
 		if l.idle, err = idleMemory(server, settleTimeout); err != nil {

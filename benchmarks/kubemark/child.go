@@ -46,8 +46,8 @@ func (c *child) start() error {
 	if c.gone, err = process.Launch(c.cmd); err != nil {
 		return fmt.Errorf("cannot start %s: %w", c.name, err)
 	}
-	c.use, err = process.Attach(c.cmd.Process.Pid, c.data)
-	return err
+	c.use = process.Attach(c.cmd, c.data)
+	return nil
 }
 
 func (c *child) log() string { return filepath.Join(c.dir, c.name+".log") }
@@ -69,11 +69,9 @@ func (c *child) stop() error {
 		return nil
 	}
 	err := c.cmd.Process.Signal(syscall.SIGTERM)
-	timer := time.NewTimer(stopGrace)
-	defer timer.Stop()
 	select {
 	case <-c.gone:
-	case <-timer.C:
+	case <-time.After(stopGrace):
 		err = errors.Join(err, fmt.Errorf("%s did not exit within %v of SIGTERM", c.name, stopGrace), c.kill())
 	}
 	if errors.Is(err, os.ErrProcessDone) {

@@ -41,12 +41,13 @@ func Start(ctx context.Context, binary, dir string, n int, args ...string) (Clus
 		if err := os.MkdirAll(filepath.Join(folder, "data"), 0o700); err != nil {
 			return nil, err
 		}
-		all.Go(func() { servers[i], errs[i] = start(ctx, binary, folder, at, args) })
+		servers[i] = &Server{Address: at.client, binary: binary, at: at, args: args, dir: folder}
+		all.Go(func() { errs[i] = servers[i].Start(ctx) })
 	}
 	all.Wait()
 	if err := errors.Join(errs...); err != nil {
-		for _, s := range servers {
-			if s != nil {
+		for i, s := range servers {
+			if errs[i] == nil {
 				err = errors.Join(err, s.Kill())
 			}
 		}

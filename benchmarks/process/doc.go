@@ -6,5 +6,4 @@
 //	process.go  one Server: flags, start, stop and kill; Launch and Dial
 //	cluster.go  several servers that form one store, their leader, and their total usage
 //	usage.go    one server's CPU time, memory and disk usage, and the machine's idle time
-//	attach.go   a Server for a process that was started elsewhere
 package process

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -41,7 +42,6 @@ type Server struct {
 
 	cmd    *exec.Cmd
 	dir    string
-	log    *os.File
 	exited chan struct{}
 	killed bool // set by Kill, until the server is started again
 }
@@ -49,42 +49,32 @@ type Server struct {
 // place holds a member's name, its addresses, and its --initial-cluster.
 type place struct{ name, client, peer, initial string }
 
-// start starts a server with a new data directory below dir, and waits until the server answers. Output goes to
-// dir/log.
-func start(ctx context.Context, binary, dir string, at place, args []string) (*Server, error) {
-	s := &Server{Address: at.client, binary: binary, at: at, args: args, dir: dir}
-	if err := s.run(ctx); err != nil {
-		return nil, err
-	}
-	return s, nil
-}
-
-// Restart starts a stopped server on its existing data, and returns once it responds.
-func (s *Server) Restart(ctx context.Context) error { return s.run(ctx) }
-
-func (s *Server) run(ctx context.Context) error {
-	log, err := os.OpenFile(filepath.Join(s.dir, "log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+// Start starts the server on the data that it has, if any, and returns once it responds. Output goes to s.dir/log.
+func (s *Server) Start(ctx context.Context) error {
+	log, err := os.OpenFile(s.log(), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return err
 	}
+	defer log.Close()
 	cmd := exec.Command(s.binary, append(arguments(s.binary, s.dir, s.at), s.args...)...)
 	cmd.Dir = s.dir
 	cmd.Env = Environ()
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	s.killed = false
-	s.cmd, s.log = cmd, log
+	s.cmd, s.killed = cmd, false
 	begin := time.Now()
 	if s.exited, err = Launch(cmd); err != nil {
-		return errors.Join(err, log.Close())
+		return err
 	}
 	if err := s.waitReady(ctx); err != nil {
-		err = fmt.Errorf("%s does not respond: %w; last log lines:\n%s", s.binary, err, LogTail(s.log.Name()))
+		err = fmt.Errorf("%s does not respond: %w; last log lines:\n%s", s.binary, err, LogTail(s.log()))
 		return errors.Join(err, s.Kill())
 	}
 	s.Started = time.Since(begin)
 	return nil
 }
+
+func (s *Server) log() string { return filepath.Join(s.dir, "log") }
 
 // IsKine reports whether a program is kine, by its name. kine has different flags than etcd, and supports only some
 // requests.
@@ -115,13 +105,7 @@ func arguments(binary, dir string, at place) []string {
 // Environ returns this process's environment without the ETCD_ variables. Both etcd and Pebbledash would read those as
 // settings.
 func Environ() []string {
-	var env []string
-	for _, kv := range os.Environ() {
-		if !strings.HasPrefix(kv, "ETCD_") {
-			env = append(env, kv)
-		}
-	}
-	return env
+	return slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, "ETCD_") })
 }
 
 // Launch starts a process, and returns a channel that is closed when the process exits. If the process cannot be
@@ -188,23 +172,16 @@ func LogTail(name string) string {
 
 // Stop sends SIGTERM and waits for the server to exit.
 func (s *Server) Stop() error {
-	select {
-	case <-s.exited:
-		if s.killed {
-			return nil
-		}
-	default:
+	if s.killed {
+		return nil
 	}
 	if err := s.cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		return errors.Join(fmt.Errorf("the server exited unexpectedly: %w; last log lines:\n%s",
-			err, LogTail(s.log.Name())), s.log.Close())
+		return fmt.Errorf("the server exited unexpectedly: %w; last log lines:\n%s", err, LogTail(s.log()))
 	}
-	timer := time.NewTimer(stopTimeout)
-	defer timer.Stop()
 	select {
 	case <-s.exited:
-		return s.log.Close()
-	case <-timer.C:
+		return nil
+	case <-time.After(stopTimeout):
 		return errors.Join(fmt.Errorf("process %d did not exit within %v of SIGTERM",
 			s.cmd.Process.Pid, stopTimeout), s.Kill())
 	}
@@ -218,5 +195,5 @@ func (s *Server) Kill() error {
 		err = nil
 	}
 	<-s.exited
-	return errors.Join(err, s.log.Close())
+	return err
 }

@@ -89,9 +89,9 @@ func TestRestart(t *testing.T) {
 	for i := range 2 {
 		ctx, cancel := context.WithCancel(t.Context())
 		restarted := make(chan error, 1)
-		go func() { restarted <- s.Restart(ctx) }()
+		go func() { restarted <- s.Start(ctx) }()
 		require.Eventually(t, func() bool { return starts() > i }, time.Minute, 10*time.Millisecond)
-		cancel() // Restart gives up, and kills the process.
+		cancel() // Start gives up, and kills the process.
 		require.ErrorContains(t, <-restarted, "does not respond")
 		require.NoError(t, s.Stop())
 	}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"syscall"
@@ -79,22 +80,17 @@ func (s *Server) ResetPeak() error {
 }
 
 // PeakBytes returns the peak resident memory since the last ResetPeak.
-func (s *Server) PeakBytes() (int64, error) {
-	status, err := os.ReadFile(s.proc("status"))
-	if err != nil {
-		return 0, err
-	}
-	kb, err := field(status, "VmHWM:")
-	return kb << 10, err
-}
+func (s *Server) PeakBytes() (int64, error) { return s.statusBytes("VmHWM:") }
 
 // RSSBytes returns the current resident memory.
-func (s *Server) RSSBytes() (int64, error) {
+func (s *Server) RSSBytes() (int64, error) { return s.statusBytes("VmRSS:") }
+
+func (s *Server) statusBytes(name string) (int64, error) {
 	status, err := os.ReadFile(s.proc("status"))
 	if err != nil {
 		return 0, err
 	}
-	kb, err := field(status, "VmRSS:")
+	kb, err := field(status, name)
 	return kb << 10, err
 }
 
@@ -105,15 +101,9 @@ func (s *Server) proc(name string) string {
 // field finds the line of text that starts with the given name, and returns the number after that name.
 func field(text []byte, name string) (int64, error) {
 	for line := range bytes.Lines(text) {
-		rest, ok := bytes.CutPrefix(line, []byte(name))
-		if !ok {
-			continue
+		if words := bytes.Fields(line); len(words) > 1 && string(words[0]) == name {
+			return strconv.ParseInt(string(words[1]), 10, 64)
 		}
-		words := bytes.Fields(rest)
-		if len(words) == 0 {
-			break
-		}
-		return strconv.ParseInt(string(words[0]), 10, 64)
 	}
 	return 0, fmt.Errorf("process: field %q is missing from a /proc file; the file contains %q", name, text)
 }
@@ -145,3 +135,7 @@ func ignoreNotExist(err error) error {
 	}
 	return err
 }
+
+// Attach wraps a running process in a Server, so that its resource usage can be measured. The Server must be used for
+// nothing else, and the caller must stop the process itself. The process must keep its data in dir/data.
+func Attach(cmd *exec.Cmd, dir string) *Server { return &Server{cmd: cmd, dir: dir} }
