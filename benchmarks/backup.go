@@ -193,7 +193,7 @@ func (r backupRun) addRow(name string, cmd *exec.Cmd, fn func() error) error {
 	}
 	after, err := bytesIn(r.out)
 	row := sample{
-		tookSeconds: c.took.Seconds(), theirCPU: c.cpu.Seconds(), beforeMiB: mib(c.startRSS), aboveMiB: mib(c.extraRSS),
+		tookSeconds: c.took.Seconds(), theirCPU: c.cpu.Seconds(), beforeMiB: mib(c.startRSS), aboveMiB: mib(c.peakRSS - c.startRSS),
 		commandCPU: 0, commandMiB: 0, writtenMiB: mib(after - before),
 	}
 	// Include the command's own resource usage.

@@ -11,12 +11,16 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/benchmarks/fill"
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
+	"github.com/pebbledash/pebbledash/benchmarks/raw"
+	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
 const (
@@ -38,7 +42,6 @@ const (
 
 // The columns of the bulk deletion table.
 var (
-	bulkSeconds = &metric{"took s"}
 	quietPause  = &metric{"longest put before ms"}
 	putPause    = &metric{"longest put ms"}
 	watchPause  = &metric{"longest watch gap ms"}
@@ -47,7 +50,7 @@ var (
 
 	bulkSheet = sheet{
 		"bulk", "many keys deleted at once, and what another client meets meanwhile", "keys and how",
-		[]*metric{bulkSeconds, quietPause, putPause, watchPause, memory, termChanges, timeouts},
+		[]*metric{tookSeconds, quietPause, putPause, watchPause, memory, termChanges, timeouts},
 	}
 )
 
@@ -156,15 +159,14 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 	before := bystander.reset()
 	waitForEvents := func() error { return nil }
 	if b.watched {
-		if waitForEvents, err = watchBulk(ctx, pb.NewWatchClient(conn), keys); err != nil {
+		if waitForEvents, err = watchBulk(ctx, conn, keys); err != nil {
 			return err
 		}
 	}
-	var profiled error
-	var profiling sync.WaitGroup
+	var profiling errgroup.Group
 	profile := func() {
 		name := t.profileName("bulk-" + count(keys) + "-" + b.flag())
-		profiling.Go(func() { profiled = takeProfile(ctx, leader.Address, name, t.measure) })
+		profiling.Go(func() error { return takeProfile(ctx, leader.Address, name, t.measure) })
 	}
 	began := time.Now()
 	late := 0
@@ -181,8 +183,7 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 	took := time.Since(began)
 	err = errors.Join(err, openloop.Sleep(ctx, bystanderTime))
 	puts, watches, bystanderErr := bystander.end()
-	profiling.Wait()
-	if err = errors.Join(err, bystanderErr, profiled); err != nil {
+	if err = errors.Join(err, bystanderErr, profiling.Wait()); err != nil {
 		return err
 	}
 	after, err := maintenance.Status(ctx, &pb.StatusRequest{})
@@ -194,7 +195,7 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 		return err
 	}
 	t.add(bulkSheet, count(keys)+", "+b.name, sample{
-		bulkSeconds: took.Seconds(), quietPause: before.Seconds() * 1000, putPause: puts.Seconds() * 1000, watchPause: watches.Seconds() * 1000,
+		tookSeconds: took.Seconds(), quietPause: before.Seconds() * 1000, putPause: puts.Seconds() * 1000, watchPause: watches.Seconds() * 1000,
 		memory: mib(peak), termChanges: float64(after.RaftTerm - was.RaftTerm),
 		timeouts: float64(late + bystander.timeouts),
 	})
@@ -202,34 +203,25 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 }
 
 // watchBulk watches the keys, and returns a function that waits until all are deleted.
-func watchBulk(ctx context.Context, client pb.WatchClient, keys int) (wait func() error, err error) {
-	stream, err := client.Watch(ctx)
+func watchBulk(ctx context.Context, conn *grpc.ClientConn, keys int) (wait func() error, err error) {
+	stream, err := raw.Watch(ctx, conn, &pb.WatchCreateRequest{Key: []byte(bulkPrefix), RangeEnd: []byte(bulkEnd)})
 	if err != nil {
 		return nil, err
 	}
-	r := &pb.WatchCreateRequest{Key: []byte(bulkPrefix), RangeEnd: []byte(bulkEnd)}
-	if err := stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}); err != nil {
-		return nil, err
-	}
-	if _, err := stream.Recv(); err != nil {
-		return nil, err
-	}
-	done := make(chan error, 1)
-	go func() {
+	var g errgroup.Group
+	g.Go(func() error {
 		for got := 0; got < keys; {
-			r, err := stream.Recv()
-			if err != nil {
-				done <- err
-				return
+			var r pb.WatchResponse
+			if err := stream.RecvMsg(&r); err != nil {
+				return err
 			}
 			if got += len(r.Events); r.Canceled {
-				done <- fmt.Errorf("the watch was canceled: %s", r.CancelReason)
-				return
+				return fmt.Errorf("the watch was canceled: %s", r.CancelReason)
 			}
 		}
-		done <- nil
-	}()
-	return func() error { return <-done }, nil
+		return nil
+	})
+	return g.Wait, nil
 }
 
 // isLate reports whether an error is a timeout.
@@ -253,18 +245,12 @@ func waitGone(ctx context.Context, kv pb.KVClient) error {
 
 // grantBulk grants n leases concurrently, and returns their IDs.
 func grantBulk(ctx context.Context, client pb.LeaseClient, n int) ([]int64, error) {
-	ids, errs := make([]int64, n), make([]error, n)
-	var all sync.WaitGroup
-	for i := range ids {
-		all.Go(func() {
-			r, err := client.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: bulkTTL})
-			if errs[i] = err; err == nil {
-				ids[i] = r.ID
-			}
-		})
-	}
-	all.Wait()
-	return ids, errors.Join(errs...)
+	ids := make([]int64, n)
+	return ids, workload.Together(n, func(i int) error {
+		r, err := client.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: bulkTTL})
+		ids[i] = r.GetID()
+		return err
+	})
 }
 
 // keepBulk renews the leases until stopRenewing is called. The leases then expire together.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
+	"github.com/pebbledash/pebbledash/benchmarks/raw"
 )
 
 // bystanderInterval is the pause between two puts of the [bystander].
@@ -40,13 +41,7 @@ func startBystander(ctx context.Context, address string) (*bystander, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	b := &bystander{stop: cancel}
 	key := []byte("/registry/configmaps/default/beside")
-	stream, err := pb.NewWatchClient(conn).Watch(ctx)
-	if err == nil {
-		err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: key}}})
-	}
-	if err == nil {
-		_, err = stream.Recv()
-	}
+	stream, err := raw.Watch(ctx, conn, &pb.WatchCreateRequest{Key: key})
 	if err != nil {
 		cancel()
 		return nil, errors.Join(err, conn.Close())
@@ -69,7 +64,7 @@ func startBystander(ctx context.Context, address string) (*bystander, error) {
 	})
 	b.all.Go(func() {
 		for last := time.Now(); ; last = time.Now() {
-			if _, err := stream.Recv(); err != nil {
+			if err := stream.RecvMsg(new(pb.WatchResponse)); err != nil {
 				if ctx.Err() == nil {
 					b.gotErr = err
 				}

@@ -8,16 +8,17 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/benchmarks/documents"
 	"github.com/pebbledash/pebbledash/benchmarks/fill"
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
+	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
 const (
@@ -101,13 +102,13 @@ func runCompacted(ctx context.Context, t *turn) (err error) {
 	}
 	defer conn.Close()
 	kv := pb.NewKVClient(conn)
-	one, err := besideWriter(ctx, t, server, func() error { return openloop.Sleep(ctx, t.measure) })
+	one, err := besideWriter(ctx, server, func() error { return openloop.Sleep(ctx, t.measure) })
 	if err != nil {
 		return err
 	}
 	t.add(compactionSheet, "nothing", one)
 	var took time.Duration
-	one, err = besideWriter(ctx, t, server, func() error {
+	one, err = besideWriter(ctx, server, func() error {
 		began := time.Now()
 		if err := compactAll(ctx, kv); err != nil {
 			return err
@@ -135,42 +136,13 @@ func compactAll(ctx context.Context, kv pb.KVClient) error {
 }
 
 // besideWriter measures the latency of a writer while fn runs.
-func besideWriter(ctx context.Context, t *turn, server process.Cluster, fn func() error) (sample, error) {
-	conn, err := process.Dial(server[0].Address)
-	if err != nil {
-		return nil, err
-	}
-	defer conn.Close()
-	if err := server.ResetPeak(); err != nil {
-		return nil, err
-	}
-	writing, cancel := context.WithCancel(ctx)
-	defer cancel()
-	recorder := openloop.NewRecorder(time.Now(), time.Now().Add(time.Hour))
-	wrote := make(chan error, 1)
-	go func() {
-		w := openloop.Puts{
-			KV: pb.NewKVClient(conn), Rate: compactionWrites, Keys: compactedKeys, Key: compactedKey, ValueBytes: compactedValue,
-		}
-		wrote <- w.RunUntil(writing, time.Now(), recorder)
-	}()
-	usage, took, err := measureUsage(server, fn)
-	if err != nil {
-		return nil, err
-	}
-	cancel()
-	if err := <-wrote; err != nil {
-		return nil, err
-	}
-	peak, err := server.PeakBytes()
-	if err != nil {
-		return nil, err
-	}
-	latencies := recorder.Latencies()
+func besideWriter(ctx context.Context, server process.Cluster, fn func() error) (sample, error) {
+	w := openloop.Puts{Rate: compactionWrites, Keys: compactedKeys, Key: compactedKey, ValueBytes: compactedValue}
+	c, latencies, err := besidePuts(ctx, server, w, fn)
 	return sample{
 		p50: milliseconds(latencies, 0.5), p99: milliseconds(latencies, 0.99), worst: milliseconds(latencies, 1),
-		cores: usage.CPU.Seconds() / took.Seconds(), memory: mib(peak),
-	}, nil
+		cores: c.cpu.Seconds() / c.took.Seconds(), memory: mib(c.peakRSS),
+	}, err
 }
 
 // runSteady sends many puts, with periodic compactions. It counts the bytes written to disk until the server is
@@ -181,21 +153,17 @@ func runSteady(ctx context.Context, t *turn, name string, value func(i int) []by
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	var kvs [steadyConns]pb.KVClient
-	for i := range kvs {
-		conn, err := process.Dial(server[0].Address)
-		if err != nil {
-			return err
-		}
-		defer conn.Close()
-		kvs[i] = pb.NewKVClient(conn)
+	conns, err := process.DialMany(steadyConns, server[0].Address)
+	if err != nil {
+		return err
 	}
+	defer process.CloseAll(conns)
 	before, err := server.Usage()
 	if err != nil {
 		return err
 	}
 	began := time.Now()
-	if err := putAndCompact(ctx, t.puts, kvs[:], value); err != nil {
+	if err := putAndCompact(ctx, t.puts, conns, value); err != nil {
 		return err
 	}
 	took := time.Since(began)
@@ -210,23 +178,17 @@ func runSteady(ctx context.Context, t *turn, name string, value func(i int) []by
 	return nil
 }
 
-func putAndCompact(ctx context.Context, puts int, kvs []pb.KVClient, value func(i int) []byte) error {
+func putAndCompact(ctx context.Context, puts int, conns []*grpc.ClientConn, value func(i int) []byte) error {
 	var next atomic.Int64
-	errs := make([]error, steadyClients)
-	var all sync.WaitGroup
 	interval := max(1, puts/steadyCompactions)
-	for c := range steadyClients {
-		all.Go(func() {
-			kv := kvs[c%len(kvs)]
-			for i := int(next.Add(1)) - 1; i < puts && errs[c] == nil; i = int(next.Add(1)) - 1 {
-				_, err := kv.Put(ctx, &pb.PutRequest{Key: compactedKey(i * 7919), Value: value(i)})
-				if err == nil && i%interval == interval-1 {
-					err = compactAll(ctx, kv)
-				}
-				errs[c] = err
+	return workload.Together(steadyClients, func(c int) (err error) {
+		kv := pb.NewKVClient(conns[c%len(conns)])
+		for i := int(next.Add(1)) - 1; i < puts && err == nil; i = int(next.Add(1)) - 1 {
+			_, err = kv.Put(ctx, &pb.PutRequest{Key: compactedKey(i * 7919), Value: value(i)})
+			if err == nil && i%interval == interval-1 {
+				err = compactAll(ctx, kv)
 			}
-		})
-	}
-	all.Wait()
-	return errors.Join(errs...)
+		}
+		return err
+	})
 }

@@ -213,7 +213,7 @@ func askPage(ctx context.Context, server process.Cluster, at string) (sample, er
 		return nil
 	})
 	slices.Sort(took)
-	return sample{firstMs: milliseconds(took, 0.5), worst: milliseconds(took, 1), aboveMiB: mib(c.extraRSS)}, err
+	return sample{firstMs: milliseconds(took, 0.5), worst: milliseconds(took, 1), aboveMiB: mib(c.peakRSS - c.startRSS)}, err
 }
 
 // placeholder is the HTML attribute that marks a page whose content is not ready. A browser reloads that page.

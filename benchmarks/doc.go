@@ -20,7 +20,7 @@
 //	fanout.go      one event to many watchers
 //	proxies.go     puts through proxies, while other calls leave their responses unread
 //	console.go     the pages of the console on a large cluster, and the pods and nodes that fill it
-//	store.go       fills a store for the snapshot and backup benchmarks; the cost of one operation on an idle server
+//	store.go       fills a store for the snapshot and backup benchmarks; the cost of one operation, at rest or beside puts
 //	snapshot.go    a snapshot of the filled store
 //	backup.go      snapshots, backups and restores of the filled store, and "backup follow"
 //	lists.go       unpaged, paged and streamed lists

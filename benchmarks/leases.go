@@ -13,9 +13,11 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
+	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
 const (
@@ -51,47 +53,38 @@ func runLeases(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	var clients [leaseConns]pb.LeaseClient
-	for i := range clients {
-		conn, err := process.Dial(server[0].Address)
-		if err != nil {
-			return err
-		}
-		defer conn.Close()
-		clients[i] = pb.NewLeaseClient(conn)
-	}
-	ids, err := grantAll(ctx, t, server, clients[:])
+	conns, err := process.DialMany(leaseConns, server[0].Address)
 	if err != nil {
 		return err
 	}
-	return keepAlive(ctx, t, server, clients[:], ids)
+	defer process.CloseAll(conns)
+	ids, err := grantAll(ctx, t, server, conns)
+	if err != nil {
+		return err
+	}
+	return keepAlive(ctx, t, server, conns, ids)
 }
 
 // grantAll grants all leases and returns their IDs. It measures the cost of granting the leases and of holding them.
-func grantAll(ctx context.Context, t *turn, server process.Cluster, clients []pb.LeaseClient) ([]int64, error) {
+func grantAll(ctx context.Context, t *turn, server process.Cluster, conns []*grpc.ClientConn) ([]int64, error) {
 	if err := server.ResetPeak(); err != nil {
 		return nil, err
 	}
 	ids, latencies := make([]int64, t.leases), make([]time.Duration, t.leases)
 	var next atomic.Int64
 	usage, took, err := measureUsage(server, func() error {
-		errs := make([]error, leaseClients)
-		var all sync.WaitGroup
-		for c := range leaseClients {
-			all.Go(func() {
-				for i := int(next.Add(1)) - 1; i < t.leases; i = int(next.Add(1)) - 1 {
-					began := time.Now()
-					r, err := clients[c%len(clients)].LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: leaseTTL})
-					if err != nil {
-						errs[c] = err
-						return
-					}
-					ids[i], latencies[i] = r.ID, time.Since(began)
+		return workload.Together(leaseClients, func(c int) error {
+			client := pb.NewLeaseClient(conns[c%len(conns)])
+			for i := int(next.Add(1)) - 1; i < t.leases; i = int(next.Add(1)) - 1 {
+				began := time.Now()
+				r, err := client.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: leaseTTL})
+				if err != nil {
+					return err
 				}
-			})
-		}
-		all.Wait()
-		return errors.Join(errs...)
+				ids[i], latencies[i] = r.ID, time.Since(began)
+			}
+			return nil
+		})
 	})
 	if err != nil {
 		return nil, err
@@ -124,7 +117,7 @@ type aliveStream struct {
 }
 
 // keepAlive sends keep-alives for the given leases at a fixed rate, and measures how the server handles them.
-func keepAlive(ctx context.Context, t *turn, server process.Cluster, clients []pb.LeaseClient, ids []int64) error {
+func keepAlive(ctx context.Context, t *turn, server process.Cluster, conns []*grpc.ClientConn, ids []int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	begin := time.Now()
@@ -134,7 +127,7 @@ func keepAlive(ctx context.Context, t *turn, server process.Cluster, clients []p
 	streams := make([]*aliveStream, leaseStreams)
 	errs := make(chan error, leaseStreams)
 	for i := range streams {
-		s, err := clients[i%len(clients)].LeaseKeepAlive(ctx)
+		s, err := pb.NewLeaseClient(conns[i%len(conns)]).LeaseKeepAlive(ctx)
 		if err != nil {
 			return err
 		}

@@ -9,12 +9,11 @@ import (
 	"slices"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-
 	"github.com/pebbledash/pebbledash/benchmarks/fill"
 	"github.com/pebbledash/pebbledash/benchmarks/listing"
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
+	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
 const (
@@ -108,43 +107,22 @@ func (l *lister) key(i int) []byte {
 
 // run measures rounds of atOnce concurrent lists, while another client writes at the given rate.
 func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) (sample, error) {
-	conn, err := process.Dial(l.server[0].Address)
-	if err != nil {
-		return nil, err
-	}
-	defer conn.Close()
-	if err := l.server.ResetPeak(); err != nil {
-		return nil, err
-	}
-	writing, stopWriting := context.WithCancel(ctx)
-	defer stopWriting()
-	puts := openloop.NewRecorder(time.Now(), time.Now().Add(time.Hour))
-	wrote := make(chan error, 1)
-	go func() {
-		w := openloop.Puts{KV: pb.NewKVClient(conn), Rate: float64(rate), Keys: l.set.keys, Key: l.key, ValueBytes: l.set.bytes}
-		wrote <- w.RunUntil(writing, time.Now(), puts)
-	}()
+	w := openloop.Puts{Rate: float64(rate), Keys: l.set.keys, Key: l.key, ValueBytes: l.set.bytes}
 	var took, first []time.Duration
 	keys := 0
-	usage, _, err := measureUsage(l.server, func() error {
+	c, puts, err := besidePuts(ctx, l.server, w, func() error {
 		for began := time.Now(); len(took) == 0 || time.Since(began) < l.t.measure && len(took) < listRepeats*atOnce; {
-			results, errs := make([]listing.Result, atOnce), make(chan error, atOnce)
-			for i := range atOnce {
-				go func() {
-					own, err := process.Dial(l.server[0].Address)
-					if err == nil {
-						results[i], err = listing.List(ctx, own, how, listed)
-						err = errors.Join(err, own.Close())
-					}
-					errs <- err
-				}()
-			}
-			var failed error
-			for range atOnce {
-				failed = errors.Join(failed, <-errs)
-			}
-			if failed != nil {
-				return failed
+			results := make([]listing.Result, atOnce)
+			err := workload.Together(atOnce, func(i int) error {
+				conn, err := process.Dial(l.server[0].Address)
+				if err != nil {
+					return err
+				}
+				results[i], err = listing.List(ctx, conn, how, listed)
+				return errors.Join(err, conn.Close())
+			})
+			if err != nil {
+				return err
 			}
 			for _, r := range results {
 				if r.Keys != l.set.keys {
@@ -155,21 +133,10 @@ func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) 
 		}
 		return nil
 	})
-	if err != nil {
-		return nil, err
-	}
-	stopWriting()
-	if err := <-wrote; err != nil {
-		return nil, err
-	}
-	peak, err := l.server.PeakBytes()
-	if err != nil {
-		return nil, err
-	}
 	slices.Sort(took)
 	slices.Sort(first)
 	return sample{
-		listMs: milliseconds(took, 0.5), firstMs: milliseconds(first, 0.5), perKey: per(usage.CPU, keys),
-		aboveMiB: mib(peak - l.idle), listPut99: milliseconds(puts.Latencies(), 0.99),
-	}, nil
+		listMs: milliseconds(took, 0.5), firstMs: milliseconds(first, 0.5), perKey: per(c.cpu, keys),
+		aboveMiB: mib(c.peakRSS - l.idle), listPut99: milliseconds(puts, 0.99),
+	}, err
 }

@@ -62,7 +62,7 @@ func runSnapshot(ctx context.Context, t *turn) (err error) {
 	}
 	t.add(snapshotSheet(t.plan), "", sample{
 		fillSeconds: filled.Seconds(), firstSeconds: first.Seconds(), saveSeconds: took.Seconds(),
-		cpuSeconds: c.cpu.Seconds(), fileMiB: mib(size), beforeMiB: mib(c.startRSS), aboveMiB: mib(c.extraRSS),
+		cpuSeconds: c.cpu.Seconds(), fileMiB: mib(size), beforeMiB: mib(c.startRSS), aboveMiB: mib(c.peakRSS - c.startRSS),
 	})
 	return nil
 }

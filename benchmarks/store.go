@@ -8,7 +8,10 @@ import (
 	"math/bits"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/pebbledash/pebbledash/benchmarks/fill"
+	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
@@ -50,10 +53,10 @@ const storeSettle = 2 * time.Minute
 // cost holds the resources that the server used for one operation.
 type cost struct {
 	took, cpu time.Duration
-	// startRSS is the resident memory at the start of the operation.
+	// startRSS is the resident memory at the start of the operation. Only atRest measures it.
 	startRSS int64
-	// extraRSS is the peak resident memory minus startRSS.
-	extraRSS int64
+	// peakRSS is the peak resident memory.
+	peakRSS int64
 }
 
 // atRest waits until the server has finished its deferred work, and then measures the cost of fn.
@@ -67,5 +70,32 @@ func atRest(server process.Cluster, fn func() error) (cost, error) {
 		return cost{}, err
 	}
 	peak, err := server.PeakBytes()
-	return cost{took: took, cpu: usage.CPU, startRSS: before, extraRSS: peak - before}, err
+	return cost{took: took, cpu: usage.CPU, startRSS: before, peakRSS: peak}, err
+}
+
+// besidePuts measures the cost of fn while w writes to the server. It also returns the sorted latencies of the puts.
+func besidePuts(ctx context.Context, server process.Cluster, w openloop.Puts, fn func() error) (cost, []time.Duration, error) {
+	conn, err := process.Dial(server[0].Address)
+	if err != nil {
+		return cost{}, nil, err
+	}
+	defer conn.Close()
+	w.KV = pb.NewKVClient(conn)
+	if err := server.ResetPeak(); err != nil {
+		return cost{}, nil, err
+	}
+	writing, stop := context.WithCancel(ctx)
+	recorder := openloop.NewRecorder(time.Now(), time.Now().Add(time.Hour))
+	wrote := make(chan error, 1)
+	go func() { wrote <- w.RunUntil(writing, time.Now(), recorder) }()
+	usage, took, err := measureUsage(server, fn)
+	stop()
+	if err == nil {
+		err = <-wrote
+	}
+	if err != nil {
+		return cost{}, nil, err
+	}
+	peak, err := server.PeakBytes()
+	return cost{took: took, cpu: usage.CPU, peakRSS: peak}, recorder.Latencies(), err
 }

@@ -5,19 +5,19 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
 const (
-	conns   = 4
-	clients = 16
+	connections = 4
+	clients     = 16
 	// maxPuts and maxBytes limit the size of a transaction. etcd accepts at most 128 puts and 1.5 MiB.
 	maxPuts  = 100
 	maxBytes = 1 << 20
@@ -51,42 +51,31 @@ func Run(ctx context.Context, cfg Config) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	batches := Batches(cfg.From, cfg.To, max(cfg.Stride, 1), max(1, min(maxPuts, maxBytes/max(cfg.ValueBytes, 1))))
-	var kvs [conns]pb.KVClient
-	for i := range kvs {
-		conn, err := process.Dial(cfg.Address)
-		if err != nil {
-			return err
-		}
-		defer conn.Close()
-		kvs[i] = pb.NewKVClient(conn)
+	conns, err := process.DialMany(connections, cfg.Address)
+	if err != nil {
+		return err
 	}
+	defer process.CloseAll(conns)
 	var next, done atomic.Int64
 	if cfg.Progress != nil {
 		go tell(ctx, cfg, &done)
 	}
-	var all sync.WaitGroup
-	errs := make(chan error, clients)
+	all, sending := errgroup.WithContext(ctx)
 	for i := range clients {
-		all.Go(func() {
+		all.Go(func() error {
+			kv := pb.NewKVClient(conns[i%len(conns)])
 			random := rand.NewChaCha8([32]byte{byte(i), cfg.Seed})
 			for at := int(next.Add(1)) - 1; at < len(batches); at = int(next.Add(1)) - 1 {
 				b := batches[at]
-				if err := send(ctx, kvs[i%conns], cfg, b, random); err != nil {
-					errs <- fmt.Errorf("cannot write the batch that starts at key %d: %w", b.first, err)
-					cancel() // Stop the other workers.
-					return
+				if err := send(sending, kv, cfg, b, random); err != nil {
+					return fmt.Errorf("cannot write the batch that starts at key %d: %w", b.first, err)
 				}
 				done.Add(int64(b.n))
 			}
+			return ctx.Err()
 		})
 	}
-	all.Wait()
-	select {
-	case err := <-errs: // The first error is the cause of any later ones.
-		return err
-	default:
-		return ctx.Err()
-	}
+	return all.Wait()
 }
 
 // Batch selects the n keys of one transaction: first, first+stride, and so on.

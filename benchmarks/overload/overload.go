@@ -232,11 +232,11 @@ func renew(ctx context.Context, c *client) error {
 
 // storm runs the clients that create events. They use WaitForReady, because connecting to an overloaded server is slow.
 func storm(ctx context.Context, c *client) error {
-	conns, err := dial(c.address, writersConns)
+	conns, err := process.DialMany(writersConns, c.address)
 	if err != nil {
 		return err
 	}
-	defer closeAll(conns)
+	defer process.CloseAll(conns)
 	event := value(eventBytes + writers)
 	run := strconv.FormatInt(time.Now().UnixNano(), 36)
 	return together(writers, func(i int) error {
@@ -260,11 +260,11 @@ func storm(ctx context.Context, c *client) error {
 
 // list reads all pods over and over, on several connections in parallel.
 func list(ctx context.Context, c *client) error {
-	conns, err := dial(c.address, lists)
+	conns, err := process.DialMany(lists, c.address)
 	if err != nil {
 		return err
 	}
-	defer closeAll(conns)
+	defer process.CloseAll(conns)
 	return together(lists, func(i int) error {
 		for time.Now().Before(c.to) {
 			began := time.Now()
@@ -293,25 +293,6 @@ func list(ctx context.Context, c *client) error {
 
 func allPods() *pb.RangeRequest {
 	return &pb.RangeRequest{Key: []byte("/registry/pods/"), RangeEnd: []byte("/registry/pods0")}
-}
-
-func dial(address string, n int) ([]*grpc.ClientConn, error) {
-	var conns []*grpc.ClientConn
-	for range n {
-		conn, err := process.Dial(address)
-		if err != nil {
-			closeAll(conns)
-			return nil, err
-		}
-		conns = append(conns, conn)
-	}
-	return conns, nil
-}
-
-func closeAll(conns []*grpc.ClientConn) {
-	for _, conn := range conns {
-		_ = conn.Close() // An error is harmless, because all calls have finished.
-	}
 }
 
 // Prepare writes the keys that the list requests will read.

@@ -158,6 +158,27 @@ func Dial(address string) (*grpc.ClientConn, error) {
 		}))
 }
 
+// DialMany opens n connections, to the addresses in turn.
+func DialMany(n int, addresses ...string) ([]*grpc.ClientConn, error) {
+	var conns []*grpc.ClientConn
+	for i := range n {
+		conn, err := Dial(addresses[i%len(addresses)])
+		if err != nil {
+			CloseAll(conns)
+			return nil, err
+		}
+		conns = append(conns, conn)
+	}
+	return conns, nil
+}
+
+// CloseAll closes the connections.
+func CloseAll(conns []*grpc.ClientConn) {
+	for _, conn := range conns {
+		_ = conn.Close() // An error is harmless, because all calls have finished.
+	}
+}
+
 // maxTailBytes bounds how much of a log an error quotes.
 const maxTailBytes = 2 << 10
 

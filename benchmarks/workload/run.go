@@ -22,7 +22,7 @@ func Prepare(ctx context.Context, conn *grpc.ClientConn) error {
 	const clients = 64
 	values := randomBytes()
 	var next atomic.Int64
-	return together(clients, func(n int) error {
+	return Together(clients, func(n int) error {
 		c, _, err := newClient(ctx, Loads[0], conn, n, values)
 		if err != nil {
 			return err
@@ -43,8 +43,8 @@ func randomBytes() []byte {
 	return b
 }
 
-// together runs n goroutines, waits for all, and returns the first error.
-func together(n int, run func(n int) error) error {
+// Together runs n goroutines, waits for all, and returns the first error.
+func Together(n int, run func(n int) error) error {
 	var all errgroup.Group
 	for i := range n {
 		all.Go(func() error { return run(i) })
@@ -99,19 +99,11 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	defer stop()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	var conns []*grpc.ClientConn
-	defer func() {
-		for _, conn := range conns {
-			_ = conn.Close() // No calls are in flight.
-		}
-	}()
-	for i := range cfg.Shape.Conns {
-		conn, err := process.Dial(cfg.Addresses[i%len(cfg.Addresses)])
-		if err != nil {
-			return Result{}, err
-		}
-		conns = append(conns, conn)
+	conns, err := process.DialMany(cfg.Shape.Conns, cfg.Addresses...)
+	if err != nil {
+		return Result{}, err
 	}
+	defer process.CloseAll(conns)
 
 	p := &progress{firstResponse: make(chan struct{}, cfg.Shape.Clients), firstSample: make(chan struct{}, cfg.Shape.Clients)}
 	var mu sync.Mutex // guards latencies
@@ -119,7 +111,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	values := randomBytes()
 	done := make(chan error, 1)
 	go func() {
-		done <- together(cfg.Shape.Clients, func(n int) error {
+		done <- Together(cfg.Shape.Clients, func(n int) error {
 			mine, err := runClient(ctx, cfg.Load, conns[n%len(conns)], n, values, p)
 			if err != nil {
 				err = fmt.Errorf("client %d: %w", n, err)
