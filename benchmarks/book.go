@@ -61,8 +61,6 @@ type row struct {
 	samples [][]sample // indexed by server, then by repetition
 }
 
-func newBook(p *plan) *book { return &book{peers: p.peers} }
-
 // add records a sample. Tables and rows keep the order in which they are first added.
 func (b *book) add(s sheet, name string, peerIndex int, one sample) {
 	p := b.page(s)

@@ -14,7 +14,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/process"
-	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
 const (
@@ -71,7 +70,7 @@ func runFailover(ctx context.Context, t *turn) (err error) {
 	slices.Sort(back)
 	t.add(failoverSheet, fmt.Sprint(t.kills), sample{
 		nextMedian: milliseconds(next, 0.5), worst: milliseconds(next, 1),
-		nextLeast: stats.Quantile(next, 0).Seconds() * 1000, backMedian: milliseconds(back, 0.5),
+		nextLeast: milliseconds(next, 0), backMedian: milliseconds(back, 0.5),
 	})
 	return nil
 }

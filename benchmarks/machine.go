@@ -15,7 +15,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pebbledash/pebbledash/benchmarks/about"
-	"github.com/pebbledash/pebbledash/benchmarks/stats"
 )
 
 // describe returns a description of the machine. dir is where the servers will keep their data. args are the
@@ -86,5 +85,5 @@ func probe(dir string) (string, error) {
 		kind = "btrfs"
 	}
 	return fmt.Sprintf("%s; append of 4 KiB and fdatasync: p50 %.2f ms, p99 %.2f ms", kind,
-		stats.Quantile(took, 0.5).Seconds()*1000, stats.Quantile(took, 0.99).Seconds()*1000), nil
+		milliseconds(took, 0.5), milliseconds(took, 0.99)), nil
 }

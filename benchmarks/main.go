@@ -55,7 +55,7 @@ func run(ctx context.Context, args []string, out, progress io.Writer) error {
 	if err != nil {
 		return err
 	}
-	results := newBook(p)
+	results := &book{peers: p.peers}
 	for number := range p.turns {
 		fmt.Fprintf(progress, "turn %d of %d\n", number+1, p.turns)
 		turns := make([]*turn, len(p.peers))

@@ -84,7 +84,7 @@ func TestCommand(t *testing.T) {
 }
 
 func TestBook(t *testing.T) {
-	b := newBook(&plan{peers: []peer{{name: "mine"}, {name: "third"}, {name: "theirs"}}})
+	b := &book{peers: []peer{{name: "mine"}, {name: "third"}, {name: "theirs"}}}
 	load := sheet{"put", "put, 256 B", "conns/clients", []*metric{serverCPU, rate}}
 	// The machine is half as fast in the second repetition, which must not change the ratio.
 	for _, slow := range []float64{1, 2} {

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -147,13 +148,7 @@ func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource stri
 			stop = func() error { return errors.Join(stopOne(), before()) }
 		}
 	}
-	main := servers[0].Address
-	return servers, func(resource string) string {
-		if own := addresses[resource]; own != "" {
-			return own
-		}
-		return main
-	}, stop, nil
+	return servers, func(resource string) string { return cmp.Or(addresses[resource], servers[0].Address) }, stop, nil
 }
 
 // mixOf measures the store under the load of a Kubernetes cluster with the given number of nodes.

@@ -68,21 +68,17 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 
 	// The overload must begin before the nodes start renewing, and end after they stop.
 	const slack = 2 * time.Second
-	around := make([]overload.Report, len(p.overloadKinds))
+	around := make([]*overload.Report, len(p.overloadKinds))
 	ended := make(chan error, len(p.overloadKinds))
 	for i, kind := range p.overloadKinds {
 		go func() {
 			r, err := runClients(ctx, kind, address, 2*p.warmup, p.measure+slack)
-			if err == nil {
-				around[i] = *r
-			}
+			around[i] = r
 			ended <- err
 		}()
 	}
-	timer := time.NewTimer(p.warmup)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(p.warmup):
 	case err := <-ended:
 		return errors.Join(errors.New("the clients that generate the overload stopped early"), err)
 	}

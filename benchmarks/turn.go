@@ -120,27 +120,21 @@ func settledOnDisk(server process.Cluster) (process.Usage, int64, error) {
 	return usage, space, err
 }
 
-// peakAndIdle returns the peak of resident memory so far, and the resident memory once the server is idle.
-func peakAndIdle(server process.Cluster) (peak, idle int64, err error) {
-	if peak, err = server.PeakBytes(); err != nil {
-		return 0, 0, err
-	}
-	idle, err = idleMemory(server, settleTimeout)
-	return peak, idle, err
-}
-
 // restTime is how long to wait before reading the idle memory. A server may be slow to release memory.
 const restTime = 30 * time.Second
 
 // peakAndRest returns the server's peak resident memory so far, and its idle resident memory after a pause of restTime.
 func peakAndRest(ctx context.Context, server process.Cluster) (peak, idle int64, err error) {
-	if peak, _, err = peakAndIdle(server); err != nil {
+	if peak, err = server.PeakBytes(); err != nil {
+		return 0, 0, err
+	}
+	if _, err := settle(server, settleTimeout); err != nil {
 		return 0, 0, err
 	}
 	if err := openloop.Sleep(ctx, restTime); err != nil {
 		return 0, 0, err
 	}
-	_, idle, err = peakAndIdle(server)
+	idle, err = idleMemory(server, settleTimeout)
 	return peak, idle, err
 }
 

@@ -1,6 +1,7 @@
 package fanout
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -18,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 	"github.com/pebbledash/pebbledash/benchmarks/raw"
 )
 
@@ -74,20 +76,12 @@ type run struct {
 
 // Run runs a writer and its watchers, and returns their results.
 func Run(ctx context.Context, cfg Config) (*Report, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	r := &run{cfg: cfg}
 	r.sampleInterval = max(1, int64(cfg.Watchers)*int64(cfg.Rate)*int64(cfg.Measure/time.Second+1)/maxSamples)
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
-	defer cancel()
-	failed := make(chan error, 1)
-	fail := func(err error) {
-		select {
-		case failed <- err:
-		default:
-		}
-	}
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
 	var conn *grpc.ClientConn
 	for i := range cfg.Watchers / cfg.PerStream {
 		if i%streamsPerConn == 0 || cfg.PerStream > 1 {
@@ -100,13 +94,9 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		}
 		stream, err := watch(ctx, conn, cfg.PerStream)
 		if err != nil {
-			return nil, err
+			return nil, cmp.Or(context.Cause(ctx), err)
 		}
-		watchers.Go(func() {
-			if err := r.follow(stream); ctx.Err() == nil {
-				fail(fmt.Errorf("a watcher failed: %w", err))
-			}
-		})
+		watchers.Go(func() { fail(fmt.Errorf("a watcher failed: %w", r.follow(stream))) })
 	}
 	if err := cfg.Watching(); err != nil {
 		return nil, err
@@ -116,31 +106,15 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		return nil, err
 	}
 	defer writer.Close()
-	watchers.Go(func() {
-		if err := r.write(ctx, pb.NewKVClient(writer)); err != nil && ctx.Err() == nil {
-			fail(fmt.Errorf("the writer failed: %w", err))
-		}
-	})
-	wait := func(d time.Duration) error {
-		timer := time.NewTimer(d)
-		defer timer.Stop()
-		select {
-		case <-timer.C:
-			return nil
-		case err := <-failed:
-			return err
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	if err := wait(cfg.Warmup); err != nil {
+	watchers.Go(func() { r.write(ctx, pb.NewKVClient(writer), fail) })
+	if err := openloop.Sleep(ctx, cfg.Warmup); err != nil {
 		return nil, err
 	}
 	if err := cfg.Begin(); err != nil {
 		return nil, err
 	}
 	r.measuring.Store(true)
-	err = wait(cfg.Measure)
+	err = openloop.Sleep(ctx, cfg.Measure)
 	r.measuring.Store(false)
 	if err = errors.Join(err, cfg.End()); err != nil {
 		return nil, err
@@ -229,10 +203,9 @@ func sentAt(event []byte) int64 {
 }
 
 // write sends puts at the configured rate. It slows down if the server cannot keep up.
-func (r *run) write(ctx context.Context, kv pb.KVClient) error {
+func (r *run) write(ctx context.Context, kv pb.KVClient, fail func(error)) {
 	interval := time.Second / time.Duration(r.cfg.Rate)
 	room := make(chan struct{}, maxInFlight)
-	failed := make(chan error, 1)
 	next := time.Now()
 	for i := 0; ; i++ {
 		if wait := time.Until(next); wait > 0 {
@@ -243,10 +216,8 @@ func (r *run) write(ctx context.Context, kv pb.KVClient) error {
 		next = next.Add(interval)
 		select {
 		case room <- struct{}{}:
-		case err := <-failed:
-			return err
 		case <-ctx.Done():
-			return ctx.Err()
+			return
 		}
 		go func() {
 			defer func() { <-room }()
@@ -260,10 +231,7 @@ func (r *run) write(ctx context.Context, kv pb.KVClient) error {
 				}
 			case status.Code(err) == codes.ResourceExhausted: // an overloaded server may refuse puts
 			default:
-				select {
-				case failed <- err:
-				default:
-				}
+				fail(fmt.Errorf("the writer failed: %w", err))
 			}
 		}()
 	}

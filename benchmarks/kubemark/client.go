@@ -100,11 +100,6 @@ func (c *client) metrics(ctx context.Context) ([]exposition.Sample, error) {
 	}
 	defer resp.Body.Close()
 	return exposition.Parse(resp.Body, func(name string) bool {
-		for _, histogram := range []string{requestHistogram, sliHistogram, storeHistogram} {
-			if strings.HasPrefix(name, histogram) {
-				return true
-			}
-		}
-		return false
+		return strings.HasPrefix(name, requestHistogram) || strings.HasPrefix(name, sliHistogram) || strings.HasPrefix(name, storeHistogram)
 	})
 }

@@ -187,25 +187,19 @@ func (r *report) writeRequests(w io.Writer) error {
 }
 
 func (r *report) writeOwn(w io.Writer) error {
-	own := map[string]map[string][]time.Duration{}
 	kinds := map[string]bool{}
 	for _, store := range r.plan.stores {
-		own[store] = map[string][]time.Duration{}
 		for _, turn := range r.results[store] {
-			for kind, took := range turn.own {
-				own[store][kind] = append(own[store][kind], took...)
+			for kind := range turn.own {
 				kinds[kind] = true
 			}
-		}
-		for _, took := range own[store] {
-			slices.Sort(took)
 		}
 	}
 	var rows [][]string
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
 		row := []string{kind}
 		for _, store := range r.plan.stores {
-			took := own[store][kind]
+			took := r.durations(store, func(t *result) []time.Duration { return t.own[kind] })
 			row = append(row, fmt.Sprint(len(took)), millis(seconds(took, 0.5)), millis(seconds(took, 0.99)))
 		}
 		rows = append(rows, row)

@@ -103,10 +103,7 @@ func (t *turn) measure(ctx context.Context) error {
 	stop()
 	t.result.series = <-sampled
 	if err != nil {
-		if cause := context.Cause(ctx); cause != nil {
-			err = errors.Join(err, cause)
-		}
-		return err
+		return errors.Join(err, context.Cause(ctx))
 	}
 	after, err := t.read(ctx)
 	if err != nil {

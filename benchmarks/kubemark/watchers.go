@@ -7,7 +7,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"iter"
 	"maps"
 	"net/http"
 	"slices"
@@ -129,15 +128,9 @@ func (w *podWatcher) replace(pods []pod, now time.Time) {
 			w.note("MODIFIED", p, now)
 		}
 	}
-	for _, known := range []iter.Seq[string]{maps.Keys(w.seen), maps.Keys(w.counted)} {
-		for _, uid := range slices.Collect(known) {
-			if !there[uid] {
-				var gone pod
-				gone.Metadata.UID = uid
-				w.note("DELETED", gone, now)
-			}
-		}
-	}
+	maps.DeleteFunc(w.seen, func(uid string, _ time.Time) bool { return !there[uid] })
+	maps.DeleteFunc(w.counted, func(uid string, _ bool) bool { return !there[uid] })
+	w.running.Store(int64(len(w.counted)))
 }
 
 func (w *podWatcher) note(kind string, p pod, now time.Time) {

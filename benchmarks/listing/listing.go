@@ -75,7 +75,7 @@ func list(ctx context.Context, conn *grpc.ClientConn, how Method, prefix string,
 	var err error
 	switch how {
 	case Whole:
-		err = whole(ctx, conn, request, answer)
+		err = pages(ctx, conn, request, answer) // Without a limit there is one page.
 	case Pages:
 		request.Limit = PageKeys
 		err = pages(ctx, conn, request, answer)
@@ -113,16 +113,6 @@ func parse(data []byte) (chunk, error) {
 	})
 	c.last = raw.Bytes(last, kvKey)
 	return c, err
-}
-
-func whole(ctx context.Context, conn *grpc.ClientConn, request *pb.RangeRequest, answer func([]byte) (chunk, error)) error {
-	var m raw.Message
-	err := conn.Invoke(ctx, pb.KV_Range_FullMethodName, request, &m, raw.Option(), grpc.MaxCallRecvMsgSize(math.MaxInt32))
-	if err != nil {
-		return err
-	}
-	_, err = answer(m.Take())
-	return err
 }
 
 // pages reads all pages, at the revision of the first page.

@@ -12,7 +12,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/benchmarks/documents"
 	"github.com/pebbledash/pebbledash/benchmarks/openloop"
+	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
 // Config configures Run.
@@ -108,22 +110,31 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 
 // open connects to the servers and puts the initial objects.
 func (r *run) open(ctx context.Context) error {
-	for _, p := range r.population() {
-		one := &resource{name: p.name}
-		if err := one.dial(r.cfg.Address(p.name)); err != nil {
-			return err
-		}
-		r.resources[p.name] = one
-		if err := one.populate(ctx, r.cfg.Address(p.name), p.n, p.value); err != nil {
-			return err
-		}
-	}
+	names := []string{leases, nodes, pods, events}
 	for i := range quietResources {
-		one := &resource{name: fmt.Sprintf("quiet%02d", i)}
-		if err := one.dial(r.cfg.Address(one.name)); err != nil {
+		names = append(names, fmt.Sprintf("quiet%02d", i))
+	}
+	for _, name := range names {
+		conn, err := process.Dial(r.cfg.Address(name))
+		if err != nil {
 			return err
 		}
-		r.resources[one.name] = one
+		r.resources[name] = &resource{name: name, conn: conn, kv: pb.NewKVClient(conn)}
+	}
+	allPods := r.cfg.Nodes * r.cfg.PodsPerNode
+	for _, p := range []struct {
+		name  string
+		n     int
+		value func(i int) []byte
+	}{
+		{leases, r.cfg.Nodes, func(i int) []byte { return documents.Lease(i, 0) }},
+		{nodes, r.cfg.Nodes, func(i int) []byte { return documents.Node(i, 0) }},
+		{pods, allPods, func(i int) []byte { return documents.Pod(i, 0, documents.PodBytes) }},
+		{events, allPods, documents.Event},
+	} {
+		if err := r.resources[p.name].populate(ctx, r.cfg.Address(p.name), p.n, p.value); err != nil {
+			return err
+		}
 	}
 	return r.grant(ctx)
 }

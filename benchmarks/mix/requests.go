@@ -36,7 +36,9 @@ func (r *run) kinds() map[Kind]func(ctx context.Context, i int, due time.Time) e
 			return r.watchers[[]string{pods, nodes, leases, events}[i%4]].askProgress(due)
 		},
 		List: func(ctx context.Context, i int, _ time.Time) error {
-			return list(ctx, r.resources[[]string{pods, nodes}[i%2]])
+			one := r.resources[[]string{pods, nodes}[i%2]]
+			_, err := listing.ListPage(ctx, one.conn, one.prefix())
+			return err
 		},
 		Grant: func(ctx context.Context, _ int, _ time.Time) error { return r.grant(ctx) },
 		Count: func(ctx context.Context, _ int, _ time.Time) error {
@@ -55,34 +57,25 @@ func get(ctx context.Context, one *resource, key []byte) error {
 	return err
 }
 
-// list reads the first page of a resource as a stream.
-func list(ctx context.Context, one *resource) error {
-	_, err := listing.ListPage(ctx, one.conn, one.prefix())
-	return err
-}
-
 func (r *run) renew(ctx context.Context, i int, due time.Time) error {
 	one := r.resources[leases]
 	node := i % len(one.objects)
-	_, err := r.write(ctx, one, one.objects[node], due, false, func(v int) []byte { return documents.Lease(node, v) })
-	return err
+	return r.write(ctx, one, one.objects[node], due, false, func(v int) []byte { return documents.Lease(node, v) })
 }
 
 // update writes the status of a pod, or sometimes of a node. It causes conflicts as often as in a real cluster.
 func (r *run) update(ctx context.Context, i int, due time.Time) error {
 	stale := i*observedConflicts%observedUpdates < observedConflicts
-	one, value := r.resources[pods], documents.Pod
-	size := documents.PodBytes
+	one, size := r.resources[pods], documents.PodBytes
 	if i%10 == 0 {
 		one, size = r.resources[nodes], documents.NodeBytes
 	}
 	at := i * 7919 % len(one.objects) // Step by a prime, to spread the updates over all objects.
-	_, err := r.write(ctx, one, one.objects[at], due, stale, func(v int) []byte { return value(at, v, size) })
-	return err
+	return r.write(ctx, one, one.objects[at], due, stale, func(v int) []byte { return documents.Pod(at, v, size) })
 }
 
 // write updates an object, and retries after a conflict. If stale is set, the first attempt conflicts on purpose.
-func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time, stale bool, value func(v int) []byte) (int64, error) {
+func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time, stale bool, value func(v int) []byte) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.version++
@@ -95,16 +88,16 @@ func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time
 		if err != nil {
 			// The write may have been applied despite the error, which leaves o.mod out of date. That is harmless: the
 			// next update gets a conflict, and retries with the current revision.
-			return 0, err
+			return err
 		}
 		if t.Succeeded {
 			o.mod = t.Header.Revision
 			r.watchers[one.name].wroteAt(o.mod, due)
-			return o.mod, nil
+			return nil
 		}
 		kvs := t.Responses[0].GetResponseRange().GetKvs()
 		if len(kvs) != 1 {
-			return 0, fmt.Errorf("key %s does not exist", o.key)
+			return fmt.Errorf("key %s does not exist", o.key)
 		}
 		mod = kvs[0].ModRevision
 	}

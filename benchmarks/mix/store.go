@@ -9,9 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/pebbledash/pebbledash/benchmarks/documents"
 	"github.com/pebbledash/pebbledash/benchmarks/fill"
-	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
 // The resources that are written.
@@ -57,14 +55,6 @@ func (r *resource) newKey() []byte {
 	return fmt.Appendf(nil, "%smade/%08d", r.prefix(), r.made.Add(1))
 }
 
-// dial connects to a resource's server.
-func (r *resource) dial(address string) (err error) {
-	if r.conn, err = process.Dial(address); err == nil {
-		r.kv = pb.NewKVClient(r.conn)
-	}
-	return err
-}
-
 // populate puts n objects and learns their revisions.
 func (r *resource) populate(ctx context.Context, address string, n int, value func(i int) []byte) error {
 	err := fill.Run(ctx, fill.Config{Address: address, To: n, Key: r.key, Value: value, ValueBytes: len(value(0))})
@@ -86,23 +76,4 @@ func (r *resource) populate(ctx context.Context, address string, n int, value fu
 		}
 	}
 	return nil
-}
-
-// population describes the initial objects of each resource: how many there are, and how to generate their values.
-func (r *run) population() []struct {
-	name  string
-	n     int
-	value func(i int) []byte
-} {
-	allPods := r.cfg.Nodes * r.cfg.PodsPerNode
-	return []struct {
-		name  string
-		n     int
-		value func(i int) []byte
-	}{
-		{leases, r.cfg.Nodes, func(i int) []byte { return documents.Lease(i, 0) }},
-		{nodes, r.cfg.Nodes, func(i int) []byte { return documents.Node(i, 0) }},
-		{pods, allPods, func(i int) []byte { return documents.Pod(i, 0, documents.PodBytes) }},
-		{events, allPods, documents.Event},
-	}
 }

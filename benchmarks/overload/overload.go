@@ -59,10 +59,6 @@ type Report struct {
 	Done int64
 	// Refused counts the requests that were refused because of overload.
 	Refused int64
-	// Bytes is the total size of the list responses.
-	Bytes int64 `json:",omitempty"`
-	// Priority is the process's scheduling priority.
-	Priority string
 }
 
 // The kinds of clients.
@@ -88,17 +84,12 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 		return fmt.Errorf("unknown client kind %q", args[0])
 	}
 	c := &client{address: args[1]}
-	c.report.Priority = "normal"
 	// The nodes' latency should not include waiting for a CPU. So give the nodes a high priority, and the other clients
 	// a low one.
 	if args[0] == Nodes {
-		if err := syscall.Setpriority(syscall.PRIO_PGRP, 0, nodesNice); err == nil {
-			c.report.Priority = "nice " + strconv.Itoa(nodesNice)
-		}
+		_ = syscall.Setpriority(syscall.PRIO_PGRP, 0, nodesNice) // Only root may raise a priority.
 	} else if err := setIdlePolicy(); err != nil {
 		return err
-	} else {
-		c.report.Priority = "idle"
 	}
 	begin := time.Now()
 	c.from, c.to = begin.Add(warmup), begin.Add(warmup+measure)
@@ -107,9 +98,8 @@ func Main(ctx context.Context, args []string, out io.Writer) error {
 	if err := run(ctx, c); err != nil {
 		return err
 	}
-	slices.Sort(c.report.Latencies)
-	c.report.Done, c.report.Refused, c.report.Bytes = c.done.Load(), c.refused.Load(), c.bytes.Load()
-	return json.NewEncoder(out).Encode(&c.report)
+	slices.Sort(c.latencies)
+	return json.NewEncoder(out).Encode(Report{Latencies: c.latencies, Done: c.done.Load(), Refused: c.refused.Load()})
 }
 
 // setIdlePolicy sets the scheduling policy of all threads to SCHED_IDLE. New threads inherit the policy.
@@ -139,10 +129,10 @@ type client struct {
 	// The measurement covers the interval [from, to).
 	from, to time.Time
 
-	done, refused, bytes atomic.Int64
-	// mu guards report.Latencies.
-	mu     sync.Mutex
-	report Report
+	done, refused atomic.Int64
+	// mu guards latencies.
+	mu        sync.Mutex
+	latencies []time.Duration
 }
 
 // countResponse counts a response. It returns err, unless err is a refusal because of overload.
@@ -221,7 +211,7 @@ func renew(ctx context.Context, c *client) error {
 			}
 			if err == nil && !began.Before(c.from) {
 				c.mu.Lock()
-				c.report.Latencies = append(c.report.Latencies, took)
+				c.latencies = append(c.latencies, took)
 				c.mu.Unlock()
 			}
 			next = next.Add(period)
@@ -249,7 +239,7 @@ func storm(ctx context.Context, c *client) error {
 				return err
 			}
 			if err != nil { // The server refused the request, so back off.
-				if err := openloop.Until(ctx, time.Now().Add(time.Duration(rand.Int64N(int64(2*backoff))))); err != nil {
+				if err := openloop.Sleep(ctx, rand.N(2*backoff)); err != nil {
 					return err
 				}
 			}
@@ -276,11 +266,8 @@ func list(ctx context.Context, c *client) error {
 			if err := c.countResponse(err, began); err != nil {
 				return err
 			}
-			if !began.Before(c.from) {
-				c.bytes.Add(int64(got))
-			}
 			if err != nil {
-				if err := openloop.Until(ctx, time.Now().Add(backoff)); err != nil {
+				if err := openloop.Sleep(ctx, backoff); err != nil {
 					return err
 				}
 			} else if got < pods*podBytes {

@@ -2,6 +2,7 @@ package record
 
 import (
 	"bufio"
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -125,15 +126,12 @@ func ReadDir(dir string) ([]*File, error) {
 	slices.Sort(names)
 	var files []*File
 	for _, name := range names {
-		file, err := os.Open(name)
+		text, err := os.ReadFile(name)
 		if err != nil {
 			return nil, err
 		}
-		f, err := Read(strings.TrimSuffix(filepath.Base(name), Suffix), file)
+		f, err := Read(strings.TrimSuffix(filepath.Base(name), Suffix), bytes.NewReader(text))
 		if err != nil {
-			return nil, err
-		}
-		if err := file.Close(); err != nil {
 			return nil, err
 		}
 		files = append(files, f)

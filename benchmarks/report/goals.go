@@ -117,11 +117,5 @@ func (g Goal) measure(f *record.File) []float64 {
 }
 
 func finite(xs []float64) []float64 {
-	var kept []float64
-	for _, x := range xs {
-		if !math.IsNaN(x) && !math.IsInf(x, 0) {
-			kept = append(kept, x)
-		}
-	}
-	return kept
+	return slices.DeleteFunc(slices.Clone(xs), func(x float64) bool { return math.IsNaN(x) || math.IsInf(x, 0) })
 }

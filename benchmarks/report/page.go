@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"html"
 	"io"
+	"maps"
 	"math"
 	"os"
 	"path/filepath"
@@ -121,15 +122,9 @@ func withRest(files []*record.File) []section {
 	}
 	for _, f := range files {
 		for _, r := range f.Rows {
-			if has(r.Sheet) {
-				continue
+			if !has(r.Sheet) {
+				all = append(all, section{r.Title, "", []string{r.Sheet}, slices.Sorted(maps.Keys(r.Values))})
 			}
-			var metrics []string
-			for m := range r.Values {
-				metrics = append(metrics, m)
-			}
-			slices.Sort(metrics)
-			all = append(all, section{r.Title, "", []string{r.Sheet}, metrics})
 		}
 	}
 	return all
@@ -199,16 +194,11 @@ func writeSection(out *strings.Builder, s section, files []*record.File) {
 		fmt.Fprintf(out, "<p>%s</p>\n", html.EscapeString(s.text))
 	}
 	out.WriteString(`<p class="legend">`)
-	var peers []string
+	var all chart
 	for _, c := range charts {
-		for _, p := range c.peers() {
-			if !slices.Contains(peers, p) {
-				peers = append(peers, p)
-			}
-		}
+		all.lines = append(all.lines, c.lines...)
 	}
-	slices.SortStableFunc(peers, func(a, b string) int { return svg.Rank(a) - svg.Rank(b) })
-	for _, p := range peers {
+	for _, p := range all.peers() {
 		fmt.Fprintf(out, `<span><i style="background:%s"></i>%s</span>`, svg.ColorOf(p), html.EscapeString(p))
 	}
 	out.WriteString("</p>\n<div class=\"charts\">\n")

@@ -26,9 +26,6 @@ func Summarize(xs []float64) Summary {
 	return Summary{median, sorted[0], sorted[n-1]}
 }
 
-// Spread returns the range of the measurements relative to the median.
-func (s Summary) Spread() float64 { return (s.High - s.Low) / s.Median }
-
 // String returns the median, followed by the minimum and maximum in parentheses if they differ.
 func (s Summary) String() string {
 	switch {

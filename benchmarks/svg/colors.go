@@ -18,10 +18,8 @@ const otherColor = "#777777"
 
 // ColorOf returns a server's colour.
 func ColorOf(peer string) string {
-	for _, p := range peerColors {
-		if p.peer == peer {
-			return p.color
-		}
+	if i := Rank(peer); i < len(peerColors) {
+		return peerColors[i].color
 	}
 	return otherColor
 }

@@ -55,13 +55,9 @@ const valuesBytes = 4 << 20
 // newClient makes client number n of the load.
 func newClient(ctx context.Context, l Load, conn *grpc.ClientConn, n int, values []byte) (*client, func(context.Context) error, error) {
 	c := &client{kv: pb.NewKVClient(conn), random: rand.New(rand.NewPCG(uint64(n), 0)), values: values}
-	folder := l.folder
 	switch l.kind {
 	case put:
-		if folder == "" {
-			folder = l.Name
-		}
-		c.setFolders(l, folder)
+		c.setFolders(l, cmp.Or(l.folder, l.Name))
 		n := cmp.Or(l.keys, putKeys)
 		return c, func(ctx context.Context) error { return c.put(ctx, l.valueBytes, c.random.IntN(n)) }, nil
 	case txn:
@@ -69,10 +65,7 @@ func newClient(ctx context.Context, l Load, conn *grpc.ClientConn, n int, values
 		c.setFolders(l, fmt.Sprintf("%s/%04d", l.Name, n))
 		return c, func(ctx context.Context) error { return c.txn(ctx, l.valueBytes) }, c.beginTxn(ctx)
 	case get, serializableGet:
-		if folder == "" {
-			folder = readFolder
-		}
-		c.setFolders(l, folder)
+		c.setFolders(l, cmp.Or(l.folder, readFolder))
 		c.rangeRequest.Serializable = l.kind == serializableGet
 		n := cmp.Or(l.keys, readKeys)
 		return c, func(ctx context.Context) error { return c.get(ctx, l.valueBytes, c.random.IntN(n)) }, nil

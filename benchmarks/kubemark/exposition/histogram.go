@@ -1,6 +1,7 @@
 package exposition
 
 import (
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -53,9 +54,7 @@ func (h Histogram) Since(earlier Histogram) Histogram {
 // Plus returns the sum of two histograms.
 func (h Histogram) Plus(other Histogram) Histogram {
 	d := Histogram{Buckets: map[float64]float64{}, Sum: h.Sum + other.Sum}
-	for bound, n := range h.Buckets {
-		d.Buckets[bound] = n
-	}
+	maps.Copy(d.Buckets, h.Buckets)
 	for bound, n := range other.Buckets {
 		d.Buckets[bound] += n
 	}
@@ -71,13 +70,8 @@ func (h Histogram) Quantile(q float64) float64 {
 	if h.Count() <= 0 {
 		return math.NaN()
 	}
-	bounds := make([]float64, 0, len(h.Buckets))
-	for bound := range h.Buckets {
-		bounds = append(bounds, bound)
-	}
-	slices.Sort(bounds)
 	low, below := 0.0, 0.0
-	for _, bound := range bounds {
+	for _, bound := range slices.Sorted(maps.Keys(h.Buckets)) {
 		n := h.Buckets[bound]
 		switch {
 		case n < rank:
