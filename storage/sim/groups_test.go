@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -155,12 +154,7 @@ func newGroupsTarget(tb testing.TB, seed uint64) *groupsTarget {
 
 func (s *groupsTarget) open() error {
 	var err error
-	s.db, err = engine.Open(engine.Config{
-		Dir: "state", FS: s.disk.fs(), CacheBytes: 1 << 20, MemTableBytes: 64 << 10,
-		Logger: slog.New(slog.DiscardHandler),
-		Fatal:  func(err error) { s.tb.Errorf("engine: %v", err) },
-	})
-	if err != nil {
+	if s.db, err = s.disk.openState(s.tb); err != nil {
 		return err
 	}
 	stores := map[mvcc.GroupID]*mvcc.Store{}
@@ -183,7 +177,7 @@ func (s *groupsTarget) open() error {
 	s.lastRevision = s.space.Revision()
 	cfg := evaluate.Config{
 		Leases: s, MinTTL: 2,
-		Next: s.next, Present: s.Present, Compacted: s.decided, Panicked: s.panicked,
+		Next: s.next, Present: s.Present, Compacted: s.decided, Panicked: reportPanic(s.tb),
 		Limits: func() evaluate.Limits { return evaluate.Limits{Bytes: 1 << 30, Listed: s.maxListed} },
 	}
 	for id, g := range s.groups {
@@ -224,10 +218,6 @@ func (s *groupsTarget) Present() int64 {
 		return s.space.Revision()
 	}
 	return s.lastRevision
-}
-
-func (s *groupsTarget) panicked(op evaluate.Op, cause any, stack []byte) {
-	s.tb.Errorf("evaluating %s panicked: %v\n%s", sim.FormatOp(op), cause, stack)
 }
 
 // Exists implements evaluate.Leases.
@@ -524,11 +514,7 @@ func (s *groupsTarget) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event
 }
 
 func (s *groupsTarget) Previous(key []byte, revision int64) (*mvccpb.KeyValue, error) {
-	kv, err := s.space.Get(key, revision-1)
-	if errors.Is(err, mvcc.ErrCompacted) {
-		return nil, nil
-	}
-	return kv, err
+	return nilIfCompacted(s.space.Get(key, revision-1))
 }
 
 func (s *groupsTarget) HashKV(revision int64) (uint32, error) {
@@ -593,30 +579,12 @@ func (s *groupsTarget) Crash(rng *rand.Rand) error {
 	return s.open()
 }
 
-// checkRows checks that the database holds no rows that compactions should have deleted.
 func (s *groupsTarget) checkRows(m *sim.Model) {
 	s.tb.Helper()
 	require.NoError(s.tb, s.settle())
+	var stores []*mvcc.Store
 	for _, g := range s.groups {
-		require.NoError(s.tb, g.store.FinishDeletes(s.tb.Context(), mvcc.Latest))
-		require.NoError(s.tb, g.store.Scrub(7, func() bool { return true }))
+		stores = append(stores, g.store)
 	}
-	it, err := s.db.NewIter(nil)
-	require.NoError(s.tb, err)
-	rows := 0
-	for ok := it.First(); ok; ok = it.Next() {
-		rows++
-	}
-	require.NoError(s.tb, it.Close())
-	// Each version has two rows. A lease has one row, plus one for each attached key and each group that uses the
-	// lease.
-	want := 2*m.Kept() + len(m.Leases())
-	for _, id := range m.Leases() {
-		_, keys, err := m.Lease(id)
-		require.NoError(s.tb, err)
-		want += len(keys) + len(s.Groups(id))
-	}
-	require.GreaterOrEqual(s.tb, rows, want)
-	// Each group has up to four metadata rows.
-	require.LessOrEqual(s.tb, rows, want+4*len(s.groups))
+	checkRows(s.tb, s.db, m, s, stores...)
 }

@@ -175,11 +175,7 @@ func (t *memberTarget) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event
 }
 
 func (t *memberTarget) Previous(key []byte, revision int64) (*mvccpb.KeyValue, error) {
-	kv, err := t.Member.Previous(key, revision)
-	if errors.Is(err, mvcc.ErrCompacted) {
-		return nil, nil
-	}
-	return kv, err
+	return nilIfCompacted(t.Member.Previous(key, revision))
 }
 
 func (t *memberTarget) HashKV(revision int64) (uint32, error) {

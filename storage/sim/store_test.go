@@ -73,12 +73,7 @@ func newStoreTarget(tb testing.TB, seed uint64) *storeTarget {
 
 func (s *storeTarget) open() error {
 	var err error
-	s.db, err = engine.Open(engine.Config{
-		Dir: "state", FS: s.disk.fs(), CacheBytes: 1 << 20, MemTableBytes: 64 << 10,
-		Logger: slog.New(slog.DiscardHandler),
-		Fatal:  func(err error) { s.tb.Errorf("engine: %v", err) },
-	})
-	if err != nil {
+	if s.db, err = s.disk.openState(s.tb); err != nil {
 		return err
 	}
 	if s.store, err = mvcc.Open(s.db, mvcc.CoreGroup); err != nil {
@@ -98,10 +93,8 @@ func (s *storeTarget) open() error {
 			s.proposed++
 			return s.proposed
 		},
-		Limits: func() evaluate.Limits { return evaluate.Limits{Bytes: 1 << 30, Listed: s.maxListed} },
-		Panicked: func(op evaluate.Op, cause any, stack []byte) {
-			s.tb.Errorf("evaluating %s panicked: %v\n%s", sim.FormatOp(op), cause, stack)
-		},
+		Limits:   func() evaluate.Limits { return evaluate.Limits{Bytes: 1 << 30, Listed: s.maxListed} },
+		Panicked: reportPanic(s.tb),
 	})
 	return nil
 }
@@ -149,29 +142,10 @@ func (s *storeTarget) apply(n int) error {
 	return nil
 }
 
-// checkRows checks that a full scrub deletes the rows of all compacted versions.
 func (s *storeTarget) checkRows(m *sim.Model) {
 	s.tb.Helper()
 	require.NoError(s.tb, s.settle())
-	require.NoError(s.tb, s.store.FinishDeletes(s.tb.Context(), mvcc.Latest))
-	require.NoError(s.tb, s.store.Scrub(7, func() bool { return true }))
-	it, err := s.db.NewIter(nil)
-	require.NoError(s.tb, err)
-	rows := 0
-	for ok := it.First(); ok; ok = it.Next() {
-		rows++
-	}
-	require.NoError(s.tb, it.Close())
-	// Each version has two rows. A lease has one row, plus one for each attached key.
-	want := 2*m.Kept() + len(m.Leases())
-	for _, id := range m.Leases() {
-		_, keys, err := m.Lease(id)
-		require.NoError(s.tb, err)
-		want += len(keys)
-	}
-	require.GreaterOrEqual(s.tb, rows, want)
-	// There are up to four metadata rows.
-	require.LessOrEqual(s.tb, rows, want+4)
+	checkRows(s.tb, s.db, m, s, s.store)
 }
 
 func (s *storeTarget) applied() int { return int(s.store.Applied().Index) }
@@ -256,11 +230,7 @@ func (s *storeTarget) Changes(key, end []byte, from, to int64) ([]*mvccpb.Event,
 }
 
 func (s *storeTarget) Previous(key []byte, revision int64) (*mvccpb.KeyValue, error) {
-	kv, err := s.store.Get(key, revision-1)
-	if errors.Is(err, mvcc.ErrCompacted) {
-		return nil, nil
-	}
-	return kv, err
+	return nilIfCompacted(s.store.Get(key, revision-1))
 }
 
 func (s *storeTarget) HashKV(revision int64) (uint32, error) {
@@ -313,4 +283,55 @@ func (s *storeTarget) Crash(rng *rand.Rand) error {
 	}
 	s.disk, s.eval = left, nil
 	return s.open()
+}
+
+// openState opens a small state database on the disk.
+func (d disk) openState(tb testing.TB) (*engine.DB, error) {
+	tb.Helper()
+	return engine.Open(engine.Config{
+		Dir: "state", FS: d.fs(), CacheBytes: 1 << 20, MemTableBytes: 64 << 10,
+		Logger: slog.New(slog.DiscardHandler),
+		Fatal:  func(err error) { tb.Errorf("engine: %v", err) },
+	})
+}
+
+func reportPanic(tb testing.TB) func(evaluate.Op, any, []byte) {
+	tb.Helper()
+	return func(op evaluate.Op, cause any, stack []byte) {
+		tb.Errorf("evaluating %s panicked: %v\n%s", sim.FormatOp(op), cause, stack)
+	}
+}
+
+func nilIfCompacted(kv *mvccpb.KeyValue, err error) (*mvccpb.KeyValue, error) {
+	if errors.Is(err, mvcc.ErrCompacted) {
+		return nil, nil
+	}
+	return kv, err
+}
+
+// checkRows checks that a full scrub deletes the rows of all compacted versions.
+func checkRows(tb testing.TB, db *engine.DB, m *sim.Model, leases evaluate.Leases, stores ...*mvcc.Store) {
+	tb.Helper()
+	for _, store := range stores {
+		require.NoError(tb, store.FinishDeletes(tb.Context(), mvcc.Latest))
+		require.NoError(tb, store.Scrub(7, func() bool { return true }))
+	}
+	it, err := db.NewIter(nil)
+	require.NoError(tb, err)
+	rows := 0
+	for ok := it.First(); ok; ok = it.Next() {
+		rows++
+	}
+	require.NoError(tb, it.Close())
+	// Each version has two rows. A lease has one row, plus one for each attached key and each group that uses the
+	// lease.
+	want := 2*m.Kept() + len(m.Leases())
+	for _, id := range m.Leases() {
+		_, keys, err := m.Lease(id)
+		require.NoError(tb, err)
+		want += len(keys) + len(leases.Groups(id))
+	}
+	require.GreaterOrEqual(tb, rows, want)
+	// Each group has up to four metadata rows.
+	require.LessOrEqual(tb, rows, want+4*len(stores))
 }
