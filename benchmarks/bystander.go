@@ -64,13 +64,14 @@ func startBystander(ctx context.Context, address string) (*bystander, error) {
 	})
 	b.all.Go(func() {
 		for last := time.Now(); ; last = time.Now() {
-			if err := stream.RecvMsg(new(pb.WatchResponse)); err != nil {
+			err := stream.RecvMsg(new(pb.WatchResponse))
+			storeMax(&b.longestGap, time.Since(last)) // A gap that lasts until the end counts too.
+			if err != nil {
 				if ctx.Err() == nil {
 					b.gotErr = err
 				}
 				return
 			}
-			storeMax(&b.longestGap, time.Since(last))
 		}
 	})
 	return b, nil
