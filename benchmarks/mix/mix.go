@@ -212,7 +212,7 @@ func (r *run) outstanding() (missing, open int) {
 // note records the outcome of a request. Successful progress requests are recorded by the watcher instead.
 func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
 	switch {
-	case err == nil && kind == Progress:
+	case err == nil && kind == Progress, errors.Is(err, errNotSent):
 	case err == nil:
 		r.recorders[kind].Done(due)
 	case status.Code(err) == codes.ResourceExhausted,

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/benchmarks/openloop"
 )
 
 // The rates for 100 nodes match those observed at a real kube-apiserver. Most rates are proportional to the
@@ -46,4 +48,13 @@ func TestReport(t *testing.T) {
 	require.Equal(t, []time.Duration{1, 3, 5}, r.Singles(), "lists and event deliveries are excluded")
 	require.Equal(t, []time.Duration{3}, r.Of(Get))
 	require.Empty(t, r.Of(Grant))
+}
+
+// Without a pod to delete no request is sent, so there is no latency to record.
+func TestNothingToDelete(t *testing.T) {
+	due := time.Now()
+	recorder := openloop.NewRecorder(due, due.Add(1))
+	r := &run{recorders: map[Kind]*openloop.Recorder{Delete: recorder}, cancel: func(err error) { t.Error(err) }}
+	r.note(t.Context(), Delete, due, r.delete(t.Context(), 0, due))
+	require.Empty(t, recorder.Latencies())
 }

@@ -128,12 +128,15 @@ func (r *run) put(ctx context.Context, one *resource, key, value []byte, lease i
 	return t.Header.Revision, nil
 }
 
+// errNotSent means that there was no pod to delete.
+var errNotSent = errors.New("mix: no request was sent")
+
 // delete removes the oldest pod that the create method has added, if there is one.
 func (r *run) delete(ctx context.Context, _ int, due time.Time) error {
 	r.mu.Lock()
 	if len(r.made) == 0 {
 		r.mu.Unlock()
-		return nil
+		return errNotSent
 	}
 	o := r.made[0]
 	r.made = r.made[1:]
