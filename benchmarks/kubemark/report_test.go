@@ -178,6 +178,7 @@ func TestPodWatcherBeginsAnew(t *testing.T) {
 	require.EqualValues(t, 1, w.running.Load())
 	require.Equal(t, map[string]time.Time{"d": now.Add(time.Second)}, w.seen)
 	require.Equal(t, map[string]bool{"b": true}, w.counted)
+	require.Equal(t, []time.Duration{time.Second}, w.startup, "the start of a was not observed")
 }
 
 func TestCommand(t *testing.T) {

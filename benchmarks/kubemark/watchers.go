@@ -148,9 +148,11 @@ func (w *podWatcher) note(kind string, p pod, now time.Time) {
 	}
 	first, waiting := w.seen[uid]
 	if waiting && p.Status.Phase == "Running" {
-		w.mu.Lock()
-		w.startup = append(w.startup, now.Sub(first))
-		w.mu.Unlock()
+		if kind != "ADDED" { // The startup time is unknown if the pod already runs when it is first seen.
+			w.mu.Lock()
+			w.startup = append(w.startup, now.Sub(first))
+			w.mu.Unlock()
+		}
 		delete(w.seen, uid)
 		w.counted[uid] = true
 		w.running.Add(1)
