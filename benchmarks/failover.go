@@ -96,10 +96,10 @@ func killLeader(ctx context.Context, cluster process.Cluster, leader *process.Se
 		kvs = append(kvs, kv)
 	}
 	acknowledged := make(chan time.Time, 1)
+	killed := time.Now() // Kill waits for the exit, which is part of the outage.
 	if err := leader.Kill(); err != nil {
 		return 0, err
 	}
-	killed := time.Now()
 	// Send puts at a fixed rate, so that one put's timeout does not delay the next put.
 	ticker := time.NewTicker(probeInterval)
 	defer ticker.Stop()
