@@ -136,8 +136,8 @@ func explain(data []byte, err error) error {
 	return err
 }
 
-func (r *fileReader) complain(n *yaml.Node, key, format string, args ...any) {
-	r.errs = append(r.errs, fmt.Errorf("line %d: %s%w", n.Line, key, fmt.Errorf(format, args...)))
+func (r *fileReader) complain(n *yaml.Node, format string, args ...any) {
+	r.errs = append(r.errs, fmt.Errorf("line %d: %w", n.Line, fmt.Errorf(format, args...)))
 }
 
 // read applies the YAML mapping n by setting the corresponding command-line flags. For a nested mapping, path is its
@@ -147,7 +147,7 @@ func (r *fileReader) read(path string, n *yaml.Node, s section) {
 		return
 	}
 	if n = resolve(n); n.Kind != yaml.MappingNode {
-		r.complain(n, cmp.Or(strings.TrimSuffix(path, "."), "the file"), " must be a YAML mapping, such as \"name: value\"")
+		r.complain(n, "%s must be a YAML mapping, such as \"name: value\"", cmp.Or(strings.TrimSuffix(path, "."), "the file"))
 		return
 	}
 	var keys map[string]yaml.Node
@@ -188,7 +188,7 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 	text, err := fileValue(flag, n)
 	if other := r.setBy[flag.Name]; other != "" {
 		if text != flag.Value.String() {
-			r.complain(n, path, ": sets the same flag as %s", other)
+			r.complain(n, "%s: sets the same flag as %s", path, other)
 		}
 		return
 	}
@@ -197,7 +197,7 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 		err = Explain(r.fs, r.fs.Set(flag.Name, text))
 	}
 	if err != nil {
-		r.complain(n, path, ": %w", err)
+		r.complain(n, "%s: %w", path, err)
 	}
 }
 
@@ -228,7 +228,7 @@ func (r *fileReader) reportUnknown(path, key string, n *yaml.Node, s section) {
 		}
 	})
 	if meant := nearest(key, known); meant != "" {
-		r.complain(n, path, ": there is no such key; did you mean %s?", strings.TrimSuffix(path, path[strings.LastIndex(path, ".")+1:])+meant)
+		r.complain(n, "%s: there is no such key; did you mean %s?", path, strings.TrimSuffix(path, path[strings.LastIndex(path, ".")+1:])+meant)
 		return
 	}
 	r.warnings = append(r.warnings, path+" has no effect: it is not a setting of Pebbledash or etcd")
