@@ -172,7 +172,7 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 	return st.SendMsg(outgoing([]byte{classNone}))
 }
 
-// snapshotErrorInterval is how long to wait before logging the same error again for a member's snapshots.
+// snapshotErrorInterval is how long to wait before logging the same error again.
 const snapshotErrorInterval = 10 * time.Minute
 
 // snapshotErrors throttles the log lines about failed snapshots, separately for each sender.
