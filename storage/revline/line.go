@@ -80,6 +80,8 @@ type Line struct {
 	promises    []Promise
 	merge       merge
 	waiters     []*waiter
+	// abandoned counts the waiters that have given up since the list was last scanned.
+	abandoned int
 
 	// publishMu is held while calling Config.Sink. Acquire it before releasing mu, so that events are published in
 	// revision order. Take no other lock while holding it.

@@ -598,6 +598,24 @@ func TestWaitClosed(t *testing.T) {
 	r.waitFor(0)
 }
 
+// Waiters that give up together cost a few scans of the list, not one scan each.
+func TestAbandonedWaiters(t *testing.T) {
+	r := newRig(1, nil)
+	waiters := make([]*waiter, 1<<10)
+	for i := range waiters {
+		waiters[i] = r.when(func(*waiter) bool { return false }, nil)
+	}
+	scanned := 0
+	for _, w := range waiters {
+		before := len(r.waiters)
+		if r.abandon(w); len(r.waiters) < before {
+			scanned += before
+		}
+	}
+	require.Empty(t, r.waiters)
+	require.Less(t, scanned, 2*len(waiters))
+}
+
 // TestLineConcurrently uses a Line from several goroutines. Events must be published in revision order. At the
 // end, the closed revision must equal the greatest applied revision.
 func TestLineConcurrently(t *testing.T) {

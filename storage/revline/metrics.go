@@ -33,7 +33,7 @@ func (l *Line) Register(reg prometheus.Registerer) {
 			}
 			return n
 		}))
-	gauge("waiters", "Requests that wait until a revision or an index is applied.", locked(func() int { return len(l.waiters) }))
+	gauge("waiters", "Requests that wait until a revision or an index is applied.", locked(func() int { return len(l.waiters) - l.abandoned }))
 	gauge("held_bytes", "Bytes of events that are held back from watchers until every group has applied all changes up "+
 		"to their revision.", locked(func() int { return l.merge.queuedBytes }))
 	gauge("held_limit_bytes", "Maximum bytes of events that can be held back from watchers (the limit for held_bytes). "+

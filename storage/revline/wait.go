@@ -30,18 +30,35 @@ type waiter struct {
 	ready func(w *waiter) bool
 	fn    func(error)
 	err   error
+	// abandoned is set if the caller has stopped waiting. Line.mu guards it.
+	abandoned bool
 }
 
 // takeReadyLocked removes and returns the waiters that are ready.
 func (l *Line) takeReadyLocked() (due []*waiter) {
 	l.waiters = slices.DeleteFunc(l.waiters, func(w *waiter) bool {
+		if w.abandoned {
+			return true
+		}
 		ready := w.ready(w)
 		if ready {
 			due = append(due, w)
 		}
 		return ready
 	})
+	l.abandoned = 0
 	return due
+}
+
+// abandon marks w for removal, because its caller has stopped waiting.
+func (l *Line) abandon(w *waiter) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	w.abandoned = true
+	// Removal scans the whole list, so wait until half of the waiters are abandoned.
+	if l.abandoned++; 2*l.abandoned >= len(l.waiters) {
+		l.waiters, l.abandoned = slices.DeleteFunc(l.waiters, func(w *waiter) bool { return w.abandoned }), 0
+	}
 }
 
 // when(isReady, fn) arranges for fn to run as soon as isReady returns true, which may be immediately.
@@ -72,11 +89,7 @@ func (l *Line) wait(ctx context.Context, isReady func(w *waiter) bool) error {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
-		l.mu.Lock()
-		if i := slices.Index(l.waiters, w); i >= 0 {
-			l.waiters = slices.Delete(l.waiters, i, i+1)
-		}
-		l.mu.Unlock()
+		l.abandon(w)
 		return ctx.Err()
 	}
 }
