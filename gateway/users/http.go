@@ -2,13 +2,11 @@ package users
 
 import (
 	"context"
-	"crypto/sha256"
 	"errors"
 	"net"
 	"net/http"
 	"net/netip"
 	"strings"
-	"sync"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
@@ -96,8 +94,7 @@ func isAddress(host string) bool {
 // tokenFor exchanges a password for a token. It caches tokens, because password checks are slow and browsers and
 // kubectl send the password with every request.
 func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn LogIn) (string, error) {
-	key := sha256.Sum256([]byte(name + "\x00" + password))
-	if token, ok := a.logins.get(key); ok {
+	if token, ok := a.logins.get(name, password); ok {
 		// Reuse the cached token only if it is valid and has the current auth revision. After a change of users or
 		// roles, an older JSON Web Token passes Verify but no longer grants any permissions.
 		st := a.Current()
@@ -106,34 +103,12 @@ func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn L
 		}
 	}
 	token, err := logIn(ctx, name, password)
+	if IsLoginUnavailable(err) {
+		a.logFailedLogin(name, err) // An HTTP client is not told the cause.
+	}
 	if err != nil {
 		return "", err
 	}
-	a.logins.put(key, token)
+	a.logins.put(name, password, token)
 	return token, nil
-}
-
-// maxLogins limits the number of cached tokens. If a user's token is evicted, the next request logs in again.
-const maxLogins = 256
-
-// logins is a cache of tokens. Its key is a hash of the user's name and password.
-type logins struct {
-	mu     sync.Mutex
-	tokens map[[sha256.Size]byte]string
-}
-
-func (l *logins) get(key [sha256.Size]byte) (string, bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	token, ok := l.tokens[key]
-	return token, ok
-}
-
-func (l *logins) put(key [sha256.Size]byte, token string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.tokens == nil || len(l.tokens) >= maxLogins {
-		l.tokens = map[[sha256.Size]byte]string{}
-	}
-	l.tokens[key] = token
 }

@@ -131,18 +131,7 @@ func TestConsoleRights(t *testing.T) {
 	defer cancel()
 	then, err := c.Get(ctx, "k")
 	require.NoError(t, err)
-	for _, user := range []string{"root", "reader"} {
-		_, err := c.UserAdd(ctx, user, user)
-		require.NoError(t, err)
-		_, err = c.RoleAdd(ctx, user)
-		require.NoError(t, err)
-		_, err = c.UserGrantRole(ctx, user, user)
-		require.NoError(t, err)
-	}
-	_, err = c.RoleGrantPermission(ctx, "reader", "/registry/configmaps/", "/registry/configmaps0", clientv3.PermissionType(clientv3.PermRead))
-	require.NoError(t, err)
-	_, err = c.AuthEnable(ctx)
-	require.NoError(t, err)
+	enableAuth(t, c, "/registry/configmaps/")
 
 	const mine, secret = "?key=/registry/configmaps/one/a", "?key=/registry/secrets/one/s"
 	type rights struct{ may, mayNot []string }
@@ -163,7 +152,7 @@ func TestConsoleRights(t *testing.T) {
 		"console.js":   everybody,
 		"icon.svg":     everybody,
 	}
-	reader := func(r *http.Request) { r.SetBasicAuth("reader", "reader") }
+	reader := func(r *http.Request) { r.SetBasicAuth("reader", "secret of reader") }
 	for _, route := range console.Routes() {
 		of, ok := table[route]
 		require.True(t, ok, "the table has no rights for route %q", route)

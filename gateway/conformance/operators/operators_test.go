@@ -181,11 +181,9 @@ func ask(t *testing.T, client *http.Client, url string, editRequest func(*http.R
 	return resp.StatusCode, string(b)
 }
 
-// The operators' API enforces the permissions of the store's users, and is read-only.
-func TestUsers(t *testing.T) {
-	c, api := start(t)
-	put(t, c, "/registry/configmaps/one/a", object("helm"))
-	put(t, c, "/registry/secrets/one/s", object("helm"))
+// enableAuth adds the users root and reader, with the passwords "secret of NAME". reader may read the given prefix.
+func enableAuth(t *testing.T, c *clientv3.Client, prefix string) {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	for _, user := range []string{"root", "reader"} {
@@ -196,10 +194,18 @@ func TestUsers(t *testing.T) {
 		_, err = c.UserGrantRole(ctx, user, user)
 		require.NoError(t, err)
 	}
-	_, err := c.RoleGrantPermission(ctx, "reader", "/registry/configmaps/", "/registry/configmaps0", clientv3.PermissionType(clientv3.PermRead))
+	_, err := c.RoleGrantPermission(ctx, "reader", prefix, clientv3.GetPrefixRangeEnd(prefix), clientv3.PermissionType(clientv3.PermRead))
 	require.NoError(t, err)
 	_, err = c.AuthEnable(ctx)
 	require.NoError(t, err)
+}
+
+// The operators' API enforces the permissions of the store's users, and is read-only.
+func TestUsers(t *testing.T) {
+	c, api := start(t)
+	put(t, c, "/registry/configmaps/one/a", object("helm"))
+	put(t, c, "/registry/secrets/one/s", object("helm"))
+	enableAuth(t, c, "/registry/configmaps/")
 
 	as := func(user, password string) func(*http.Request) {
 		return func(r *http.Request) { r.SetBasicAuth(user, password) }

@@ -4,8 +4,10 @@ import (
 	"html"
 	"io"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -119,6 +121,40 @@ func TestConsoleOfCutOffMember(t *testing.T) {
 
 	require.NoError(t, members[1].Restart(t.Context()))
 	require.Eventually(t, func() bool { return staleHeader("live/changes") == "false" }, patience, 50*time.Millisecond)
+}
+
+// Without a quorum a cached login still works, but it must not help to guess the password.
+func TestLoginWithoutQuorum(t *testing.T) {
+	if testing.Short() {
+		t.Skip("it waits for several timeouts")
+	}
+	members, consoleURL, _ := startThree(t, func(*server.Config) {})
+	c, err := clientv3.New(clientv3.Config{Endpoints: []string{members[0].Endpoint()}, Logger: zap.NewNop()})
+	require.NoError(t, err)
+	defer c.Close()
+	enableAuth(t, c, "/registry/")
+	logIn := func(password string) int {
+		url := strings.TrimSuffix(consoleURL, console.Path) + "/apis"
+		code, _ := ask(t, http.DefaultClient, url, func(r *http.Request) { r.SetBasicAuth("root", password) })
+		return code
+	}
+	require.Equal(t, http.StatusOK, logIn("secret of root"))
+
+	require.NoError(t, members[1].Kill())
+	require.NoError(t, members[2].Kill())
+	require.Equal(t, http.StatusOK, logIn("secret of root"))
+	codes := make([]int, 10)
+	var guesses sync.WaitGroup
+	for i := range codes {
+		guesses.Go(func() { codes[i] = logIn("guess") })
+	}
+	guesses.Wait()
+	require.Equal(t, []int{http.StatusServiceUnavailable}, slices.Compact(codes))
+	require.Equal(t, http.StatusServiceUnavailable, logIn("secret of root"))
+	require.Eventually(t, func() bool {
+		log, _ := os.ReadFile(members[0].LogPath())
+		return strings.Contains(string(log), `"authentication failed","user":"root"`)
+	}, patience, 50*time.Millisecond)
 }
 
 func TestOverviewWithReleasedMember(t *testing.T) {

@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
-	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // settings returns a config map as kube-apiserver would store it in JSON.
@@ -149,18 +148,7 @@ func TestObjectVersionsOfUsers(t *testing.T) {
 		put(t, c, "/registry/configmaps/"+namespace+"/a", settings(namespace, "a", "red"))
 		put(t, c, "/registry/secrets/"+namespace+"/a", settings(namespace, "a", "hidden"))
 	}
-	for _, user := range []string{"root", "reader"} {
-		_, err := c.UserAdd(t.Context(), user, "secret of "+user)
-		require.NoError(t, err)
-		_, err = c.RoleAdd(t.Context(), user)
-		require.NoError(t, err)
-		_, err = c.UserGrantRole(t.Context(), user, user)
-		require.NoError(t, err)
-	}
-	_, err := c.RoleGrantPermission(t.Context(), "reader", "/registry/configmaps/one/", "/registry/configmaps/one0", clientv3.PermissionType(clientv3.PermRead))
-	require.NoError(t, err)
-	_, err = c.AuthEnable(t.Context())
-	require.NoError(t, err)
+	enableAuth(t, c, "/registry/configmaps/one/")
 
 	as := func(user, path string) (int, string) {
 		return ask(t, http.DefaultClient, api+group+path, func(r *http.Request) { r.SetBasicAuth(user, "secret of "+user) })

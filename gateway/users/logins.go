@@ -1,0 +1,61 @@
+package users
+
+import (
+	"crypto/sha256"
+	"crypto/subtle"
+	"strings"
+	"sync"
+)
+
+const (
+	// maxLogins limits the number of cached tokens. If a user's token is evicted, the next request logs in again.
+	maxLogins = 256
+	// maxWrongPasswords is the number of wrong passwords that evict a user's token. Without a limit, an attacker could
+	// test passwords against the cache, which is much faster than bcrypt.
+	maxWrongPasswords = 10
+)
+
+// logins caches the last successful login of each user.
+type logins struct {
+	mu     sync.Mutex
+	byUser map[string]*login
+}
+
+type login struct {
+	hash           []byte
+	token          string
+	wrongPasswords int
+}
+
+func hashLogin(name, password string) []byte {
+	sum := sha256.Sum256([]byte(name + "\x00" + password))
+	return sum[:]
+}
+
+func (l *logins) get(name, password string) (token string, ok bool) {
+	hash := hashLogin(name, password)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	cached := l.byUser[name]
+	if cached == nil {
+		return "", false
+	}
+	if subtle.ConstantTimeCompare(cached.hash, hash) == 1 {
+		return cached.token, true
+	}
+	if cached.wrongPasswords++; cached.wrongPasswords >= maxWrongPasswords {
+		delete(l.byUser, name)
+	}
+	return "", false
+}
+
+func (l *logins) put(name, password, token string) {
+	fresh := &login{hash: hashLogin(name, password), token: token}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.byUser == nil || len(l.byUser) >= maxLogins {
+		l.byUser = map[string]*login{}
+	}
+	// name may share its memory with the password, which the cache must not keep.
+	l.byUser[strings.Clone(name)] = fresh
+}
