@@ -76,8 +76,9 @@ type Config struct {
 	// ElectionTicks is the election timeout in ticks.
 	ElectionTicks int
 	Clock         clock.Clock
-	Logger        *slog.Logger
-	Registerer    prometheus.Registerer
+	// Logger must not block for long. Raft logs while it elects or replaces a leader.
+	Logger     *slog.Logger
+	Registerer prometheus.Registerer
 	// History configures the history. If it is nil, any existing history is deleted.
 	History *HistoryConfig
 	// Traced means that the contexts of requests may carry a tracing.Request.

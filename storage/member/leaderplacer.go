@@ -5,8 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -35,26 +33,11 @@ type leaderPlacer struct {
 	// warnedSlow is set after a warning about a slow write to the raft log. It prevents further warnings about that
 	// write.
 	warnedSlow bool
-	// warnings runs the goroutines of [leaderPlacer.warn].
-	warnings errgroup.Group
-}
-
-// maxBlockedWarnings bounds the warnings that wait for the log output. Further ones are dropped.
-const maxBlockedWarnings = 64
-
-// warn logs without blocking, because the log output may be on the disk that has stalled.
-func (p *leaderPlacer) warn(msg string, args ...any) {
-	p.warnings.TryGo(func() error {
-		p.cfg.Logger.Warn(msg, args...) //nolint:sloglint // All callers pass a constant.
-		return nil
-	})
 }
 
 // loop moves the leadership of every group to core's leader, unless SpreadLeaders is set. It also runs the member's
 // periodic checks.
 func (p *leaderPlacer) loop(ctx context.Context) {
-	p.warnings.SetLimit(maxBlockedWarnings)
-	defer func() { _ = p.warnings.Wait() }()
 	ticker := p.cfg.Clock.NewTicker(p.cfg.TickInterval)
 	defer ticker.Stop()
 	p.ticksSinceMove, p.leader = make([]int, len(p.backend.replicas)), make([]uint64, len(p.backend.replicas))
@@ -153,7 +136,7 @@ func (p *leaderPlacer) reportSlow(took time.Duration) {
 		p.warnedSlow = slow
 		if slow {
 			p.metrics.logStalls.SlowDisk()
-			p.warn("disk is slow", "path", p.backend.dir.path(logFilesName), "operation", "write", "took", took)
+			p.cfg.Logger.Warn("disk is slow", "path", p.backend.dir.path(logFilesName), "operation", "write", "took", took)
 		}
 	}
 }
@@ -169,7 +152,7 @@ func (p *leaderPlacer) checkDisk() {
 	if to := p.handover.successorWithTimeout(); to != 0 {
 		for _, r := range p.backend.replicas {
 			if r.Status().Leader == p.id.MemberID {
-				p.warn("a write to the raft log has stalled; transferring leadership", "group", r.name, "to", FormatID(to))
+				p.cfg.Logger.Warn("a write to the raft log has stalled; transferring leadership", "group", r.name, "to", FormatID(to))
 				r.TransferLeadership(to)
 			}
 		}
@@ -188,7 +171,7 @@ func (p *leaderPlacer) checkSequencer() {
 	}
 	p.waitTicks = 0
 	if to := p.handover.successorWithTimeout(); to != 0 {
-		p.warn("this member leads the core group but is still not ready for writes; "+
+		p.cfg.Logger.Warn("this member leads the core group but is still not ready for writes; "+
 			"transferring leadership", "to", FormatID(to))
 		p.backend.core.TransferLeadership(to)
 	}

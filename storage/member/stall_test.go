@@ -32,7 +32,6 @@ func TestSlowWriteIsReportedOnce(t *testing.T) {
 	for _, took := range []time.Duration{0, slowWrite - 1, slowWrite, slowWrite + 1, time.Hour, 0, slowWrite + 2, slowWrite + 3} {
 		m.placer.reportSlow(took)
 	}
-	require.NoError(t, m.placer.warnings.Wait())
 	require.Equal(t, 2, strings.Count(out.String(), "disk is slow"), out.String())
 	require.Contains(t, out.String(), "path=data/raft")
 }

@@ -2,7 +2,6 @@ package member_test
 
 import (
 	"context"
-	"log/slog"
 	"net"
 	"slices"
 	"sync"
@@ -290,35 +289,6 @@ func TestStalledLeaderIsReplaced(t *testing.T) {
 	c.eventually(func() bool {
 		return leader.log.count("a write to the raft log has stalled; transferring leadership") > 0
 	}, "the leader did not start a transfer")
-	for _, key := range groupKeys {
-		other.put(key, "v")
-	}
-}
-
-// lockableOutput is a log output that blocks while it is locked.
-type lockableOutput struct{ sync.Mutex }
-
-func (o *lockableOutput) Write(line []byte) (int, error) {
-	o.Lock()
-	defer o.Unlock()
-	return len(line), nil
-}
-
-// A leader whose disk hangs is replaced even if its log output is on that disk.
-func TestStalledLeaderWithBlockedOutputIsReplaced(t *testing.T) {
-	outputs := map[string]*lockableOutput{"a": {}, "b": {}, "c": {}}
-	c, disks := onSilentLogs(t, func(cfg *member.Config) {
-		steady(cfg)
-		cfg.Logger = slog.New(slog.NewTextHandler(outputs[cfg.Name], nil))
-	})
-	leader := c.leader()
-	other, disk := c.except(leader)[0], disks[leader.name]
-	outputs[leader.name].Lock()
-	defer outputs[leader.name].Unlock()
-	disk.on.Store(true)
-	defer close(disk.over)
-	other.put("k", "v")
-	c.eventually(func() bool { return !slices.Contains(other.GroupLeaders(), leader.id()) }, "the leader was not replaced")
 	for _, key := range groupKeys {
 		other.put(key, "v")
 	}

@@ -273,7 +273,7 @@ func TestOldMemberIgnoresDiscovery(t *testing.T) {
 	cfg, err := start()
 	require.NoError(t, err)
 	require.Empty(t, cfg.InitialCluster)
-	r := runner{clock: clock.Real{}}
+	r := runner{logClock: stoppedClock(), clock: clock.Real{}}
 	require.NoError(t, r.discover(t.Context(), cfg, slog.New(slog.DiscardHandler)))
 }
 

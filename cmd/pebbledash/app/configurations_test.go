@@ -98,7 +98,7 @@ func (s *stage) play(t *testing.T, args, environ []string) string {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	run := func(ctx context.Context, cfg *options.CompletedConfig) error {
-		r := runner{open: open, clock: clock.Real{}, stdout: io.Discard, stderr: &log}
+		r := runner{logClock: stoppedClock(), open: open, clock: clock.Real{}, stdout: io.Discard, stderr: &log}
 		return r.run(ctx, cfg)
 	}
 	done := make(chan error, 1)

@@ -22,6 +22,7 @@
 //	sweep.go                   periodic cleanup of idle resources
 //
 //	logger.go                  log files, and the JSON and text formats
+//	logqueue.go                the queue for log lines while the output is blocked
 //	journal.go                 logging to systemd's journal
 //	klog.go                    the logs of Kubernetes' libraries and of gRPC
 //	metrics.go                 metrics of the process, of certificates, and of operators' connections

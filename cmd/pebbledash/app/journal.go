@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"sync"
 
 	"github.com/coreos/go-systemd/v22/journal"
@@ -25,7 +26,8 @@ type journalHandler struct {
 }
 
 type journalWriter struct {
-	send func(message string, p journal.Priority, vars map[string]string) error
+	queue *logQueue
+	send  func(message string, p journal.Priority, vars map[string]string) error
 	// fallback receives the lines that cannot be sent to the journal.
 	fallback io.Writer
 	name     string
@@ -36,17 +38,17 @@ type journalWriter struct {
 }
 
 // newJournalHandler returns a handler that writes to the systemd journal, or to fallback if the journal fails later.
-func newJournalHandler(cfg options.LogConfig, fallback io.Writer) (*journalHandler, error) {
+func newJournalHandler(cfg options.LogConfig, queue *logQueue, fallback io.Writer) (*journalHandler, error) {
 	if !journal.Enabled() {
 		return nil, errors.New("cannot use --log-outputs=systemd/journal: the systemd journal is not available")
 	}
-	return journalTo(cfg, journal.Send, fallback), nil
+	return journalTo(cfg, queue, journal.Send, fallback), nil
 }
 
 func journalTo(
-	cfg options.LogConfig, send func(string, journal.Priority, map[string]string) error, fallback io.Writer,
+	cfg options.LogConfig, queue *logQueue, send func(string, journal.Priority, map[string]string) error, fallback io.Writer,
 ) *journalHandler {
-	shared := &journalWriter{send: send, fallback: fallback, name: filepath.Base(os.Args[0])}
+	shared := &journalWriter{queue: queue, send: send, fallback: fallback, name: filepath.Base(os.Args[0])}
 	return &journalHandler{formatter: newHandler(cfg, &shared.line), shared: shared}
 }
 
@@ -68,11 +70,13 @@ func (h *journalHandler) Handle(ctx context.Context, r slog.Record) error {
 	if frame, _ := runtime.CallersFrames([]uintptr{r.PC}).Next(); frame.File != "" {
 		vars["PACKAGE"] = filepath.Base(filepath.Dir(frame.File))
 	}
-	if w.send(string(bytes.TrimSuffix(w.line.Bytes(), []byte{'\n'})), priority(r.Level), vars) == nil {
-		return nil
-	}
-	_, err := w.fallback.Write(w.line.Bytes())
-	return err
+	line, p := w.line.String(), priority(r.Level)
+	w.queue.add(len(line), func() {
+		if w.send(strings.TrimSuffix(line, "\n"), p, vars) != nil {
+			_, _ = io.WriteString(w.fallback, line)
+		}
+	})
+	return nil
 }
 
 func priority(level slog.Level) journal.Priority {

@@ -20,13 +20,13 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 )
 
-// newLogger opens the log. The caller must close the returned Closer after logging the last line.
-func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, io.Closer, error) {
+// newLogger returns the logger and its open files. All writes go through queue.
+func newLogger(cfg options.LogConfig, queue *logQueue, stdout, stderr io.Writer) (*slog.Logger, io.Closer, error) {
 	if slices.Contains(cfg.Outputs, options.LogOutputJournal) {
-		h, err := newJournalHandler(cfg, stderr)
+		h, err := newJournalHandler(cfg, queue, stderr)
 		return slog.New(h), closers{}, err
 	}
-	var writers logOutputs
+	var writers []io.Writer
 	var files closers
 	for _, output := range cfg.Outputs {
 		switch output {
@@ -50,18 +50,23 @@ func newLogger(cfg options.LogConfig, stdout, stderr io.Writer) (*slog.Logger, i
 			writers = append(writers, f)
 		}
 	}
-	return slog.New(newHandler(cfg, writers)), files, nil
+	return slog.New(newHandler(cfg, logOutputs{queue, writers})), files, nil
 }
 
-// logOutputs is like io.MultiWriter, but continues after an error. A full disk must not silence the other outputs.
-type logOutputs []io.Writer
+// logOutputs writes each line to all writers, through the queue.
+type logOutputs struct {
+	queue   *logQueue
+	writers []io.Writer
+}
 
-func (outputs logOutputs) Write(line []byte) (_ int, err error) {
-	for _, w := range outputs {
-		_, failure := w.Write(line)
-		err = errors.Join(err, failure)
-	}
-	return len(line), err
+func (o logOutputs) Write(line []byte) (int, error) {
+	line = bytes.Clone(line)
+	o.queue.add(len(line), func() {
+		for _, w := range o.writers {
+			_, _ = w.Write(line) // A full disk must not silence the other outputs.
+		}
+	})
+	return len(line), nil
 }
 
 // newHandler returns a handler that writes each log line to w in a single Write.

@@ -68,7 +68,7 @@ func TestJournal(t *testing.T) {
 	var got []entry
 	var broken error
 	var stderr bytes.Buffer
-	logger := slog.New(journalTo(options.LogConfig{Level: slog.LevelInfo}, func(message string, p journal.Priority, vars map[string]string) error {
+	logger := slog.New(journalTo(options.LogConfig{Level: slog.LevelInfo}, synchronousQueue(), func(message string, p journal.Priority, vars map[string]string) error {
 		if broken == nil {
 			got = append(got, entry{message, p, vars})
 		}
@@ -94,7 +94,7 @@ func TestJournal(t *testing.T) {
 	require.Equal(t, "INFO  still\n", withoutTime(t, stderr.String()))
 
 	if !journal.Enabled() {
-		_, _, err := newLogger(options.LogConfig{Outputs: []string{options.LogOutputJournal}}, io.Discard, io.Discard)
+		_, _, err := newLogger(options.LogConfig{Outputs: []string{options.LogOutputJournal}}, synchronousQueue(), io.Discard, io.Discard)
 		require.ErrorContains(t, err, "the systemd journal is not available")
 	}
 }
@@ -106,7 +106,7 @@ func TestRotation(t *testing.T) {
 	require.NoError(t, os.WriteFile(path, []byte("of before\n"), 0o600))
 	logger, log, err := newLogger(options.LogConfig{
 		Outputs: []string{path}, Rotation: &options.LogRotation{MaxMegabytes: 1, MaxBackups: 5},
-	}, io.Discard, io.Discard)
+	}, synchronousQueue(), io.Discard, io.Discard)
 	require.NoError(t, err)
 	long := strings.Repeat("x", 300<<10)
 	for range 5 {
@@ -127,7 +127,7 @@ func TestRotation(t *testing.T) {
 
 	_, _, err = newLogger(options.LogConfig{
 		Outputs: []string{filepath.Join(dir, "nowhere", "log")}, Rotation: &options.LogRotation{},
-	}, io.Discard, io.Discard)
+	}, synchronousQueue(), io.Discard, io.Discard)
 	require.ErrorContains(t, err, "cannot open log")
 }
 
@@ -136,7 +136,7 @@ func TestNewLogger(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "log")
 	require.NoError(t, os.WriteFile(path, []byte("before\n"), 0o600))
 	cfg := options.LogConfig{Level: slog.LevelWarn, JSON: true, Outputs: []string{"stdout", "stderr", path}}
-	logger, log, err := newLogger(cfg, &stdout, &stderr)
+	logger, log, err := newLogger(cfg, synchronousQueue(), &stdout, &stderr)
 	require.NoError(t, err)
 	logger.Info("no")
 	logger.Warn("yes")
@@ -155,7 +155,7 @@ func TestLogOutputFails(t *testing.T) {
 	var stderr bytes.Buffer
 	_, broken := io.Pipe()
 	require.NoError(t, broken.Close())
-	logger, log, err := newLogger(options.LogConfig{Outputs: []string{"stdout", "stderr"}}, broken, &stderr)
+	logger, log, err := newLogger(options.LogConfig{Outputs: []string{"stdout", "stderr"}}, synchronousQueue(), broken, &stderr)
 	require.NoError(t, err)
 	logger.Error("the disk is full")
 	require.NoError(t, log.Close())

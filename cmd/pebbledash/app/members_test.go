@@ -66,7 +66,7 @@ func start(t *testing.T, resolver *net.Resolver, args ...string) *process {
 	p := &process{done: make(chan error, 1)}
 	ctx, cancel := context.WithCancel(context.Background())
 	run := func(ctx context.Context, cfg *options.CompletedConfig) error {
-		r := runner{open: open, clock: clock.Real{}, stdout: io.Discard, stderr: &p.log, resolver: resolver}
+		r := runner{logClock: stoppedClock(), open: open, clock: clock.Real{}, stdout: io.Discard, stderr: &p.log, resolver: resolver}
 		return r.run(ctx, cfg)
 	}
 	go func() { p.done <- execute(ctx, run, args, nil, io.Discard, io.Discard) }()
@@ -166,7 +166,7 @@ func TestInitialCorruptCheck(t *testing.T) {
 	t.Run("stopped", func(t *testing.T) {
 		stopped := errors.New("stopped")
 		run := func(ctx context.Context, cfg *options.CompletedConfig) error {
-			r := runner{clock: clock.Real{}, stdout: io.Discard, stderr: io.Discard, open: func(ctx context.Context, env *Env) (server, error) {
+			r := runner{logClock: stoppedClock(), clock: clock.Real{}, stdout: io.Discard, stderr: io.Discard, open: func(ctx context.Context, env *Env) (server, error) {
 				s, err := open(ctx, env)
 				require.NoError(t, err)
 				j := s.(*memberServer)

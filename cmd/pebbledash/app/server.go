@@ -66,6 +66,7 @@ func Run(ctx context.Context, cfg *options.CompletedConfig) error {
 	r := runner{
 		open:         open,
 		clock:        clock.Real{},
+		logClock:     clock.Real{},
 		stdout:       os.Stdout,
 		stderr:       os.Stderr,
 		routeKlog:    routeKlog,
@@ -80,6 +81,8 @@ type runner struct {
 	open           func(context.Context, *Env) (server, error)
 	clock          clock.Clock
 	stdout, stderr io.Writer
+	// logClock times the waits for a blocked log output.
+	logClock clock.Clock
 	// routeKlog, if not nil, redirects the logs of libraries to the given logger.
 	routeKlog    func(*slog.Logger)
 	notifySocket string
@@ -88,11 +91,12 @@ type runner struct {
 }
 
 func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err error) {
-	logger, log, err := newLogger(cfg.Log, r.stdout, r.stderr)
+	queue := &logQueue{clock: r.logClock}
+	logger, files, err := newLogger(cfg.Log, queue, r.stdout, r.stderr)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, log.Close()) }()
+	defer func() { err = errors.Join(err, queue.close(files.Close)) }()
 
 	if r.routeKlog != nil {
 		r.routeKlog(logger)
@@ -116,6 +120,7 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	}
 	env := &Env{Config: cfg, Logger: logger, Clock: r.clock, Registry: newRegistry()}
 	certs.register(env.Registry)
+	queue.register(env.Registry)
 	defer func() { err = errors.Join(err, env.closeListeners()) }()
 	if err := env.listen(certs); err != nil {
 		return err

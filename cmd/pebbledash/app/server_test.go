@@ -132,6 +132,7 @@ func startServer(t *testing.T, cfg *options.CompletedConfig) *running {
 	r := &running{log: &lockedBuffer{}, notify: notify, clock: clock.NewManual(time.Unix(0, 0)), done: make(chan error, 1), cfg: cfg}
 	opened := make(chan *fakeServer, 1)
 	rr := runner{
+		logClock: stoppedClock(),
 		open: func(_ context.Context, env *Env) (server, error) {
 			s := newFakeServer(env)
 			opened <- s
@@ -197,6 +198,7 @@ func TestRunStopsWhileOpening(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	log := &lockedBuffer{}
 	r := runner{
+		logClock: stoppedClock(),
 		open: func(ctx context.Context, _ *Env) (server, error) {
 			cancel()
 			<-ctx.Done()
@@ -272,6 +274,7 @@ func TestRunDoesNotStart(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := runner{
+				logClock: stoppedClock(),
 				open: func(_ context.Context, env *Env) (server, error) {
 					return nil, &os.PathError{Op: "open", Path: filepath.Join(env.Config.DataDir, "LOCK"), Err: syscall.EACCES}
 				},

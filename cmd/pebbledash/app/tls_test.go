@@ -258,8 +258,9 @@ func TestTLSErrors(t *testing.T) {
 		{"--", "cannot load certificate"}, {"--peer-", "members: cannot load certificate"},
 	} {
 		r := runner{
-			open:  func(context.Context, *Env) (server, error) { t.Error("opened"); return nil, nil },
-			clock: clock.Real{}, stdout: io.Discard, stderr: io.Discard,
+			logClock: stoppedClock(),
+			open:     func(context.Context, *Env) (server, error) { t.Error("opened"); return nil, nil },
+			clock:    clock.Real{}, stdout: io.Discard, stderr: io.Discard,
 		}
 		err := r.run(t.Context(), testConfig(t, c.prefix+"cert-file="+p.path("empty.crt"), c.prefix+"key-file="+p.path("server.key")))
 		require.ErrorContains(t, err, c.want)

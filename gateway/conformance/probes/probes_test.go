@@ -2,10 +2,13 @@ package probes
 
 import (
 	"context"
+	"encoding/json"
 	"net/http"
 	"os"
+	"regexp"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -13,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 const ok, fails = http.StatusOK, http.StatusServiceUnavailable
@@ -95,9 +99,20 @@ func TestReadyMeansServed(t *testing.T) {
 	require.NoError(t, os.Remove(m.ownLog))
 	require.NoError(t, m.Begin())
 	c.until(m, func() bool { return m.probe(c.ctx, "/readyz") == ok })
-	log, err := os.ReadFile(m.ownLog)
-	require.NoError(t, err)
-	require.Regexp(t, "compared this member's data|initial corruption checking passed", string(log))
+	readyAt := clock.Real{}.Now()
+	var line []byte
+	c.until(m, func() bool {
+		log, err := os.ReadFile(m.ownLog)
+		require.NoError(t, err)
+		line = regexp.MustCompile(`.*(compared this member's data|initial corruption checking passed).*\n`).Find(log)
+		return line != nil
+	})
+	var checked struct {
+		At time.Time `json:"ts"`
+	}
+	require.NoError(t, json.Unmarshal(line, &checked))
+	require.NotZero(t, checked.At)
+	require.Less(t, checked.At, readyAt)
 	c.localRevision(m)
 	require.Equal(t, ok, m.probe(c.ctx, "/livez"))
 	require.Equal(t, ok, m.probe(c.ctx, "/health"))

@@ -1,0 +1,111 @@
+package app
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+const (
+	// maxLogWait is how long a caller waits for its log line to be written.
+	maxLogWait = 100 * time.Millisecond
+	// maxLogCloseWait is how long the shutdown waits for queued log lines.
+	maxLogCloseWait = 5 * time.Second
+	// maxQueuedLogBytes limits the queued log lines. Further lines are dropped.
+	maxQueuedLogBytes = 4 << 20
+)
+
+// logQueue keeps a blocked log output, such as a full pipe or a hanging disk, from blocking the member.
+type logQueue struct {
+	clock   clock.Clock
+	dropped atomic.Int64
+
+	// mu guards the fields below. No other lock is taken while mu is held.
+	mu sync.Mutex
+	// writes holds the pending writes. The first one is in progress.
+	writes []logWrite
+	// size is the total size of writes, in bytes.
+	size int
+}
+
+type logWrite struct {
+	run  func()
+	size int
+	done chan struct{}
+}
+
+// add queues the write of one line. If the output is idle, add waits for the write, so that a crash loses no line.
+func (q *logQueue) add(size int, write func()) {
+	if q.queuedBytes() >= maxQueuedLogBytes {
+		q.dropped.Add(1)
+	} else if done, idle := q.push(size, write); idle {
+		q.wait(done, maxLogWait)
+	}
+}
+
+// close calls closeOutputs after the queued writes. It gives up if the output stays blocked.
+func (q *logQueue) close(closeOutputs func() error) error {
+	var err error
+	if done, _ := q.push(0, func() { err = closeOutputs() }); !q.wait(done, maxLogCloseWait) {
+		return nil // Printing an error could block too.
+	}
+	return err
+}
+
+func (q *logQueue) push(size int, run func()) (done <-chan struct{}, idle bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	w := logWrite{run: run, size: size, done: make(chan struct{})}
+	if idle = len(q.writes) == 0; idle {
+		go q.drain()
+	}
+	q.writes, q.size = append(q.writes, w), q.size+size
+	return w.done, idle
+}
+
+// drain runs the queued writes in order, until none is left.
+func (q *logQueue) drain() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for len(q.writes) > 0 {
+		w := q.writes[0]
+		q.mu.Unlock()
+		w.run()
+		q.mu.Lock()
+		q.writes, q.size = q.writes[1:], q.size-w.size
+		close(w.done)
+	}
+	q.writes = nil
+}
+
+// wait reports whether done was closed within the limit.
+func (q *logQueue) wait(done <-chan struct{}, limit time.Duration) bool {
+	timer := q.clock.NewTimer(limit)
+	defer timer.Stop()
+	select {
+	case <-done:
+		return true
+	case <-timer.C():
+		return false
+	}
+}
+
+func (q *logQueue) queuedBytes() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.size
+}
+
+func (q *logQueue) register(reg prometheus.Registerer) {
+	promauto.With(reg).NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pebbledash_log_queued_bytes", Help: "Size of the log lines that wait for the log output.",
+	}, func() float64 { return float64(q.queuedBytes()) })
+	promauto.With(reg).NewCounterFunc(prometheus.CounterOpts{
+		Name: "pebbledash_log_dropped_lines_total", Help: "Log lines that were dropped because the log output was blocked.",
+	}, func() float64 { return float64(q.dropped.Load()) })
+}

@@ -1,0 +1,58 @@
+package app
+
+import (
+	"io"
+	"log/slog"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/coreos/go-systemd/v22/journal"
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
+	"github.com/pebbledash/pebbledash/pkg/clock"
+)
+
+// stoppedClock never fires a timer. With it, logging is synchronous.
+func stoppedClock() clock.Clock { return clock.NewManual(time.Time{}) }
+
+func synchronousQueue() *logQueue { return &logQueue{clock: stoppedClock()} }
+
+func TestBlockedLogOutput(t *testing.T) {
+	for _, output := range []string{"stderr", "journal"} {
+		synctest.Test(t, func(t *testing.T) {
+			r, w := io.Pipe()
+			queue := &logQueue{clock: clock.Real{}}
+			logger, _, err := newLogger(options.LogConfig{Outputs: []string{"stderr"}}, queue, nil, w)
+			require.NoError(t, err)
+			if output == "journal" {
+				logger = slog.New(journalTo(options.LogConfig{}, queue, func(line string, _ journal.Priority, _ map[string]string) error {
+					_, err := io.WriteString(w, line+"\n")
+					return err
+				}, nil))
+			}
+
+			const kept, dropped = 16, 3
+			start := time.Now()
+			for i := range kept + dropped {
+				logger.Info("line", "text", strings.Repeat("x", maxQueuedLogBytes/kept), "n", i)
+			}
+			require.Equal(t, maxLogWait, time.Since(start), "only the first line waits")
+			require.EqualValues(t, dropped, queue.dropped.Load())
+			require.NoError(t, queue.close(w.Close))
+
+			written, err := io.ReadAll(r)
+			require.NoError(t, err)
+			lines := strings.Split(strings.TrimSpace(string(written)), "\n")
+			require.Len(t, lines, kept)
+			for i, line := range lines {
+				_, n, _ := strings.Cut(line, " n=")
+				require.Equal(t, strconv.Itoa(i), n)
+			}
+			require.Zero(t, queue.queuedBytes())
+		})
+	}
+}
