@@ -142,10 +142,7 @@ func (t *turn) join(ctx context.Context, i int, others []string) error {
 	name := memberName(i)
 	return t.inOrder(
 		plannedStep{name + " is announced", func() error { return s.addLearner(ctx, others, i) }},
-		plannedStep{name + " starts", func() error {
-			s.prepareJoin(i)
-			return s.launch(i)
-		}},
+		plannedStep{name + " starts", func() error { return s.launchJoining(i) }},
 		plannedStep{name + " has a vote", func() error { return s.promote(ctx, others, name) }},
 		plannedStep{name + " serves", func() error { return s.waitMember(ctx, i) }},
 	)

@@ -88,12 +88,16 @@ func (s *store) member(i int, more ...string) *child {
 	}
 }
 
-// prepareJoin configures member i to join the existing cluster of members 0 to i-1.
-func (s *store) prepareJoin(i int) {
+// launchJoining starts a new member i, which joins the existing cluster of members 0 to i-1.
+func (s *store) launchJoining(i int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.member(i, "--initial-cluster="+initialCluster(i+1), "--initial-cluster-state=existing")
+	if err := m.start(); err != nil {
+		return err
+	}
 	s.members = append(s.members[:i], m)
+	return nil
 }
 
 func (s *store) start(ctx context.Context) error {
