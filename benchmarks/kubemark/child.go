@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -26,7 +27,7 @@ type child struct {
 	cmd  *exec.Cmd
 	gone chan struct{}
 	// use is the meter for the process's CPU, memory and disk usage. Each start of the process replaces it.
-	use *process.Server
+	use atomic.Pointer[process.Server]
 }
 
 // stopGrace is the time between SIGTERM and SIGKILL.
@@ -46,7 +47,7 @@ func (c *child) start() error {
 	if c.gone, err = process.Launch(c.cmd); err != nil {
 		return fmt.Errorf("cannot start %s: %w", c.name, err)
 	}
-	c.use = process.Attach(c.cmd, c.data)
+	c.use.Store(process.Attach(c.cmd, c.data))
 	return nil
 }
 

@@ -30,7 +30,7 @@ func (t *turn) sampleUntil(ctx context.Context) (series []moment) {
 	last, lastStore, lastAPI, lastCalls := began, process.Usage{}, process.Usage{}, 0
 	for first := true; ; first = false {
 		store, err := t.cluster.store.usage()
-		api, err2 := t.cluster.apiserver.use.Usage()
+		api, err2 := t.cluster.apiserver.use.Load().Usage()
 		resident, err3 := t.cluster.store.residentBytes()
 		answered, _ := t.ledger.counts()
 		now := time.Now()

@@ -163,11 +163,11 @@ func (s *store) end(i int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.members[i]
-	used, err := m.use.Usage()
+	used, err := m.use.Load().Usage()
 	if err != nil {
 		return err
 	}
-	peak, err := m.use.PeakBytes()
+	peak, err := m.use.Load().PeakBytes()
 	if err != nil {
 		return err
 	}
@@ -186,7 +186,7 @@ func (s *store) usage() (process.Usage, error) {
 	defer s.mu.Unlock()
 	sum := s.stoppedUsage
 	for _, m := range s.members {
-		u, err := m.use.Usage()
+		u, err := m.use.Load().Usage()
 		if err != nil {
 			return sum, err
 		}
@@ -199,19 +199,19 @@ func (s *store) usage() (process.Usage, error) {
 // peakBytes returns the sum of the members' peak resident memory.
 func (s *store) peakBytes() (int64, error) {
 	return s.sum(func(i int) (int64, error) {
-		peak, err := s.members[i].use.PeakBytes()
+		peak, err := s.members[i].use.Load().PeakBytes()
 		return max(peak, s.stoppedPeak[i]), err
 	})
 }
 
 // residentBytes returns the sum of the members' current resident memory.
 func (s *store) residentBytes() (int64, error) {
-	return s.sum(func(i int) (int64, error) { return s.members[i].use.RSSBytes() })
+	return s.sum(func(i int) (int64, error) { return s.members[i].use.Load().RSSBytes() })
 }
 
 // diskBytes returns the total size of the data directories.
 func (s *store) diskBytes() (int64, error) {
-	return s.sum(func(i int) (int64, error) { return s.members[i].use.DiskBytes() })
+	return s.sum(func(i int) (int64, error) { return s.members[i].use.Load().DiskBytes() })
 }
 
 func (s *store) sum(of func(i int) (int64, error)) (int64, error) {

@@ -193,7 +193,7 @@ func (t *turn) read(ctx context.Context) (r reading, err error) {
 	if r.store, err = t.cluster.store.usage(); err != nil {
 		return r, err
 	}
-	if r.api, err = t.cluster.apiserver.use.Usage(); err != nil {
+	if r.api, err = t.cluster.apiserver.use.Load().Usage(); err != nil {
 		return r, err
 	}
 	r.answered, _ = t.ledger.counts()
