@@ -246,7 +246,7 @@ func waitGone(ctx context.Context, kv pb.KVClient) error {
 // grantBulk grants n leases concurrently, and returns their IDs.
 func grantBulk(ctx context.Context, client pb.LeaseClient, n int) ([]int64, error) {
 	ids := make([]int64, n)
-	return ids, workload.Together(n, func(i int) error {
+	return ids, workload.InParallel(n, func(i int) error {
 		r, err := client.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: bulkTTL})
 		ids[i] = r.GetID()
 		return err

@@ -181,7 +181,7 @@ func runSteady(ctx context.Context, t *turn, name string, value func(i int) []by
 func putAndCompact(ctx context.Context, puts int, conns []*grpc.ClientConn, value func(i int) []byte) error {
 	var next atomic.Int64
 	interval := max(1, puts/steadyCompactions)
-	return workload.Together(steadyClients, func(c int) (err error) {
+	return workload.InParallel(steadyClients, func(c int) (err error) {
 		kv := pb.NewKVClient(conns[c%len(conns)])
 		for i := int(next.Add(1)) - 1; i < puts && err == nil; i = int(next.Add(1)) - 1 {
 			_, err = kv.Put(ctx, &pb.PutRequest{Key: compactedKey(i * 7919), Value: value(i)})

@@ -73,7 +73,7 @@ func grantAll(ctx context.Context, t *turn, server process.Cluster, conns []*grp
 	ids, latencies := make([]int64, t.leases), make([]time.Duration, t.leases)
 	var next atomic.Int64
 	usage, took, err := measureUsage(server, func() error {
-		return workload.Together(leaseClients, func(c int) error {
+		return workload.InParallel(leaseClients, func(c int) error {
 			client := pb.NewLeaseClient(conns[c%len(conns)])
 			for i := int(next.Add(1)) - 1; i < t.leases; i = int(next.Add(1)) - 1 {
 				began := time.Now()

@@ -113,7 +113,7 @@ func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) 
 	c, puts, err := besidePuts(ctx, l.server, w, func() error {
 		for began := time.Now(); len(took) == 0 || time.Since(began) < l.t.measure && len(took) < listRepeats*atOnce; {
 			results := make([]listing.Result, atOnce)
-			err := workload.Together(atOnce, func(i int) error {
+			err := workload.InParallel(atOnce, func(i int) error {
 				conn, err := process.Dial(l.server[0].Address)
 				if err != nil {
 					return err

@@ -27,6 +27,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 	"github.com/pebbledash/pebbledash/benchmarks/raw"
 	"github.com/pebbledash/pebbledash/benchmarks/requests"
+	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
 const (
@@ -150,20 +151,6 @@ func (c *client) countResponse(err error, began time.Time) error {
 	return err
 }
 
-// together runs n goroutines and returns the first error.
-func together(n int, run func(i int) error) error {
-	errs := make(chan error, n)
-	for i := range n {
-		go func() { errs <- run(i) }()
-	}
-	for range n {
-		if err := <-errs; err != nil {
-			return err // The other goroutines keep running until the process exits.
-		}
-	}
-	return nil
-}
-
 func value(n int) []byte {
 	b := make([]byte, n)
 	for i := range b {
@@ -181,7 +168,7 @@ func renew(ctx context.Context, c *client) error {
 	}
 	defer conn.Close()
 	kv := pb.NewKVClient(conn)
-	return together(nodes, func(i int) error {
+	return workload.InParallel(nodes, func(i int) error {
 		key := fmt.Appendf(nil, "/registry/leases/kube-node-lease/node-%03d", i)
 		r, err := kv.Range(ctx, &pb.RangeRequest{Key: key, Limit: 1})
 		if err != nil {
@@ -229,7 +216,7 @@ func storm(ctx context.Context, c *client) error {
 	defer process.CloseAll(conns)
 	event := value(eventBytes + writers)
 	run := strconv.FormatInt(time.Now().UnixNano(), 36)
-	return together(writers, func(i int) error {
+	return workload.InParallel(writers, func(i int) error {
 		kv := pb.NewKVClient(conns[i%len(conns)])
 		for n := 0; time.Now().Before(c.to); n++ {
 			began := time.Now()
@@ -255,7 +242,7 @@ func list(ctx context.Context, c *client) error {
 		return err
 	}
 	defer process.CloseAll(conns)
-	return together(lists, func(i int) error {
+	return workload.InParallel(lists, func(i int) error {
 		for time.Now().Before(c.to) {
 			began := time.Now()
 			var m raw.Message
@@ -291,7 +278,7 @@ func Prepare(ctx context.Context, address string) error {
 	defer conn.Close()
 	kv := pb.NewKVClient(conn)
 	const at = 64
-	return together(at, func(i int) error {
+	return workload.InParallel(at, func(i int) error {
 		for n := i; n < pods; n += at {
 			key := fmt.Appendf(nil, "/registry/pods/default/pod-%06d", n)
 			if _, err := kv.Put(ctx, &pb.PutRequest{Key: key, Value: value(podBytes)}); err != nil {

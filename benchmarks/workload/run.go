@@ -22,7 +22,7 @@ func Prepare(ctx context.Context, conn *grpc.ClientConn) error {
 	const clients = 64
 	values := randomBytes()
 	var next atomic.Int64
-	return Together(clients, func(n int) error {
+	return InParallel(clients, func(n int) error {
 		c, _, err := newClient(ctx, Loads[0], conn, n, values)
 		if err != nil {
 			return err
@@ -43,8 +43,8 @@ func randomBytes() []byte {
 	return b
 }
 
-// Together runs n goroutines, waits for all, and returns the first error.
-func Together(n int, run func(n int) error) error {
+// InParallel runs n goroutines, waits for all, and returns the first error.
+func InParallel(n int, run func(n int) error) error {
 	var all errgroup.Group
 	for i := range n {
 		all.Go(func() error { return run(i) })
@@ -111,7 +111,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	values := randomBytes()
 	done := make(chan error, 1)
 	go func() {
-		done <- Together(cfg.Shape.Clients, func(n int) error {
+		done <- InParallel(cfg.Shape.Clients, func(n int) error {
 			mine, err := runClient(ctx, cfg.Load, conns[n%len(conns)], n, values, p)
 			if err != nil {
 				err = fmt.Errorf("client %d: %w", n, err)
