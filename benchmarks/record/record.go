@@ -22,7 +22,7 @@ type File struct {
 	Name string `json:"-"`
 	// Mode is the name of the benchmark, such as "quick" or "compare".
 	Mode string `json:"mode"`
-	// Last is the name of the last server in the run. It is the baseline for all ratios.
+	// Last is the name of the last server in the run. It is the baseline for the printed ratios.
 	Last string `json:"last"`
 	// About describes the machine, the versions and the time.
 	About [][2]string `json:"about"`

@@ -24,7 +24,7 @@ type Goal struct {
 	// Absolute applies Bound to the measurement itself, without dividing it by a baseline.
 	Absolute bool
 	// Against selects the baseline. If it names a row, the server is compared with its own result in that row. If it is
-	// empty, the server is compared with the reference server, which is the last one listed in the run.
+	// empty, the server is compared with the server named "etcd".
 	Against string
 }
 
@@ -106,7 +106,7 @@ func (g Goal) measure(f *record.File) []float64 {
 		case r.Sheet != g.Sheet:
 		case r.Row == g.Row && r.Peer == g.Peer:
 			mine = r.Values[g.Metric]
-		case g.Against == "" && r.Row == g.Row && r.Peer == f.Last, r.Row == g.Against && r.Peer == g.Peer && g.Against != "":
+		case g.Against == "" && r.Row == g.Row && r.Peer == "etcd", r.Row == g.Against && r.Peer == g.Peer && g.Against != "":
 			theirs = r.Values[g.Metric]
 		}
 	}

@@ -163,3 +163,13 @@ func TestLegendNamesEachServerOnce(t *testing.T) {
 	writeSection(&out, section{sheets: []string{"put"}, metrics: []string{"a", "b"}}, []*record.File{f})
 	require.Equal(t, []string{"</i>etcd", "</i>old", "</i>new"}, regexp.MustCompile(`</i>\w+`).FindAllString(out.String(), -1))
 }
+
+// A goal is relative to etcd, whichever server was the last of a run.
+func TestGoalsCompareWithEtcd(t *testing.T) {
+	withEtcd := file("1", "quick", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{100})
+	twoBuilds := file("2", "quick", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{11})
+	twoBuilds.Last, twoBuilds.Rows[1].Peer = "before", "before"
+	require.Equal(t, "1", Judge([]Goal{less}, []*record.File{withEtcd, twoBuilds})[0].File)
+	withEtcd.Last = ours
+	require.True(t, Judge([]Goal{less}, []*record.File{withEtcd})[0].Met())
+}
