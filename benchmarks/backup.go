@@ -139,7 +139,7 @@ func (r backupRun) backups(ctx context.Context) error {
 func (r backupRun) measureFollow(ctx context.Context) error {
 	write := func() error { return r.fillStore(ctx, r.server, followEvery) }
 	follower := r.backup(ctx, "follow")
-	err := r.addRow("writes of 10%, followed", follower, func() (err error) {
+	err := r.addRow("writes of 9%, followed", follower, func() (err error) {
 		exited, err := process.Launch(follower)
 		if err != nil {
 			return err
@@ -156,7 +156,7 @@ func (r backupRun) measureFollow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return r.addRow("writes of 10%, alone", nil, write)
+	return r.addRow("writes of 9%, alone", nil, write)
 }
 
 // awaitFollower waits until the repository has the newest revision.

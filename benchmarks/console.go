@@ -98,8 +98,7 @@ func consolePages() []consolePage {
 	key := url.QueryEscape(string(podKey(0)))
 	return []consolePage{
 		{"overview", ""},
-		{"what fills it, first", "store"},
-		{"what fills it, again", "store"},
+		{"what fills it", "store"},
 		{"keys", "keys"},
 		{"keys of a namespace", "keys?prefix=" + url.QueryEscape(in)},
 		{"the same, a minute ago", "keys?at=60s&prefix=" + url.QueryEscape(in)},

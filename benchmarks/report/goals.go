@@ -90,8 +90,8 @@ var Goals = []Goal{
 	{"restart to first answer, 10M × 1 KiB, s", []string{"large"}, "large", "10M", ours, "restart s", 2, false, true, ""},
 	{"next write after kill -9 of the leader, median", []string{"failover"}, "failover", "20", ours, "next write ms", 1, false, false, ""},
 	{"the same, worst of 20", []string{"failover"}, "failover", "20", ours, "worst ms", 1, false, false, ""},
-	{"finding a text, 100,000 pods", []string{"console"}, "console", "find a text in all", ours, "worst ms", 1000, false, true, ""},
-	{"the console's changes, 100,000 pods", []string{"console"}, "console", "what changed at all", ours, "first answer ms", 300, false, true, ""},
+	{"finding a text that all 100,000 pods have, worst ms", []string{"console"}, "console", "find a text in all", ours, "worst ms", 1000, false, true, ""},
+	{"the console's changes in all namespaces, 100,000 pods, median ms", []string{"console"}, "console", "what changed at all", ours, "first answer ms", 300, false, true, ""},
 	{"memory for them, MiB", []string{"console"}, "console", "what changed at all", ours, "above idle MiB", 50, false, true, ""},
 }
 
