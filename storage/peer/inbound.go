@@ -77,7 +77,7 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	if p := t.peer(from); p != nil {
 		p.kick() // The member is up, so dial it soon.
 	} else {
-		t.addUnknownPeer(from)
+		t.addUnknownPeer(in)
 	}
 	var writer sync.WaitGroup
 	writer.Go(func() { in.write(in.repliesTaken) })

@@ -255,9 +255,13 @@ const maxPeers = 256
 //
 // For example, the peer joined and became the leader while this member was down. The peer's URLs are in the raft log,
 // but this member must answer the peer to receive that log.
-func (t *Transport) addUnknownPeer(id uint64) {
+func (t *Transport) addUnknownPeer(in *inbound) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	id := in.member
+	if in.ctx.Err() != nil || t.accepted[id] != in {
+		return // RemovePeer may have closed this connection, or the one that has replaced it.
+	}
 	// Do nothing if this member has no peers yet (n == 0). It is then joining the cluster, and will soon learn the URLs
 	// of all members.
 	n := len(*t.peers.Load())
