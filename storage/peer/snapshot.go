@@ -146,11 +146,13 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 	if !ok {
 		return err
 	}
-	select {
-	case t.snaps <- struct{}{}:
-		defer func() { <-t.snaps }()
-	default:
+	if !t.registerSnapshot(&h, raw) {
 		return st.SendMsg(outgoing(failure{class: classBusy}.append(nil)))
+	}
+	defer t.unregisterSnapshot(&h)
+	// Check again, because RemovePeer cannot close a connection that is admitted but not yet registered.
+	if err := t.cfg.Handler.Admit(h.from); err != nil {
+		return st.SendMsg(outgoing(failureOf(err).append(nil)))
 	}
 	if err := st.SendMsg(outgoing(h.welcome())); err != nil {
 		return err
@@ -170,6 +172,23 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 	}
 	m.success.WithLabelValues(id).Inc()
 	return st.SendMsg(outgoing([]byte{classNone}))
+}
+
+// registerSnapshot lets RemovePeer find an incoming snapshot. It returns false if there are too many snapshots.
+func (t *Transport) registerSnapshot(h *hello, raw net.Conn) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.snapshots) >= t.cfg.MaxSnapshots {
+		return false
+	}
+	t.snapshots[h] = raw
+	return true
+}
+
+func (t *Transport) unregisterSnapshot(h *hello) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.snapshots, h)
 }
 
 // snapshotErrorInterval is how long to wait before logging the same error again.

@@ -285,3 +285,45 @@ func TestSnapshotOfLongChunks(t *testing.T) {
 		require.True(t, bytes.Equal(sent[i], got[i]), "chunk %d of %d bytes", i, len(sent[i]))
 	}
 }
+
+// TestSenderIsRemoved checks that RemovePeer ends all snapshots from the removed member, and no others.
+func TestSenderIsRemoved(t *testing.T) {
+	begun, release := make(chan struct{}, 3), make(chan struct{})
+	removed, to := pair(t, &handler{}, &handler{
+		snapshot: func(ctx context.Context, _ uint64, _ []byte, _ func() ([]byte, error)) error {
+			begun <- struct{}{}
+			select {
+			case <-release:
+			case <-ctx.Done():
+			}
+			return ctx.Err()
+		},
+	}, patient)
+	other := start(t, 3, &handler{}, patient)
+	connect(t, other, to)
+	results := make(chan error, 3)
+	for _, from := range []*node{removed, removed, other} {
+		go func() { results <- from.SendSnapshot(t.Context(), to.id, nil, chunks(1, 1)) }()
+		receive(t, begun)
+	}
+	to.RemovePeer(removed.id)
+	for range 2 {
+		require.ErrorIs(t, receive(t, results), peer.ErrUnknown)
+	}
+	eventually(t, func() bool { return to.gathered(t, "etcd_network_snapshot_receive_failures") == 2 })
+	close(release)
+	require.NoError(t, receive(t, results))
+}
+
+// TestSenderIsRemovedWhileAdmitted removes a member just after Admit has accepted the connection for its snapshot.
+func TestSenderIsRemovedWhileAdmitted(t *testing.T) {
+	var connected, removed atomic.Bool
+	from, to := pair(t, &handler{}, &handler{admit: func(uint64) error {
+		if connected.Load() && removed.Swap(true) {
+			return &peer.RemoteError{Code: 42, Message: "removed"}
+		}
+		return nil
+	}}, patient)
+	connected.Store(true)
+	require.ErrorContains(t, from.SendSnapshot(t.Context(), to.id, nil, chunks(1, 1)), "removed (code 42)")
+}

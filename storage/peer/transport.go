@@ -149,7 +149,6 @@ type Transport struct {
 	grpc    *grpc.Server
 	workers *workers
 	asks    chan struct{}
-	snaps   chan struct{}
 	// entrance limits the incoming connections.
 	entrance *entrance.Limiter
 	// snapshotErrors throttles log messages about failed snapshots.
@@ -166,11 +165,13 @@ type Transport struct {
 
 	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
-	// mu guards Transport.accepted, and is held to change Transport.peers. It also keeps background goroutines from
+	// mu guards the fields below, and is held to change Transport.peers. It also keeps background goroutines from
 	// starting after Close. Its holder may take peer.mu, and may close a connection, which locks the entrance.Limiter.
 	mu sync.Mutex
 	// accepted holds the newest connection from each member.
 	accepted map[uint64]*inbound
+	// snapshots holds the greeting and the connection of each incoming snapshot. The limit is Config.MaxSnapshots.
+	snapshots map[*hello]net.Conn
 }
 
 // New returns a Transport that neither serves nor dials yet. It must be closed even if Serve is
@@ -181,14 +182,14 @@ func New(cfg Config) *Transport {
 		panic(fmt.Sprintf("peer: MaxCalls %d exceeds the limit of %d", cfg.MaxCalls, 1<<slotBits))
 	}
 	t := &Transport{
-		cfg:      cfg,
-		log:      cfg.Logger,
-		buffers:  bufferpool.Pool{MaxBytes: 2 << 20},
-		clock:    cfg.Clock,
-		asks:     make(chan struct{}, cfg.MaxAsks),
-		snaps:    make(chan struct{}, cfg.MaxSnapshots),
-		workers:  &workers{work: make(chan *Incoming)},
-		accepted: map[uint64]*inbound{},
+		cfg:       cfg,
+		log:       cfg.Logger,
+		buffers:   bufferpool.Pool{MaxBytes: 2 << 20},
+		clock:     cfg.Clock,
+		asks:      make(chan struct{}, cfg.MaxAsks),
+		snapshots: map[*hello]net.Conn{},
+		workers:   &workers{work: make(chan *Incoming)},
+		accepted:  map[uint64]*inbound{},
 		entrance: entrance.New(entrance.Config{
 			MaxOpen: cfg.MaxConnections, MaxPending: cfg.MaxConnections, Clock: cfg.Clock, Logger: cfg.Logger,
 		}),
@@ -291,6 +292,11 @@ func (t *Transport) RemovePeer(id uint64) {
 	}
 	if in := t.accepted[id]; in != nil {
 		in.cut()
+	}
+	for h, raw := range t.snapshots {
+		if h.from == id {
+			_ = raw.Close()
+		}
 	}
 }
 
