@@ -3,8 +3,6 @@ package watchcache
 import (
 	"bytes"
 	"context"
-	"errors"
-	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -22,7 +20,8 @@ import (
 //  2. The hub stops live delivery to the watchers of the deleted keys, and starts loading the events.
 //  3. Once the events are loaded, these watchers catch up from the window, as slow watchers do.
 //
-// If the events exceed Config.MaxRevisionBytes, each watcher reads them from the store instead (large_revision.go).
+// If the events exceed Config.MaxRevisionBytes, or if loading fails, each watcher reads them from the store instead
+// (large_revision.go).
 //
 // NB: the hub releases the view in step 2 if no live watcher needs the events. So a compaction can cancel a watcher
 // that is behind, even if it is behind only because of an earlier bulk delete.
@@ -45,12 +44,11 @@ func (h *Hub) viewOf(revision int64) (*view, error) {
 type bulk struct {
 	spans    []mvcc.Span
 	revision int64
-	// ready is set when loading has finished. The next three fields do not change afterwards.
+	// ready is set when loading has finished. The next two fields do not change afterwards.
 	ready  atomic.Bool
 	events keyedEvents
-	err    error
-	// large is set if the revision's events are too large to keep in memory.
-	large bool
+	// uncached is set if the revision's events are too large to keep in memory, or could not be read.
+	uncached bool
 	// touched is set if the deleted keys overlapped a watched range. Hub.mu guards it.
 	touched bool
 
@@ -195,16 +193,13 @@ func (h *Hub) load(b *bulk, s *Stream) {
 
 func (h *Hub) loadNow(ctx context.Context, b *bulk) {
 	events, size, err := h.readBulk(ctx, b)
-	large := errors.Is(err, errEventsTooLarge)
-	if large {
-		events, size, err = nil, 0, nil
-	}
 	if err != nil {
-		err = fmt.Errorf("watchcache: cannot read the changes of revision %d: %w", b.revision, err)
+		// Each watcher will read the store itself, and get its own error if the store still fails.
+		events, size = nil, 0
 	}
 	h.window.grow(b, int64(size), int64(len(events)))
 	b.mu.Lock()
-	b.events, b.err, b.large = sortEvents(events), err, large
+	b.events, b.uncached = sortEvents(events), err != nil
 	b.ready.Store(true)
 	waiting := b.waiting
 	b.waiting = nil
@@ -254,21 +249,19 @@ func bulkOf(seg *segment, batches []batch) *bulk {
 }
 
 // readBulk adds a bulk delete's events to w's next delivery. It returns false if they are not loaded yet or do not fit.
-func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
+func (s *Stream) readBulk(w *Watcher, b *bulk) bool {
 	switch {
 	case s.fullAt(b.revision, 0):
-		return false, nil
+		return false
 	case !b.ready.Load():
 		if len(s.events) == 0 {
 			w.awaitedBulk, s.hasWaiters = b, true
 			s.hub.load(b, s)
 		}
-		return false, nil
-	case b.err != nil:
-		return false, b.err
-	case b.large:
+		return false
+	case b.uncached:
 		w.large = b.revision
-		return false, nil
+		return false
 	}
 	s.hits = b.events.find(w.key, w.end, s.hits[:0])
 	for _, hit := range s.hits {
@@ -278,7 +271,7 @@ func (s *Stream) readBulk(w *Watcher, b *bulk) (ok bool, err error) {
 	if s.hits = s.hits[:0]; cap(s.hits) > 2*s.hub.cfg.ChunkEvents {
 		s.hits = nil
 	}
-	return true, nil
+	return true
 }
 
 // isWaiting reports whether w is waiting for the hub to load a bulk delete's events from the store.

@@ -1,6 +1,7 @@
 package watchcache
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -86,6 +87,51 @@ func TestBulkOfNobody(t *testing.T) {
 	r.add(s, "a", "c", 2)
 	require.Equal(t, []string{"a@2: 2:a=1 2:b=1", "a@4: 3:-a 3:-b 4:a=2 4:b=2", "a@5: 5:-a 5:-b"}, r.await(s, 3))
 	r.hub.resources.close()
+}
+
+// TestBulkAfterReadError checks that a failed load of a bulk delete's events affects watchers only while the store fails.
+func TestBulkAfterReadError(t *testing.T) {
+	r := newRig(t, Config{})
+	defer r.hub.resources.close()
+	watch := func() *Stream {
+		s := r.hub.NewStream()
+		r.add(s, "a", "c", 3)
+		return s
+	}
+	r.put("a=1 b=1")
+	r.pass()
+	first := watch()
+	require.Empty(t, r.drain(first))
+	r.store.failing = errors.New("disk on fire")
+	r.deleteAll("x", "a", "b")
+	r.put("a=2")
+	r.pass()
+	r.hub.resources.loads.Wait()
+	var d Delivery
+	_, err := first.Next(t.Context(), &d)
+	require.ErrorIs(t, errors.Join(err, readLarge(t.Context(), first, &d)), r.store.failing)
+
+	r.store.failing = nil
+	require.Equal(t, []string{"a@3: 3:-a 3:-b", "a@4: 4:a=2"}, r.drain(watch()))
+	require.Zero(t, r.store.views.Load())
+}
+
+// TestBulkCompactedBeforeLoad checks that a watch ends as compacted if a bulk delete's events can no longer be loaded.
+func TestBulkCompactedBeforeLoad(t *testing.T) {
+	r := newRig(t, Config{})
+	defer r.hub.resources.close()
+	r.put("a=1 b=1")
+	r.deleteAll("x", "a", "b")
+	r.put("a=2")
+	r.pass()
+	s := r.hub.NewStream()
+	r.add(s, "a", "c", 2)
+	var d Delivery
+	_, err := s.Next(t.Context(), &d)
+	require.NoError(t, err)
+	require.Equal(t, "a@2: 2:a=1 2:b=1", r.render(&d))
+	r.store.compacted.Store(4)
+	require.Equal(t, []string{"a: compacted 4"}, r.await(s, 1))
 }
 
 // TestBulkBesideClose checks that PublishBulk leaks no read view if it runs during or after Close. A leaked view would

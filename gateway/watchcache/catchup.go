@@ -41,9 +41,7 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	}
 	if inWindow {
 		h.caughtUpWindow.Add(1)
-		if err := s.readWindow(w, p); err != nil {
-			return s.handleReadError(ctx, w, err)
-		}
+		s.readWindow(w, p)
 	}
 	return s.finishStep(w), 0, nil
 }
@@ -98,7 +96,7 @@ const minLaggingForSort = 16
 
 // readWindow reads w's events from the hub's [window], starting at position p. It appends them to s.events, which Next
 // will deliver.
-func (s *Stream) readWindow(w *Watcher, p position) error {
+func (s *Stream) readWindow(w *Watcher, p position) {
 	sorted := s.hub.behind.Load() >= minLaggingForSort
 	next := w.next
 	var last, visited int64
@@ -108,9 +106,9 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 		following := p.seg.next.Load() // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.
 		batches := p.seg.batches[p.i:p.seg.n.Load()]
 		if b := bulkOf(p.seg, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {
-			if ok, err := s.readBulk(w, b); !ok || err != nil {
+			if !s.readBulk(w, b) {
 				w.next = b.revision
-				return err
+				return
 			}
 			last = b.revision
 			visited++
@@ -124,7 +122,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 				}
 				if s.fullAt(e.revision, last) {
 					w.next = e.revision
-					return nil
+					return
 				}
 				last = e.revision
 				s.addToChunk(w, e)
@@ -138,7 +136,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 					}
 					if s.fullAt(e.revision, last) {
 						w.next = e.revision
-						return nil
+						return
 					}
 					last = e.revision
 					visited++
@@ -153,7 +151,7 @@ func (s *Stream) readWindow(w *Watcher, p position) error {
 		}
 		if following == nil || visited >= s.hub.cfg.ChunkRevisions {
 			w.next = next
-			return nil
+			return
 		}
 		p = position{following, 0}
 	}

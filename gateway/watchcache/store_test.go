@@ -28,7 +28,7 @@ type fakeStore struct {
 	mu      sync.RWMutex
 	history []*mvccpb.Event
 	latest  map[string]*mvccpb.KeyValue
-	// failing is the error that Changes and Previous return.
+	// failing is the error that Changes, Previous and the reads of a view return.
 	failing error
 }
 
@@ -115,7 +115,7 @@ func (s *fakeStore) ChangesAt(revision int64) (each func(context.Context, func(*
 				}
 			}
 		}
-		return nil
+		return s.failing
 	}
 	return each, func() { s.views.Add(-1) }, nil
 }

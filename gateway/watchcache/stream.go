@@ -14,8 +14,8 @@ type Delivery struct {
 	Watcher *Watcher
 	// Events holds the events of whole revisions, in order. The slice is valid until the next call of Next.
 	Events []*Event
-	// Large is set if Revision has too many events to hold in memory. The caller must then ignore the Events field, and
-	// fetch the events with Stream.ReadLarge before it calls Next again.
+	// Large is set if Revision has too many events to hold in memory, or if the hub could not load them. The caller must
+	// then ignore the Events field, and fetch the events with Stream.ReadLarge before it calls Next again.
 	Large bool
 	// Revision is the revision up to which the watcher has received everything.
 	Revision int64

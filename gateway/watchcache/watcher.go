@@ -44,7 +44,7 @@ type Watcher struct {
 	idle bool
 	// awaitedBulk is set while the watcher waits for the hub to read a bulk delete's events from the store.
 	awaitedBulk *bulk
-	// large is normally 0. If the watcher reaches a revision whose events do not fit in memory, this field is set to
+	// large is normally 0. If the watcher reaches a revision whose events the hub cannot load, this field is set to
 	// that revision.
 	large int64
 
