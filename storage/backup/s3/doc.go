@@ -17,7 +17,8 @@
 // # Invariants
 //
 //  1. Large objects are uploaded in parts, with one part in memory at a time. S3 verifies the MD5 of each part.
-//  2. Requests have a time limit, and are retried with a backoff. An interrupted download is resumed.
+//  2. Requests have a time limit, and are retried with a backoff. An interrupted download is resumed, unless the
+//     object was replaced.
 //  3. Credentials never appear in error messages or in the repository's printed name.
 //
 // NB: the request that looks up the bucket's region is retried after a broken connection, but not after other network

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"strings"
 
 	"github.com/minio/minio-go/v7"
 
@@ -18,6 +19,8 @@ type download struct {
 	b            *Bucket
 	key          string
 	offset, size int64
+	// etag is the ETag of the first response.
+	etag string
 
 	// body is the body of the current response, or nil.
 	body io.ReadCloser
@@ -44,7 +47,7 @@ func (d *download) request() error {
 	}
 	ctx, cancel := context.WithCancelCause(d.ctx)
 	silence := d.b.cancelWhenSilent(ctx, cancel, requestLimit)
-	body, info, _, err := d.b.client.GetObject(ctx, d.b.name, d.key, options)
+	body, info, header, err := d.b.client.GetObject(ctx, d.b.name, d.key, options)
 	if err != nil {
 		cancel(nil)
 		if isMissing(err) {
@@ -57,10 +60,16 @@ func (d *download) request() error {
 		return err
 	}
 	silence.Stop()
-	if d.offset == 0 {
-		d.size = info.Size
-	}
 	d.body, d.silence, d.cancel = body, silence, cancel
+	switch {
+	case d.offset == 0:
+		d.size, d.etag = info.Size, info.ETag
+	case info.ETag != d.etag:
+		// Two backups may upload the same file, and encryption gives each upload different bytes.
+		return errors.Join(errors.New("the object was replaced during the download; try again"), d.Close())
+	case !strings.HasPrefix(header.Get("Content-Range"), fmt.Sprintf("bytes %d-", d.offset)):
+		return errors.Join(errors.New("cannot resume the download: the bucket did not send the requested range"), d.Close())
+	}
 	return nil
 }
 
