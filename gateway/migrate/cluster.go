@@ -13,6 +13,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
@@ -198,6 +199,24 @@ func (c *cluster) timeToLive(ctx context.Context, id int64) (*pb.LeaseTimeToLive
 func (c *cluster) ttl(ctx context.Context, id int64) (int64, error) {
 	r, err := c.timeToLive(ctx, id)
 	return r.GetGrantedTTL(), err
+}
+
+// maxLeaseLookups limits the number of concurrent calls in [cluster.ttls].
+const maxLeaseLookups = 64
+
+// ttls returns the result of [cluster.ttl] for each lease. The API needs a call for each, so they run concurrently.
+func (c *cluster) ttls(ctx context.Context, ids []int64) ([]int64, error) {
+	ttls := make([]int64, len(ids))
+	lookups, ctx := errgroup.WithContext(ctx)
+	for first := range min(maxLeaseLookups, len(ids)) {
+		lookups.Go(func() (err error) {
+			for i := first; i < len(ids) && err == nil; i += maxLeaseLookups {
+				ttls[i], err = c.ttl(ctx, ids[i])
+			}
+			return err
+		})
+	}
+	return ttls, lookups.Wait()
 }
 
 // watchAll watches all keys with the options of r. It returns once the watch is created.

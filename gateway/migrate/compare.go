@@ -3,6 +3,8 @@ package migrate
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/sync/errgroup"
@@ -103,23 +105,24 @@ func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.Ha
 func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 	// Ignore leases that only the destination has. They have just ended at the source, and will end at the
 	// destination too.
-	ids, err := m.src.leases(ctx)
+	leases, err := m.src.leases(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("source: %w", err)
 	}
-	for id := range ids {
-		// Read the destination first. Otherwise a lease that expires between the two reads would look as if it had
-		// never been copied.
-		has, err := m.dst.ttl(ctx, id)
-		if err != nil {
-			return 0, fmt.Errorf("destination: %w", err)
-		}
-		wanted, err := m.src.ttl(ctx, id)
-		if err != nil {
-			return 0, fmt.Errorf("source: %w", err)
-		}
-		if wanted > 0 && wanted != has {
-			return len(ids), fmt.Errorf("%w (lease %x has a TTL of %d s at the source, but %d s at the destination)", ErrSourceWritten, id, wanted, has)
+	ids := slices.Collect(maps.Keys(leases))
+	// Read the destination first. Otherwise a lease that expires between the two reads would look as if it had
+	// never been copied.
+	has, err := m.dst.ttls(ctx, ids)
+	if err != nil {
+		return 0, fmt.Errorf("destination: %w", err)
+	}
+	wanted, err := m.src.ttls(ctx, ids)
+	if err != nil {
+		return 0, fmt.Errorf("source: %w", err)
+	}
+	for i, id := range ids {
+		if wanted[i] > 0 && wanted[i] != has[i] {
+			return len(ids), fmt.Errorf("%w (lease %x has a TTL of %d s at the source, but %d s at the destination)", ErrSourceWritten, id, wanted[i], has[i])
 		}
 	}
 	return len(ids), nil

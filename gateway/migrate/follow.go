@@ -151,18 +151,21 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 	if err != nil {
 		return fmt.Errorf("source: %w", err)
 	}
+	var ids []int64
 	for id := range want {
 		// Normally, skip leases that the destination already has. With refreshTTLs, copy them anyway, in case a lease
 		// was revoked and then granted again with a different TTL.
-		if there[id] && !refreshTTLs {
-			continue
+		if !there[id] || refreshTTLs {
+			ids = append(ids, id)
 		}
-		ttl, err := m.src.ttl(ctx, id)
-		if err != nil {
-			return fmt.Errorf("source: %w", err)
-		}
+	}
+	ttls, err := m.src.ttls(ctx, ids)
+	if err != nil {
+		return fmt.Errorf("source: %w", err)
+	}
+	for i, ttl := range ttls {
 		if ttl > 0 {
-			m.batch.grant(id, ttl)
+			m.batch.grant(ids[i], ttl)
 		}
 		if err := m.batch.flushLeases(); err != nil {
 			return err
