@@ -84,33 +84,26 @@ name them.`
 		hr.onlyChanged = true
 		var all []*historyclient.Record
 		left, unreadable := 0, 0
-		firstTarget := map[string]int{} // Targets may overlap. Only the first one that has a key lists it.
-		for i, t := range targets {
-			before := historyclient.Describer{Plain: shortValue}
-			err := hr.versions(t, func(v *historypb.Version) error {
-				if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
-					return nil
-				}
-				if first, ok := firstTarget[string(v.Key)]; ok && first != i {
-					return nil
-				}
-				firstTarget[string(v.Key)] = i
-				r := before.Describe(v)
-				switch {
-				case v.Revision <= hr.head.From:
-				case !selector.Empty() && before.Object == nil && before.Before == nil:
-					unreadable++
-				case !matches(selector, before.Object, before.Before):
-				case !*withStatus && r.OnlyStatus():
-					left++
-				default:
-					all = append(all, r)
-				}
+		before := historyclient.Describer{Plain: shortValue}
+		_, err = hr.distinctVersions(targets, func(t target, v *historypb.Version) error {
+			if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
 				return nil
-			})
-			if err != nil {
-				return err
 			}
+			r := before.Describe(v)
+			switch {
+			case v.Revision <= hr.head.From:
+			case !selector.Empty() && before.Object == nil && before.Before == nil:
+				unreadable++
+			case !matches(selector, before.Object, before.Before):
+			case !*withStatus && r.OnlyStatus():
+				left++
+			default:
+				all = append(all, r)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
 		}
 		slices.SortStableFunc(all, func(a, b *historyclient.Record) int { return cmp.Compare(a.Revision, b.Revision) })
 		if left > 0 {

@@ -50,38 +50,34 @@ not the data itself.
 		hr.onlyChanged = true
 		return output(cmd, environ, func(out io.Writer) error {
 			d := differ{reader: hr, out: out, coloured: isColoured(cmd.OutOrStdout(), environ)}
-			seen := map[string]bool{} // Targets may overlap.
-			for _, t := range targets {
-				// Only the first and the last version of each object are compared.
-				var first, last *historypb.Version
-				show := func() error {
-					if last == nil || last.Revision <= hr.head.From || !t.explicit && historyclient.IsHeartbeat(t.key, string(last.Key)) {
-						return nil
-					}
-					if seen[string(last.Key)] {
-						return nil
-					}
-					seen[string(last.Key)] = true
-					return d.show(first, last, func(versions ...*unstructured.Unstructured) bool { return matches(selector, versions...) })
+			// Only the first and the last version of each object are compared.
+			var first, last *historypb.Version
+			show := func() error {
+				if last == nil || last.Revision <= hr.head.From {
+					return nil
 				}
-				err := hr.versions(t, func(v *historypb.Version) error {
-					if note := hr.coverageNote(); note != "" {
-						return errors.New(note)
-					}
-					if last != nil && string(last.Key) == string(v.Key) {
-						last = v
-						return nil
-					}
-					err := show()
-					first, last = v, v
-					return err
-				})
-				if err == nil {
-					err = show()
+				return d.show(first, last, func(versions ...*unstructured.Unstructured) bool { return matches(selector, versions...) })
+			}
+			_, err := hr.distinctVersions(targets, func(t target, v *historypb.Version) error {
+				if note := hr.coverageNote(); note != "" {
+					return errors.New(note)
 				}
-				if err != nil {
-					return err
+				if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
+					return nil
 				}
+				if last != nil && string(last.Key) == string(v.Key) {
+					last = v
+					return nil
+				}
+				err := show()
+				first, last = v, v
+				return err
+			})
+			if err == nil {
+				err = show()
+			}
+			if err != nil {
+				return err
 			}
 			hr.warnNotKept(cmd.ErrOrStderr())
 			if hr.head != nil && hr.head.To <= 1 {
@@ -233,53 +229,42 @@ func printManifests(cmd *cobra.Command, environ []string, all []*unstructured.Un
 // objectsAtMoment returns the objects at the requested moment, sorted for kubectl apply, and a message for each
 // unreadable one.
 func (hr *historyReader) objectsAtMoment(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
-	seen := map[string]bool{}
-	var missing []string
-	for _, t := range targets {
-		found := false
-		err := hr.versions(t, func(v *historypb.Version) error {
-			if note := hr.coverageNote(); note != "" {
-				return errors.New(note)
-			}
-			found = true
-			if seen[string(v.Key)] {
-				return nil
-			}
-			obj, err := objects.Decode(v.Value)
-			switch {
-			case err != nil && !t.explicit && errors.Is(err, objects.ErrNoObject):
-				// Skip values that are not Kubernetes objects, such as those that kube-apiservers use to coordinate
-				// with each other.
-				return nil
-			case err != nil:
-				unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
-			case matches(selector, obj) && t.shouldPrint(obj):
-				if losses := objects.Losses(v.Value); len(losses) > 0 {
-					unreadable = append(unreadable, fmt.Sprintf("%s: cannot be printed as a manifest without losing "+
-						"data: %s", printable(v.Key), losses[0].Reason))
-				} else {
-					all = append(all, obj)
-				}
-			default:
-				return nil // A later argument may still name this object.
-			}
-			seen[string(v.Key)] = true
-			return nil
-		})
-		if note := hr.coverageNote(); err == nil && note != "" {
-			err = errors.New(note) // The requested moment is before the start of the history.
+	// A more specific target prints objects that a wider one omits, so it must get them first.
+	empty, err := hr.distinctVersions(mostSpecificFirst(targets), func(t target, v *historypb.Version) error {
+		if note := hr.coverageNote(); note != "" {
+			return errors.New(note)
 		}
-		if err != nil {
-			return nil, nil, err
+		obj, err := objects.Decode(v.Value)
+		switch {
+		case err != nil && !t.explicit && errors.Is(err, objects.ErrNoObject):
+			// Skip values that are not Kubernetes objects, such as those that kube-apiservers use to coordinate
+			// with each other.
+		case err != nil:
+			unreadable = append(unreadable, fmt.Sprintf("%s: %v", printable(v.Key), err))
+		case matches(selector, obj) && t.shouldPrint(obj):
+			if losses := objects.Losses(v.Value); len(losses) > 0 {
+				unreadable = append(unreadable, fmt.Sprintf("%s: cannot be printed as a manifest without losing "+
+					"data: %s", printable(v.Key), losses[0].Reason))
+			} else {
+				all = append(all, obj)
+			}
 		}
-		if !found && t.end == "" {
-			missing = append(missing, fmt.Sprintf("%s: it did not exist at revision %d", &t, hr.head.From))
-		}
+		return nil
+	})
+	if note := hr.coverageNote(); err == nil && note != "" {
+		err = errors.New(note) // The requested moment is before the start of the history.
+	}
+	if err != nil {
+		return nil, nil, err
 	}
 	if len(all)+len(unreadable) == 0 {
 		return nil, nil, hr.noMatchError(targets)
 	}
-	unreadable = append(unreadable, missing...)
+	for _, t := range empty {
+		if t.end == "" {
+			unreadable = append(unreadable, fmt.Sprintf("%s: it did not exist at revision %d", &t, hr.head.From))
+		}
+	}
 	slices.SortStableFunc(all, objects.CompareApplyOrder)
 	return all, unreadable, nil
 }

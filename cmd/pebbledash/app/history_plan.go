@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -37,8 +36,7 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 		ask.to = nil
 		return ask.changes(prefix, t, fn)
 	}
-	// Put the most specific targets first, because the plan uses the first target that selects an object.
-	slices.SortStableFunc(u.targets, func(a, b target) int { return cmp.Compare(b.specificity(), a.specificity()) })
+	u.targets = mostSpecificFirst(u.targets) // The plan uses the first target that selects an object.
 
 	plan, err := u.planOnce(prefix)
 	if err != nil {

@@ -107,6 +107,32 @@ func (hr *historyReader) close() {
 	}
 }
 
+// distinctVersions calls fn for the versions of all targets. Targets may overlap, so a key belongs only to the first
+// target that has it. It returns the targets whose ranges have no versions at all.
+func (hr *historyReader) distinctVersions(targets []target, fn func(target, *historypb.Version) error) (empty []target, err error) {
+	owners := map[string]int{}
+	for i, t := range targets {
+		found := false
+		err := hr.versions(t, func(v *historypb.Version) error {
+			found = true
+			if owner, ok := owners[string(v.Key)]; ok && owner != i {
+				return nil
+			}
+			if i < len(targets)-1 { // Only later targets need the entry.
+				owners[string(v.Key)] = i
+			}
+			return fn(t, v)
+		})
+		if err != nil {
+			return nil, err
+		}
+		if !found {
+			empty = append(empty, t)
+		}
+	}
+	return empty, nil
+}
+
 // versions calls fn for each version of each key in t's range, in key order.
 func (hr *historyReader) versions(t target, fn func(*historypb.Version) error) error {
 	found, err := hr.versionsOf(t, fn)

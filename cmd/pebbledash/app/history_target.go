@@ -1,6 +1,8 @@
 package app
 
 import (
+	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/undo"
@@ -104,4 +106,8 @@ func (t *target) specificity() undo.Specificity {
 		return undo.ByResource
 	}
 	return undo.ByScope
+}
+
+func mostSpecificFirst(targets []target) []target {
+	return slices.SortedStableFunc(slices.Values(targets), func(a, b target) int { return cmp.Compare(b.specificity(), a.specificity()) })
 }
