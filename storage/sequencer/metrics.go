@@ -65,8 +65,9 @@ func (s *Sequencer) Register(reg prometheus.Registerer) {
 }
 
 func (s *Sequencer) noteRoundLocked(rd *round) {
-	s.counts.rounds.Add(1)
-	s.counts.calls.Add(int64(len(rd.calls)))
+	if rd.pause == nil {
+		s.counts.rounds.Add(1)
+	}
 	if s.cfg.Clock != nil {
 		rd.startTime = s.cfg.Clock.Now()
 	}
@@ -74,7 +75,7 @@ func (s *Sequencer) noteRoundLocked(rd *round) {
 
 // noteReleaseLocked records how long a batch of multi-group requests kept its groups from evaluating other requests.
 func (s *Sequencer) noteReleaseLocked(rd *round) {
-	if s.cfg.Clock != nil {
+	if s.cfg.Clock != nil && rd.pause == nil {
 		s.counts.heldMicros.Add(int64(s.cfg.Clock.Since(rd.startTime) / time.Microsecond))
 	}
 }

@@ -49,6 +49,8 @@ func TestPause(t *testing.T) {
 		resume()
 		require.NoError(t, (<-alone).err)
 		require.NoError(t, (<-multi).err)
+		require.EqualValues(t, 1, r.counts.calls.Load(), "a pause is not a request")
+		require.EqualValues(t, 1, r.counts.rounds.Load(), "a pause is not a batch of requests")
 	}
 }
 

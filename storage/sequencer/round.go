@@ -215,6 +215,7 @@ func (s *Sequencer) evaluate(rd *round, calls []*call) {
 		}
 		done = append(done, o)
 	}
+	s.counts.calls.Add(int64(len(done)))
 	effects := s.cfg.MultiGroup.Seal()
 	var coreEffects []byte
 	var otherEffects []evaluate.GroupEffects

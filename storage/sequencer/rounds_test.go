@@ -47,4 +47,5 @@ func TestRoundsAreShort(t *testing.T) {
 	require.NoError(t, a.err)
 	require.Less(t, a.res.Revision, last, "the single-group put waited for all rounds")
 	require.EqualValues(t, 3, r.counts.rounds.Load()-before)
+	require.EqualValues(t, len(multis), r.counts.calls.Load(), "a request that is queued again counts once")
 }
