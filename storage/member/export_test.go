@@ -47,6 +47,11 @@ func (m *Member) CompactUnnoticed(rev int64) { m.backend.core.store.Compact(rev)
 // Scrubbed returns the revision up to which core has deleted its compacted versions.
 func (m *Member) Scrubbed() int64 { return m.backend.core.store.Scrubbed() }
 
+// SaveHashTail exports scrubber.saveHashTail.
+func (m *Member) SaveHashTail(ctx context.Context, rev int64) error {
+	return m.scrubber.saveHashTail(ctx, rev)
+}
+
 // CountLeases starts or stops the expiry of leases, as the start or the end of an epoch does.
 func (m *Member) CountLeases(on bool) {
 	if on {

@@ -1,6 +1,7 @@
 package member_test
 
 import (
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"testing"
@@ -99,18 +100,37 @@ func TestHashAtTheCompactedRevision(t *testing.T) {
 	})
 }
 
+// polledContext counts the calls of Err, which a scan of the store makes.
+type polledContext struct {
+	context.Context
+	polls int
+}
+
+func (c *polledContext) Err() error {
+	c.polls++
+	return c.Context.Err()
+}
+
 // HashKV must not mistake the position of an interrupted scrub for a compaction.
 func TestHashAfterInterruptedScrub(t *testing.T) {
 	m := start(t, engine.NewMem(), nil)
 	for i := range 10 {
 		do(t, m, &evaluate.Put{Key: []byte("k"), Value: fmt.Append(nil, i)})
 	}
+	many := new(evaluate.Txn) // enough changes for a scan to poll its context
+	for i := range 5000 {
+		many.Success = append(many.Success, &evaluate.Put{Key: fmt.Append(nil, i)})
+	}
+	do(t, m, many)
 	const interruptedAt = 5
 	m.CompactUnnoticed(interruptedAt)
 	require.NoError(t, m.CompactWait(t.Context(), interruptedAt))
 	require.EqualValues(t, interruptedAt, m.Scrubbed())
 
 	rev := m.Revision()
+	ctx := &polledContext{Context: t.Context()}
+	require.NoError(t, m.SaveHashTail(ctx, rev))
+	require.Zero(t, ctx.polls, "the store was read for a useless checksum")
 	do(t, m, &evaluate.Compact{Revision: rev})
 	got, err := m.HashKV(t.Context(), rev)
 	require.NoError(t, err)

@@ -87,13 +87,17 @@ func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	if t := s.tail.Load(); t != nil && t.To >= rev {
 		return nil
 	}
-	tail, err := mvcc.NewHashTail(ctx, s.backend.stores(), rev)
+	// A restart or a raft snapshot can leave a scrub half done. The checksum is then useless, because it does not start
+	// at a compaction.
+	from := s.backend.core.store.Scrubbed()
+	if from != 0 && !s.compactions.isRecent(from) {
+		return nil
+	}
+	tail, err := mvcc.NewHashTail(ctx, s.backend.stores(), from, rev)
 	if err != nil && ctx.Err() == nil {
 		return fmt.Errorf("member: cannot hash the compacted versions before deleting them: %w", err)
 	}
-	// A restart or a raft snapshot can leave a scrub half done. The checksum is then useless, because it does not start
-	// at a compaction.
-	if tail != nil && err == nil && (tail.From == 0 || s.compactions.isRecent(tail.From)) {
+	if tail != nil && err == nil {
 		s.tail.Store(tail)
 	}
 	return nil

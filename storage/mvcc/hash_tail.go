@@ -19,13 +19,13 @@ type HashTail struct {
 	isFullHash bool
 }
 
-// NewHashTail hashes the changes between the previous compaction and a new compaction at the given revision. Call it
-// before [Store.Scrub] deletes any of these changes. It returns nil if the stores are already scrubbed up to that
-// revision, or differ in how far they are scrubbed.
+// NewHashTail hashes the changes in (from, to], between the previous compaction and a new one. Call it before
+// [Store.Scrub] deletes any of these changes. It returns nil if the range is empty, or if a store is not scrubbed
+// exactly up to the previous compaction.
 //
-// REQUIRES: all changes up to the given revision are applied, and Scrub is not running.
-func NewHashTail(ctx context.Context, stores []*Store, to int64) (*HashTail, error) {
-	t := &HashTail{From: stores[0].Scrubbed(), To: to}
+// REQUIRES: all changes up to the new compaction are applied, and Scrub is not running.
+func NewHashTail(ctx context.Context, stores []*Store, from, to int64) (*HashTail, error) {
+	t := &HashTail{From: from, To: to}
 	if t.From >= to || !areScrubbed(stores, t.From) {
 		return nil, nil
 	}
