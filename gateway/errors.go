@@ -65,6 +65,7 @@ var translations = [...]translation{
 	{group.ErrNotSequencer, rpctypes.ErrGRPCLeaderChanged}, // This is rare, because the member usually retries.
 	{revline.ErrEpochEnded, rpctypes.ErrGRPCLeaderChanged},
 	{member.ErrRemoved, rpctypes.ErrGRPCStopped},
+	{member.ErrCorruptAlarm, rpctypes.ErrGRPCCorrupt},
 	{auth.ErrPermissionDenied, rpctypes.ErrGRPCPermissionDenied},
 	{auth.ErrInvalidAuthToken, rpctypes.ErrGRPCInvalidAuthToken},
 	{auth.ErrUserEmpty, rpctypes.ErrGRPCUserEmpty},

@@ -14,8 +14,9 @@ import (
 // Every other call gets its own goroutine.
 func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 	b := wp.newBatch()
+	isCorrupt := wp.corruptAlarm.Load() // If so, doLocal refuses the writes.
 	for _, c := range calls {
-		if !b.addIncoming(c) {
+		if isCorrupt || !b.addIncoming(c) {
 			c.Serve()
 		}
 	}

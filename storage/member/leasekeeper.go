@@ -242,6 +242,8 @@ func (m *Member) ReleaseLeases(ctx context.Context) error {
 
 // maybePauseLeases pauses or resumes the expiry of leases as needed. A migration pauses expiry because clients send
 // their renewals to the old cluster. A CORRUPT alarm pauses expiry because it forbids writes.
+//
+// It also updates writePath.corruptAlarm.
 func (m *Member) maybePauseLeases() error {
 	m.leases.pauseMu.Lock()
 	defer m.leases.pauseMu.Unlock()
@@ -249,11 +251,13 @@ func (m *Member) maybePauseLeases() error {
 	if err != nil {
 		return err
 	}
-	paused := m.mirroring.Load() || m.cfg.HoldLeases && !m.leases.released
+	isCorrupt := false
 	for row := range rows {
 		a, ok := alarm.Parse(row)
-		paused = paused || ok && a.Kind == alarm.Corrupt
+		isCorrupt = isCorrupt || ok && a.Kind == alarm.Corrupt
 	}
+	m.writes.corruptAlarm.Store(isCorrupt)
+	paused := isCorrupt || m.mirroring.Load() || m.cfg.HoldLeases && !m.leases.released
 	m.leases.Pause(paused, m.cfg.electionTimeout())
 	return nil
 }

@@ -168,6 +168,38 @@ func TestLeasesOutlastCorruptAlarm(t *testing.T) {
 	require.False(t, outlastsAnHour(t, m, now))
 }
 
+// The sequencer refuses writes during a CORRUPT alarm, even from a member that has not applied the alarm yet.
+func TestCorruptAlarmRefusesForwardedWrites(t *testing.T) {
+	c := newCluster(t, 3, steady)
+	leader := c.leader()
+	follower := c.except(leader)[0]
+	row := alarm.Alarm{Kind: alarm.Corrupt, Member: 1}.Row()
+	version, err := leader.WriteRecords(t.Context(), alarm.Table, 0, []mvcc.RecordWrite{{Key: row, Value: []byte{}}})
+	require.NoError(t, err)
+	before := leader.Revision()
+	pod := &evaluate.Put{Key: []byte("/registry/pods/p")}
+	ops := []evaluate.Op{
+		pod,
+		&evaluate.Txn{Success: []evaluate.Op{pod, &evaluate.Put{Key: []byte("k")}}},
+		&evaluate.DeleteRange{Key: []byte("a"), End: []byte("z")},
+		&evaluate.LeaseGrant{ID: 7, TTL: 600},
+		&evaluate.LeaseRevoke{ID: 7},
+		&evaluate.Compact{Revision: before},
+	}
+	// The follower need not lag: Do forwards a write without looking at the local alarms.
+	for _, op := range ops {
+		_, err := follower.Do(t.Context(), op, member.TableVersion{})
+		require.ErrorIs(t, err, member.ErrCorruptAlarm, "%T", op)
+	}
+	require.Equal(t, before, leader.Revision())
+
+	_, err = follower.WriteRecords(t.Context(), alarm.Table, version, []mvcc.RecordWrite{{Key: row}})
+	require.NoError(t, err)
+	for _, op := range ops {
+		do(t, follower.Member, op)
+	}
+}
+
 func TestHoldLeases(t *testing.T) {
 	now := new(jumpingClock)
 	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) { cfg.Clock, cfg.HoldLeases = now, true })

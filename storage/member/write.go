@@ -3,11 +3,15 @@ package member
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 )
+
+// ErrCorruptAlarm means that the sequencer refused a write because of a CORRUPT alarm. The write had no effect.
+var ErrCorruptAlarm = errors.New("member: writes are refused during a CORRUPT alarm")
 
 // writePath submits writes to their groups, or forwards them to the sequencer. It has two entry points: [WriteBatch]
 // for ordinary writes, and [writePath.do] for writes that may block, such as range deletes.
@@ -23,10 +27,12 @@ type writePath struct {
 	reads       *readPath
 
 	pending pendingAnswers
+	// corruptAlarm is set while this member's replica of core has a CORRUPT alarm, for any member.
+	corruptAlarm atomic.Bool
 }
 
-// Do runs a write request, and returns once this member has applied it. An error from package mvcc, evaluate or lease
-// means that the request had no effect. After any other error, the outcome is unknown.
+// Do runs a write request, and returns once this member has applied it. After [ErrCorruptAlarm] or an error from
+// package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
 //
 // checkedVersion is the version of the auth data with which the caller checked permissions. Do fails with
 // [evaluate.ErrRecordsChanged] if that version is already outdated. If the auth data changes during the call, the
@@ -92,6 +98,10 @@ func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableV
 		if err := wp.records.checkVersion(checked); err != nil {
 			return evaluate.Result{}, err
 		}
+		// The gateway checks the alarm too, but a forwarding member might not have applied it yet.
+		if wp.corruptAlarm.Load() && !runsDuringCorruptAlarm(op) {
+			return evaluate.Result{}, ErrCorruptAlarm
+		}
 		res, err := wp.tryLocal(ctx, op)
 		uncounted, ok := errors.AsType[*evaluate.UncountedError](err)
 		if !ok {
@@ -103,6 +113,15 @@ func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableV
 		}
 		ctx = counts.With(ctx)
 	}
+}
+
+// runsDuringCorruptAlarm reports whether a CORRUPT alarm permits op. As in etcd, alarms and users can still be changed.
+func runsDuringCorruptAlarm(op evaluate.Op) bool {
+	switch op.(type) {
+	case *evaluate.Records, *evaluate.LeaseCheckpoint:
+		return true
+	}
+	return false
 }
 
 // tryLocal makes one attempt to run a request on this member. A large delete needs its keys counted in advance. If the
