@@ -237,14 +237,12 @@ func (m *Member) ReleaseLeases(ctx context.Context) error {
 	m.leases.pauseMu.Lock()
 	m.leases.released = true
 	m.leases.pauseMu.Unlock()
-	return m.withDatabases(ctx, func(context.Context) error { return m.maybePauseLeases() })
+	return m.withDatabases(ctx, func(context.Context) error { return m.updateRestrictions() })
 }
 
-// maybePauseLeases pauses or resumes the expiry of leases as needed. A migration pauses expiry because clients send
-// their renewals to the old cluster. A CORRUPT alarm pauses expiry because it forbids writes.
-//
-// It also updates writePath.corruptAlarm.
-func (m *Member) maybePauseLeases() error {
+// updateRestrictions stops or resumes writes and lease expiry. A CORRUPT alarm stops both. A migration stops lease
+// expiry, because clients send their renewals to the old cluster.
+func (m *Member) updateRestrictions() error {
 	m.leases.pauseMu.Lock()
 	defer m.leases.pauseMu.Unlock()
 	_, rows, err := m.records.read(alarm.Table)

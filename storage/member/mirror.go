@@ -23,7 +23,7 @@ func (m *Member) loadMirroring() error {
 	}
 	_, on := rows[MirrorOn]
 	m.mirroring.Store(on)
-	return m.maybePauseLeases()
+	return m.updateRestrictions()
 }
 
 // mirrorBase returns the revision at which the history of a migrated cluster starts. Older versions may be missing,

@@ -69,7 +69,7 @@ func (m *Member) recordsChanged(tables []string) {
 		}
 	}
 	if slices.Contains(tables, alarm.Table) {
-		if err := m.maybePauseLeases(); err != nil {
+		if err := m.updateRestrictions(); err != nil {
 			m.fail(err)
 			return
 		}

@@ -120,6 +120,8 @@ func runsDuringCorruptAlarm(op evaluate.Op) bool {
 	switch op.(type) {
 	case *evaluate.Records, *evaluate.LeaseCheckpoint:
 		return true
+	case *evaluate.Mirror:
+		return true // The gateway refuses to continue or finish the migration.
 	}
 	return false
 }
