@@ -471,5 +471,5 @@ func TestDial(t *testing.T) {
 func TestAddressWithZone(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel() // Make any DNS lookup fail.
-	require.NoError(t, checkAddress(ctx, &x509.Certificate{IPAddresses: []net.IP{net.IPv6loopback}}, "[::1%lo]:1"))
+	require.NoError(t, checkAddress(ctx, fakeDNS{}, &x509.Certificate{IPAddresses: []net.IP{net.IPv6loopback}}, "[::1%lo]:1"))
 }

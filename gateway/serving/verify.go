@@ -68,11 +68,17 @@ func (t *TLS) admitFrom(ctx context.Context, shown []*x509.Certificate, from str
 	if err := t.admit(shown); err != nil || !t.cfg.CheckAddress {
 		return err
 	}
-	return checkAddress(ctx, shown[0], from)
+	return checkAddress(ctx, net.DefaultResolver, shown[0], from)
+}
+
+// resolver is the part of net.Resolver that checkAddress uses.
+type resolver interface {
+	LookupAddr(ctx context.Context, address string) ([]string, error)
+	LookupHost(ctx context.Context, name string) ([]string, error)
 }
 
 // checkAddress checks that the client connects from a host that its certificate names, if it names any.
-func checkAddress(ctx context.Context, cert *x509.Certificate, from string) error {
+func checkAddress(ctx context.Context, dns resolver, cert *x509.Certificate, from string) error {
 	host, _, err := net.SplitHostPort(from)
 	if err != nil || len(cert.IPAddresses)+len(cert.DNSNames) == 0 {
 		return nil //nolint:nilerror // a Unix socket has no port, and no address to check
@@ -81,15 +87,22 @@ func checkAddress(ctx context.Context, cert *x509.Certificate, from string) erro
 	if len(cert.IPAddresses) > 0 && cert.VerifyHostname(ip) == nil {
 		return nil
 	}
-	// Try a reverse lookup of the address, then a forward lookup of the certificate's names.
-	called, _ := net.DefaultResolver.LookupAddr(ctx, host)
-	for _, name := range called {
-		if cert.VerifyHostname(name) == nil {
-			return nil
-		}
-	}
-	for _, name := range cert.DNSNames {
-		if addresses, err := net.DefaultResolver.LookupHost(ctx, name); err == nil && slices.Contains(addresses, host) {
+	// Look up both directions at once, because one unanswered lookup takes longer than a handshake may.
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	matched := make(chan bool, 2)
+	go func() {
+		names, _ := dns.LookupAddr(ctx, host)
+		matched <- slices.ContainsFunc(names, func(name string) bool { return cert.VerifyHostname(name) == nil })
+	}()
+	go func() {
+		matched <- slices.ContainsFunc(cert.DNSNames, func(name string) bool {
+			addresses, err := dns.LookupHost(ctx, name)
+			return err == nil && slices.Contains(addresses, host)
+		})
+	}()
+	for range cap(matched) {
+		if <-matched {
 			return nil
 		}
 	}
