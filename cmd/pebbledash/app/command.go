@@ -44,14 +44,35 @@ func (e configError) Unwrap() error { return e.error }
 // Only a stalled disk delays the command this long.
 const stopLimit = 25 * time.Second
 
-// Main runs the command and returns the process's exit code. Once ctx is done, Main returns within stopLimit.
+// printLimit is how long a stopping process waits for stderr to accept its error message.
+const printLimit = 2 * time.Second
+
+// Main runs the command and returns the process's exit code. Once ctx is done, Main returns within stopLimit
+// plus printLimit.
 func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer) int {
 	// Escape all output for the terminal, because even an error message may quote stored text.
 	stdout, stderr = &terminal.Writer{To: stdout}, &terminal.Writer{To: stderr}
-	err := withStopLimit(ctx, clock.Real{}, func() error { return execute(ctx, Run, args, environ, stdout, stderr) })
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	run := func(ctx context.Context, cfg *options.CompletedConfig) error {
+		defer stop() // A failed server must exit even if stderr is blocked, so that it is restarted.
+		return Run(ctx, cfg)
+	}
+	err := withStopLimit(ctx, clock.Real{}, stopLimit, func() error { return execute(ctx, run, args, environ, stdout, stderr) })
 	if err == nil {
 		return 0
 	}
+	_ = withStopLimit(ctx, clock.Real{}, printLimit, func() error {
+		printError(stderr, err)
+		return nil
+	})
+	if errors.As(err, &usageError{}) || errors.As(err, &configError{}) {
+		return exitUsage
+	}
+	return exitFailed
+}
+
+func printError(stderr io.Writer, err error) {
 	var many utilerrors.Aggregate
 	if errors.As(err, &many) {
 		for _, e := range many.Errors() {
@@ -62,16 +83,11 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	}
 	if errors.As(err, &usageError{}) {
 		fmt.Fprintln(stderr, "see pebbledash --help")
-		return exitUsage
 	}
-	if errors.As(err, &configError{}) {
-		return exitUsage
-	}
-	return exitFailed
 }
 
-// withStopLimit runs fn and returns its result. Once ctx is done, it gives up on fn after stopLimit.
-func withStopLimit(ctx context.Context, c clock.Clock, fn func() error) error {
+// withStopLimit runs fn and returns its result. Once ctx is done, it gives up on fn after the given limit.
+func withStopLimit(ctx context.Context, c clock.Clock, limit time.Duration, fn func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- fn() }()
 	select {
@@ -79,13 +95,13 @@ func withStopLimit(ctx context.Context, c clock.Clock, fn func() error) error {
 		return err
 	case <-ctx.Done():
 	}
-	limit := c.NewTimer(stopLimit)
-	defer limit.Stop()
+	timer := c.NewTimer(limit)
+	defer timer.Stop()
 	select {
 	case err := <-done:
 		return err
-	case <-limit.C():
-		return fmt.Errorf("gave up after waiting %v for the process to stop; the disk may be stalled", stopLimit)
+	case <-timer.C():
+		return fmt.Errorf("gave up after waiting %v for the process to stop; the disk may be stalled", limit)
 	}
 }
 

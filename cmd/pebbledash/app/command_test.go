@@ -211,7 +211,7 @@ func TestCommandEnds(t *testing.T) {
 	stuck, ended := make(chan struct{}), make(chan error, 1)
 	defer close(stuck)
 	go func() {
-		ended <- withStopLimit(ctx, c, func() error {
+		ended <- withStopLimit(ctx, c, stopLimit, func() error {
 			<-stuck
 			return nil
 		})
@@ -224,8 +224,8 @@ func TestCommandEnds(t *testing.T) {
 	require.ErrorContains(t, <-ended, "gave up after waiting 25s")
 
 	failure := errors.New("no luck")
-	require.ErrorIs(t, withStopLimit(ctx, c, func() error { return failure }), failure)
-	require.ErrorIs(t, withStopLimit(t.Context(), c, func() error { return failure }), failure)
+	require.ErrorIs(t, withStopLimit(ctx, c, stopLimit, func() error { return failure }), failure)
+	require.ErrorIs(t, withStopLimit(t.Context(), c, stopLimit, func() error { return failure }), failure)
 }
 
 // A configuration file overrides all flags and variables.

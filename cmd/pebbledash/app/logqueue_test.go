@@ -1,6 +1,7 @@
 package app
 
 import (
+	"context"
 	"io"
 	"log/slog"
 	"strconv"
@@ -55,4 +56,24 @@ func TestBlockedLogOutput(t *testing.T) {
 			require.Zero(t, queue.queuedBytes())
 		})
 	}
+}
+
+// A failed server must exit even if it cannot print its error, so that it is restarted. Other commands wait for their
+// reader, which may be a pager.
+func TestExitWithBlockedStderr(t *testing.T) {
+	dir := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		r, w := io.Pipe()
+		defer r.Close()
+		args := []string{"--data-dir=" + dir, "--log-outputs=" + dir + "/missing/log"}
+		require.Equal(t, exitFailed, Main(t.Context(), args, nil, io.Discard, w))
+	})
+	synctest.Test(t, func(t *testing.T) {
+		r, w := io.Pipe()
+		defer r.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		require.Equal(t, exitFailed, Main(ctx, []string{"verify", dir + "/missing"}, nil, io.Discard, w))
+		require.Error(t, ctx.Err(), "only a signal ends the wait")
+	})
 }

@@ -193,7 +193,7 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	defer cancel()
 	// Put a time limit on the shutdown, so that it cannot hang. [Main] has such a limit for shutdowns caused by a
 	// signal, but this shutdown may be caused by a failure.
-	err := withStopLimit(stopCtx, r.clock, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
+	err := withStopLimit(stopCtx, r.clock, stopLimit, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {
 		failure = nil // err already wraps failure.
