@@ -65,7 +65,10 @@ List all members in --endpoints. If authentication is enabled, only root may run
 		}
 		registry := newRegistry()
 		cfg.Registerer = registry
-		cfg.Logger = slog.New(newHandler(options.LogConfig{JSON: !isTerminal(cmd.ErrOrStderr())}, cmd.ErrOrStderr()))
+		queue, stderr := &logQueue{clock: cfg.Clock}, cmd.ErrOrStderr()
+		defer func() { _ = queue.close(closers{}.Close) }()
+		queue.register(registry)
+		cfg.Logger = slog.New(newHandler(options.LogConfig{JSON: !isTerminal(stderr)}, logOutputs{queue, []io.Writer{stderr}}))
 		follower := backupclient.NewFollower(cfg)
 		if *address != "" {
 			listener, err := new(net.ListenConfig).Listen(cmd.Context(), "tcp", *address)

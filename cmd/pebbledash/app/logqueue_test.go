@@ -1,9 +1,11 @@
 package app
 
 import (
+	"bufio"
 	"context"
 	"io"
 	"log/slog"
+	"os"
 	"strconv"
 	"strings"
 	"testing"
@@ -75,5 +77,24 @@ func TestExitWithBlockedStderr(t *testing.T) {
 		defer cancel()
 		require.Equal(t, exitFailed, Main(ctx, []string{"verify", dir + "/missing"}, nil, io.Discard, w))
 		require.Error(t, ctx.Err(), "only a signal ends the wait")
+	})
+}
+
+// "backup follow" keeps retrying while its log output is blocked.
+func TestFollowWithBlockedLog(t *testing.T) {
+	file := t.TempDir() + "/file"
+	require.NoError(t, os.WriteFile(file, nil, 0o600))
+	synctest.Test(t, func(t *testing.T) {
+		r, w := io.Pipe()
+		defer r.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		args := []string{"backup", "follow", "--repository=" + file + "/below", "--endpoints=unix://" + file}
+		require.NoError(t, execute(ctx, nil, args, nil, io.Discard, w))
+		lines := bufio.NewScanner(r)
+		for range 2 {
+			require.True(t, lines.Scan())
+			require.Contains(t, lines.Text(), "will try again")
+		}
 	})
 }
