@@ -74,7 +74,7 @@ func (s *Server) CheckHost(w http.ResponseWriter, r *http.Request) bool {
 	return s.access.CheckHost(w, r)
 }
 
-// logHTTPPanic must be deferred. It logs a handler's panic, which our HTTP servers do not, and aborts the response.
+// logHTTPPanic logs a handler's panic, and aborts the response. Call it with defer.
 func (s *Server) logHTTPPanic(r *http.Request) {
 	if p := recover(); p != nil {
 		if err, _ := p.(error); !errors.Is(err, http.ErrAbortHandler) {

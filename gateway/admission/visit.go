@@ -22,7 +22,7 @@ type Visit struct {
 	class   Class
 	// admitted is set while the request counts as executing.
 	admitted bool
-	// width is the number of seats that the request takes at its last gate, or 1 if it has no gate.
+	// width is the number of seats that the request takes. It is 1 if the request's class has no limit.
 	width int32
 }
 

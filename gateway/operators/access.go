@@ -68,8 +68,8 @@ var errLoginUnavailable = errors.New("this member cannot check credentials now; 
 // badLoginKey marks the context of a request whose login has failed, so that the slow password check is not repeated.
 type badLoginKey struct{}
 
-// withLogin answers 503 if a request's password cannot be checked. An authenticator cannot do that, because
-// k8s.io/apiserver turns all its errors into 401. A successful login is cached (gateway/users).
+// withLogin answers 503 if a request's password cannot be checked. Otherwise k8s.io/apiserver would answer 401, as
+// for a wrong password.
 func (d directAuthenticator) withLogin(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, _, hasPassword := r.BasicAuth(); hasPassword {

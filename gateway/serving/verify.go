@@ -87,7 +87,7 @@ func checkAddress(ctx context.Context, dns resolver, cert *x509.Certificate, fro
 	if len(cert.IPAddresses) > 0 && cert.VerifyHostname(ip) == nil {
 		return nil
 	}
-	// Look up both directions at once, because one unanswered lookup takes longer than a handshake may.
+	// Run the reverse and forward DNS lookups concurrently. If one hangs, the other can still succeed in time.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	matched := make(chan bool, 2)

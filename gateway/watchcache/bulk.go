@@ -23,8 +23,8 @@ import (
 // If the events exceed Config.MaxRevisionBytes, or if loading fails, each watcher reads them from the store instead
 // (large_revision.go).
 //
-// NB: the hub releases the view in step 2 if no live watcher needs the events. So a compaction can cancel a watcher
-// that is behind, even if it is behind only because of an earlier bulk delete.
+// NB: the hub keeps the view only for watchers that are up to date. A compaction can cancel any other watcher,
+// including one that is still waiting for an earlier bulk delete.
 
 // view gives access to one revision's events in the store, and protects them from compaction.
 type view struct {

@@ -36,7 +36,7 @@ func listener(cfg Config) *pebble.EventListener {
 		},
 		DiskSlow: func(info pebble.DiskSlowInfo) {
 			cfg.Stalls.SlowDisk()
-			// This callback must not block, and the log may be on the slow disk. Let at most one message wait for it.
+			// Pebble forbids blocking here, so log in the background, one message at a time.
 			if loggingSlowDisk.CompareAndSwap(false, true) {
 				go func() {
 					defer loggingSlowDisk.Store(false)

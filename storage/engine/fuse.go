@@ -88,7 +88,7 @@ func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
 	cfg.Fatal = f.Fatal
 	// Pebble 2.1.7 panics if it opens a corrupt blob file. A Fuse cannot recover from that in an LSM compaction.
 	cfg.noBlobFiles = true
-	// Until this method returns, keep a corrupt database running. A stopped one might never finish opening or closing.
+	// Do not block Pebble's goroutines on corruption before this method returns, or the method could hang.
 	var returned atomic.Bool
 	defer returned.Store(true)
 	cfg.handleCorruption = func(err error) bool {

@@ -76,7 +76,7 @@ type Config struct {
 	// ElectionTicks is the election timeout in ticks.
 	ElectionTicks int
 	Clock         clock.Clock
-	// Logger must not block for long. Raft logs while it elects or replaces a leader.
+	// Logger must not block for long, because elections wait for it.
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
 	// History configures the history. If it is nil, any existing history is deleted.

@@ -87,8 +87,8 @@ func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 	if t := s.tail.Load(); t != nil && t.To >= rev {
 		return nil
 	}
-	// A restart or a raft snapshot can leave a scrub half done. The checksum is then useless, because it does not start
-	// at a compaction.
+	// The checksum must start at the previous compaction. Skip it if the last scrub stopped halfway, which can happen
+	// after a restart or a raft snapshot.
 	from := s.backend.core.store.Scrubbed()
 	if from != 0 && !s.compactions.isRecent(from) {
 		return nil

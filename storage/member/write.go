@@ -121,7 +121,7 @@ func runsDuringCorruptAlarm(op evaluate.Op) bool {
 	case *evaluate.Records, *evaluate.LeaseCheckpoint:
 		return true
 	case *evaluate.Mirror:
-		return true // The gateway refuses to continue or finish the migration.
+		return true // For migrations, the gateway checks the alarm.
 	}
 	return false
 }

@@ -33,7 +33,7 @@ type Batch struct {
 	// indexed counts the batch's events (in Batch.out) that already have a row in the revision index.
 	indexed int
 
-	// lastLeaseChange holds each lease's last grant or revocation in out.Leases[:leasesSeen]. leaseTTL fills it.
+	// lastLeaseChange maps a lease ID to its last grant or revocation. It covers out.Leases[:leasesSeen].
 	lastLeaseChange map[int64]LeaseChange
 	leasesSeen      int
 	// bulk holds the BulkDeletes that were added to the batch.

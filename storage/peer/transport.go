@@ -261,7 +261,7 @@ func (t *Transport) addUnknownPeer(in *inbound) {
 	defer t.mu.Unlock()
 	id := in.member
 	if in.ctx.Err() != nil || t.accepted[id] != in {
-		return // RemovePeer may have closed this connection, or the one that has replaced it.
+		return // The connection is obsolete, so the member may have been removed.
 	}
 	// Do nothing if this member has no peers yet (n == 0). It is then joining the cluster, and will soon learn the URLs
 	// of all members.

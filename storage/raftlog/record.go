@@ -165,8 +165,8 @@ func (r *recordReader) read() ([]item, error) {
 	return r.items, nil
 }
 
-// require marks the record as bad unless ok is set. An earlier error stays, because a failed read must not pass for the
-// end of the log.
+// require marks the record as bad unless ok is set. It keeps an earlier I/O error, because callers treat a bad
+// record as the end of the log.
 func (r *recordReader) require(ok bool) {
 	if !ok && r.err == nil {
 		r.err = errBadRecord

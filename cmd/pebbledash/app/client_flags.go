@@ -95,7 +95,7 @@ func (f *clientFlags) config(cmd *cobra.Command, environ []string) (dial.Config,
 	if err = cmp.Or(err, cmd.Context().Err()); err != nil {
 		return cfg, err
 	}
-	// After Ctrl-C, ReadPassword still waits and has turned the terminal's echo off.
+	// Turn the terminal's echo back on, because ReadPassword does not return after Ctrl-C.
 	defer func() { _ = term.Restore(fd, state) }()
 	fmt.Fprint(cmd.ErrOrStderr(), "Password: ")
 	cfg.Password, err = awaitInput(cmd.Context(), func() (string, error) {

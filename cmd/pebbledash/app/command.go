@@ -55,7 +55,7 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	run := func(ctx context.Context, cfg *options.CompletedConfig) error {
-		defer stop() // A failed server must exit even if stderr is blocked, so that it is restarted.
+		defer stop() // This enables printLimit below, so that a blocked stderr cannot prevent the exit.
 		return Run(ctx, cfg)
 	}
 	err := withStopLimit(ctx, clock.Real{}, stopLimit, func() error { return execute(ctx, run, args, environ, stdout, stderr) })

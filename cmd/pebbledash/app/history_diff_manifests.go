@@ -229,7 +229,7 @@ func printManifests(cmd *cobra.Command, environ []string, all []*unstructured.Un
 // objectsAtMoment returns the objects at the requested moment, sorted for kubectl apply, and a message for each
 // unreadable one.
 func (hr *historyReader) objectsAtMoment(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
-	// A more specific target prints objects that a wider one omits, so it must get them first.
+	// Read the most specific targets first. Otherwise a wide target could filter out an object that the user named.
 	empty, err := hr.distinctVersions(mostSpecificFirst(targets), func(t target, v *historypb.Version) error {
 		if note := hr.coverageNote(); note != "" {
 			return errors.New(note)

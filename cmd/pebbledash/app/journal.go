@@ -32,7 +32,7 @@ type journalWriter struct {
 	fallback io.Writer
 	name     string
 
-	// mu guards the line buffer, and keeps the log lines in order. No other lock is taken while mu is held.
+	// mu guards the line buffer, and keeps the log lines in order. Its holder may take logQueue.mu.
 	mu   sync.Mutex
 	line bytes.Buffer
 }

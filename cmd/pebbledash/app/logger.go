@@ -143,7 +143,7 @@ type textLogHandler struct {
 
 type textLogWriter struct {
 	w io.Writer
-	// mu guards line, which is written to w in a single call. No other lock is taken while mu is held.
+	// mu guards line, which is written to w in a single call. Its holder may take logQueue.mu.
 	mu   sync.Mutex
 	line bytes.Buffer
 }

@@ -53,7 +53,7 @@ func (t *tableWriter) flush() error {
 		return t.err
 	}
 	if t.rows == 0 {
-		return nil // Flush would write 0 bytes, and so repeat an earlier error of the output.
+		return nil // Skip Flush, which could report an earlier write error a second time.
 	}
 	return t.Flush()
 }
