@@ -107,7 +107,7 @@ func runProxies(ctx context.Context, t *turn) error {
 			{"500 gets", pb.KV_Range_FullMethodName, 500, &pb.RangeRequest{Key: []byte(unreadKey)}},
 		} {
 			if err := t.measureProxy(ctx, p, u); err != nil {
-				return fmt.Errorf("benchmark failed (proxy: %s, unread responses: %s): %w", p.name, u.name, err)
+				return fmt.Errorf("benchmark failed (proxy: %s, scenario: %s): %w", p.name, u.name, err)
 			}
 		}
 	}

@@ -47,8 +47,7 @@ var translations = [...]translation{
 	{evaluate.ErrInternal, errInternal},
 	{evaluate.ErrMirroring, errMirroring},
 	{evaluate.ErrNotMirroring, status.Error(codes.FailedPrecondition, "pebbledash: no migration is running")},
-	{evaluate.ErrMirrorGap, status.Error(codes.Aborted, "pebbledash: the migration request would skip "+
-		"revisions that have not been copied from the source cluster")},
+	{evaluate.ErrMirrorGap, status.Error(codes.Aborted, "pebbledash: cannot copy these revisions: earlier ones are missing")},
 	{group.ErrNoLeader, rpctypes.ErrGRPCNoLeader},
 	{group.ErrLeaderChanged, rpctypes.ErrGRPCLeaderChanged},
 	{group.ErrTimeout, rpctypes.ErrGRPCTimeout},

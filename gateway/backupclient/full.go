@@ -95,7 +95,7 @@ func (r *receiver) run(ctx context.Context, total uint64) error {
 		}
 		files := msg.GetFiles().GetFiles()
 		if len(files) == 0 || uint64(len(files)) > left {
-			return fmt.Errorf("the server announced the wrong number of files: got %d, want 1 to %d", len(files), left)
+			return fmt.Errorf("the server announced a batch of %d files, want 1 to %d", len(files), left)
 		}
 		left -= uint64(len(files))
 		if err := r.receive(ctx, files); err != nil {

@@ -122,7 +122,7 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 	}
 	for i, id := range ids {
 		if wanted[i] > 0 && wanted[i] != has[i] {
-			return len(ids), fmt.Errorf("%w (lease %x has a TTL of %d s at the source, but %d s at the destination)", ErrSourceWritten, id, wanted[i], has[i])
+			return len(ids), fmt.Errorf("%w (lease %x was granted for %d s at the source, but for %d s at the destination)", ErrSourceWritten, id, wanted[i], has[i])
 		}
 	}
 	return len(ids), nil

@@ -37,7 +37,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	since, err := m.writesAfter(ctx, g.head)
 	switch {
 	case since.count > 0:
-		return fmt.Errorf("%w (%d writes after revision %d; the last was to key %q)", ErrSourceWritten, since.count, g.head, since.key)
+		return fmt.Errorf("%w (%d writes after revision %d; last key written: %q)", ErrSourceWritten, since.count, g.head, since.key)
 	case errors.Is(err, errLeftBehind): // Do not retry: the compacted changes can never be examined.
 		return fmt.Errorf("%w (the changes after revision %d cannot be checked, because the source has compacted them)",
 			ErrSourceWritten, g.head)

@@ -31,7 +31,7 @@ type row struct {
 	key, value []byte
 }
 
-var errNoObject = errors.New("auditlog: the audit event's key does not belong to a Kubernetes resource")
+var errNoObject = errors.New("auditlog: not the storage key of a Kubernetes resource")
 
 func newRow(prefix route.Prefix, r *Request) (row, error) {
 	resource := prefix.ResourcePath([]byte(r.Key))

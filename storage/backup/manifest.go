@@ -207,7 +207,7 @@ func (m *Manifest) check() error {
 		return fmt.Errorf("the manifest has format %d, but this binary supports only formats up to %d: %w",
 			m.Format, extendedFormat, ErrNeedsUpgrade)
 	case m.Format != m.leastFormat() || (m.Full != nil) != (len(m.Increments) > 0):
-		return fmt.Errorf("the manifest's fields contradict each other (format: %d, incremental change sets: %d)",
+		return fmt.Errorf("inconsistent manifest (format %d, %d increments)",
 			m.Format, len(m.Increments))
 	case m.Line != "" && !isLine(m.Line):
 		return fmt.Errorf("the manifest's field \"line\" is not a valid ID: %q", m.Line)

@@ -100,7 +100,7 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 		}
 		switch {
 		case pruned:
-			v.Err = errors.New("the backup or the changes after it were pruned during verification")
+			v.Err = errors.New("the backup or its later changes were pruned during verification")
 		case errors.As(err, new(unreadableError)):
 			v.Err = err
 		case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):

@@ -177,7 +177,7 @@ func (c *checker) elements(name string, b []byte, depth int, inNameTree bool, pa
 // bucket checks the bucket that is described by value. If the bucket is small, value contains its page inline.
 func (c *checker) bucket(value []byte, depth int, allowed bool) error {
 	if len(value) < 16 || !allowed {
-		return fmt.Errorf("a bucket (%d bytes) is truncated or nested in another bucket", len(value))
+		return fmt.Errorf("truncated or unexpected bucket (%d bytes)", len(value))
 	}
 	if root := binary.LittleEndian.Uint64(value); root != 0 {
 		return c.page(root, depth, false, nil)

@@ -399,7 +399,7 @@ func (r *request) records(c *Records, res *Result) error {
 	version, ok := r.s.overlay.records[c.Table]
 	if !ok {
 		if r.s.recordsVersion == nil {
-			return errors.New("evaluate: a multi-group request cannot change cluster data such as users or alarms")
+			return errors.New("evaluate: a multi-group request cannot change records such as users or alarms")
 		}
 		var err error
 		if version.version, err = r.s.recordsVersion(c.Table); err != nil {

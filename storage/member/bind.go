@@ -132,7 +132,7 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 		}
 	}
 	if running.has(self.PeerURLs) {
-		return fmt.Errorf("cluster %s is running and expects this member, but the flags describe a new cluster: start with --initial-cluster-state=existing --initial-cluster=%s",
+		return fmt.Errorf("cluster %s is running and already lists this member, but the flags describe a new cluster: start with --initial-cluster-state=existing --initial-cluster=%s",
 			cluster, strings.Join(pairs, ","))
 	}
 	if slices.ContainsFunc(others, func(u string) bool { return !running.has([]string{u}) }) {
@@ -185,8 +185,8 @@ func (be *backend) checkRestored(ctx context.Context, core *replica) error {
 	if answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {
 		return nil
 	}
-	return fmt.Errorf("member %[1]s cannot rejoin the running cluster because a restore has reset its data: "+
-		"delete %[2]s, remove the member (etcdctl member remove %[1]s), and add it again; "+
+	return fmt.Errorf("member %[1]s was restored, so it cannot rejoin the running cluster: "+
+		"delete the directory %[2]s, remove the member (etcdctl member remove %[1]s), and add it again; "+
 		"to restore the whole cluster instead, stop all other members first",
 		FormatID(self.ID), be.cfg.Dir)
 }

@@ -305,7 +305,7 @@ func TestVersionWithoutIdentity(t *testing.T) {
 		{"invalid syntax", func(j *versionJSON) { j.MemberID = "-1" }},
 		{"the table that assigns keys to raft groups is missing", func(j *versionJSON) { j.Routes = "" }},
 		{`cannot parse the key-to-group assignment "pods"`, func(j *versionJSON) { j.Routes = "pods" }},
-		{"a member that joined an existing cluster", func(j *versionJSON) { j.Joined = true }},
+		{"both founded and joined", func(j *versionJSON) { j.Joined = true }},
 		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.Voters = nil }},
 		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.ClusterID = "1" }},
 		{"the list of initial members lacks this member, or belongs to another cluster", func(j *versionJSON) { j.Voters[0].ID = "1" }},

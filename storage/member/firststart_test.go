@@ -22,7 +22,7 @@ func TestJoinWithoutStateExisting(t *testing.T) {
 
 	_, _, err := first.MemberAdd(t.Context(), []string{second.url}, true)
 	require.NoError(t, err)
-	second.refused("expects this member, but the flags describe a new cluster: start with --initial-cluster-state=existing")
+	second.refused("already lists this member, but the flags describe a new cluster: start with --initial-cluster-state=existing")
 
 	second.join = true
 	c.open(second)
@@ -78,8 +78,8 @@ func TestRestoredTwice(t *testing.T) {
 	_, err := member.Open(cancelled, cfg)
 	require.ErrorIs(t, err, context.Canceled)
 
-	late.refused("a restore has reset its data")
-	late.refused("a restore has reset its data")
+	late.refused("was restored, so it cannot rejoin")
+	late.refused("was restored, so it cannot rejoin")
 }
 
 func TestLeasesWithoutQuorum(t *testing.T) {

@@ -75,8 +75,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		}
 	}
 	be.cfg.Logger.Warn("this member is now the only member of its cluster; " +
-		"remove --force-new-cluster before the next start; do not start a former member " +
-		"until you have deleted its data directory and added that member to the cluster again")
+		"remove --force-new-cluster before the next start; " +
+		"before you start a former member, delete its data directory and add it to the cluster again")
 	return nil
 }
 

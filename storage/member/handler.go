@@ -117,7 +117,7 @@ func (m *Member) serveAsSequencer(ctx context.Context, method byte, payload []by
 func (h handler) Snapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
 	if h.m.amnesia.unconfirmed.Load() {
 		// This member may have lost its data. A snapshot would fill its raft log, and hide the loss at the next start.
-		return errors.New("member: the receiver is waiting for its peers to confirm that it is new")
+		return errors.New("member: snapshot refused: the receiving member is still checking for data loss")
 	}
 	return h.m.transport.receiveSnapshot(ctx, from, header, next)
 }
@@ -128,7 +128,7 @@ func (h handler) Admit(from uint64) error {
 		return toRemote(ErrRemoved)
 	}
 	if h.m.cfg.ForceNewCluster && h.m.mightBeInOldCluster(from) {
-		return toRemote(errors.New("member: the other member was started with --force-new-cluster, and refuses its former peers"))
+		return toRemote(errors.New("member: a member started with --force-new-cluster refuses its former peers"))
 	}
 	return nil
 }

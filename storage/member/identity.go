@@ -41,7 +41,7 @@ func (id Identity) check() error {
 	}
 	if id.Joined {
 		if len(id.Voters) > 0 {
-			return errors.New("a member that joined an existing cluster must not have a list of initial members")
+			return errors.New("the stored identity says that this member both founded and joined its cluster")
 		}
 		return nil
 	}

@@ -39,7 +39,7 @@ type logRows struct {
 // These errors explain why the raft logs cannot be moved from Pebble to log files.
 var (
 	errNoRoomForFiles = errors.New("not enough disk space to copy the raft logs")
-	errMountPoint     = errors.New("cannot replace the target directory, which might be a mount point")
+	errMountPoint     = errors.New("cannot replace the raft log directory, which might be a mount point")
 )
 
 // openLogs opens the raft logs. If they are in the old format, a Pebble database, it tries to convert them to log

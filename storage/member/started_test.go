@@ -125,7 +125,7 @@ func TestUnconfirmedFounderIgnoresRaft(t *testing.T) {
 	term, err := founder.TermAfterHeartbeat(1, 9)
 	require.NoError(t, err)
 	require.Less(t, term, uint64(9))
-	require.ErrorContains(t, refusal, "confirm that it is new")
+	require.ErrorContains(t, refusal, "still checking for data loss")
 }
 
 // A member with a wiped disk initializes its directory if it starts while its peers are down. ForceNewCluster must

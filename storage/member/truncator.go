@@ -132,8 +132,8 @@ func (tr *truncator) updateLaggards(ctx context.Context) {
 		r.laggards.updateProgress(all, tr.cfg.catchUpTruncateIndex(r.log, r.AppliedIndex()), tr.network.isGone)
 		for held := r.heldBytes(); held > tr.cfg.HeldLogBytes; held = r.heldBytes() {
 			for _, id := range r.laggards.dropSlowest() {
-				tr.cfg.Logger.Warn("a member that was sent a snapshot is too far behind to catch up from the raft "+
-					"log, and will need another snapshot; use a faster network link, or reduce the write rate",
+				tr.cfg.Logger.Warn("a member is still too far behind after a snapshot, "+
+					"and will need another snapshot; use a faster network link, or reduce the write rate",
 					"group", r.name, "member", FormatID(id), "log_bytes", held)
 			}
 		}

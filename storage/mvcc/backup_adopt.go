@@ -59,7 +59,7 @@ func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Ad
 
 func (ad *adopter) run(groups []GroupID) error {
 	if ad.At < FirstRevision || ad.At > ad.Revision || ad.Compacted > ad.Revision {
-		return fmt.Errorf("cannot restore revision %d into a cluster that starts at revision %d and is compacted at %d",
+		return fmt.Errorf("invalid revisions for a restore: backup %d, new cluster %d, compacted %d",
 			ad.At, ad.Revision, ad.Compacted)
 	}
 	for _, g := range groups {

@@ -144,8 +144,7 @@ func (k *bulkKeys) close() error {
 
 // ErrBulkDiffers means that this replica has diverged: its keys for a [BulkDelete] do not match the logged count or
 // size. The deletion is completed anyway.
-var ErrBulkDiffers = errors.New("mvcc: this replica has diverged: a bulk delete found keys " +
-	"whose count or total size does not match the raft log entry")
+var ErrBulkDiffers = errors.New("mvcc: this replica has diverged: a bulk delete found an unexpected number or size of keys")
 
 // WriteTombstones writes up to n tombstones of a [BulkDelete], and reports whether more remain. Any goroutine may call
 // it. It blocks [Batch.Commit] while it writes.

@@ -80,7 +80,7 @@ func (r *scrubRound) preparePart(startKey []byte, limit int) (next []byte, err e
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: startKey, UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1})})
 	if err != nil {
-		return nil, fmt.Errorf("mvcc: cannot list compacted versions in the revision index: %w", err)
+		return nil, fmt.Errorf("mvcc: cannot read the revision index: %w", err)
 	}
 	defer func() { _ = it.Close() }()
 	err = r.withinKeeperLimit(limit, func(limit int) (err error) {

@@ -149,7 +149,7 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 		l.truncate(it.position)
 		if got := (Position{l.last(), l.lastTerm()}); got != it.last {
 			return fmt.Errorf("the log of group %d is damaged: one file ends at entry %d of term %d, "+
-				"but the next file continues after entry %d of term %d",
+				"but the next file expects it to end at entry %d of term %d",
 				l.id, got.Index, got.Term, it.last.Index, it.last.Term)
 		}
 		l.HardState = it.hardState

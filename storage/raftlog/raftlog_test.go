@@ -494,7 +494,7 @@ func TestLastReplacementLost(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, file.Close())
 	_, err = Open(Config{Dir: testDir, FS: fs, ReadOnly: true})
-	require.ErrorContains(t, err, "one file ends at entry 2 of term 1, but the next file continues after entry 2 of term 2")
+	require.ErrorContains(t, err, "one file ends at entry 2 of term 1, but the next file expects it to end at entry 2 of term 2")
 }
 
 // TestTooLong writes a change that does not fit the format. Write must refuse the change and write nothing.

@@ -36,7 +36,7 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
 		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {
 		return res, fmt.Errorf("sim: a streamed range does not match its announced totals: "+
-			"got %d of %d keys (%d bytes) at revision %d, want %+v", n, res.Count, size, res.Revision, *said)
+			"got keys=%d count=%d bytes=%d revision=%d, announced %+v", n, res.Count, size, res.Revision, *said)
 	}
 	res.KVs = kvs
 	return res, nil

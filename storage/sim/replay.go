@@ -234,7 +234,7 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 		}
 		back()
 	}
-	return false, fmt.Errorf("sim: no recorded call explains the store's events at revision %d:\n%s", revision, want)
+	return false, fmt.Errorf("sim: no recorded call produces these events of revision %d:\n%s", revision, want)
 }
 
 // place advances each queue past the calls that ran at the model's current revision and created no new revision, such
@@ -277,7 +277,7 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	case c.Result.Revision > now || r.changed[c.Result.Revision] == c:
 		return false, nil
 	case c.Result.Revision < now:
-		return false, fmt.Errorf("sim: cannot replay a call that is older than the model's revision %d:\n%s", now, c)
+		return false, fmt.Errorf("sim: cannot replay a call whose result has a revision below %d:\n%s", now, c)
 	default:
 		return true, r.try(c)
 	}

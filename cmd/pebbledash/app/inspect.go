@@ -23,7 +23,7 @@ func newDataDirCommand(
 	cmd := newSubcommand(name+" "+strings.Join(args, " "), short)
 	cmd.Args = func(_ *cobra.Command, given []string) error {
 		if len(given) != len(args) {
-			return usageError{fmt.Errorf("wrong number of arguments: pebbledash %s takes %s (%d given)",
+			return usageError{fmt.Errorf("pebbledash %s expects %s, but got %d argument(s)",
 				name, strings.Join(args, " and "), len(given))}
 		}
 		return nil

@@ -50,7 +50,7 @@ func addSkipExisting(cmd *cobra.Command) {
 			}
 		}
 		if err := os.Remove(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("cannot restore into --data-dir: with --skip-existing, the directory must be empty "+
+			return fmt.Errorf("cannot restore into --data-dir: a directory without member data must be empty "+
 				"and must not be a mount point: %w", err)
 		}
 		// Restore into a staging directory, so that an interrupted restore is not mistaken for an existing member.

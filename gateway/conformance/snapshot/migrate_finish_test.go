@@ -67,7 +67,7 @@ func testLeasesEnd(t *testing.T, b binaries, from, to string) {
 		return err
 	}})
 	require.Error(t, err, out)
-	require.Contains(t, out, `the last was to key "copied"`)
+	require.Contains(t, out, `last key written: "copied"`)
 
 	// "migrate finish" must also notice a write if the source is compacted right after that write.
 	out, err = finish(map[string]func() error{"LeaseTimeToLive": func() error {
@@ -105,7 +105,7 @@ func TestFinishReportsLosses(t *testing.T) {
 		want, again string
 	}{
 		"put":                       {change: put, want: "new cluster (revisions lost: 1)", again: "missing 1 revision(s)"},
-		"put, then the source dies": {change: put, killSource: true, want: "the source cannot be checked", again: "the source cannot be checked"},
+		"put, then the source dies": {change: put, killSource: true, want: "the final check for missed writes failed", again: "the final check for missed writes failed"},
 		"new role": {
 			change: func(c *clientv3.Client) error { _, err := c.RoleAdd(t.Context(), "late"); return err },
 			want:   "users or roles changed", again: "there is nothing left to mirror",

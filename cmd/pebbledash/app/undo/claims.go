@@ -181,8 +181,8 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 		s.Reason = err.Error()
 		s.addRisk("the claim gets a different volume, without the old data")
 	default:
-		s.refuse(fmt.Errorf("%w; to get an empty volume, name the claim on the command line; "+
-			"to reuse the old disk, name the claim and the volume, and choose a time when the volume existed",
+		s.refuse(fmt.Errorf("%w; to get an empty volume, pass the claim as an argument; "+
+			"to reuse the old disk, pass the volume too, and choose a time when the volume existed",
 			err))
 	}
 }
