@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// maxLogWait is how long a caller waits for its log line to be written.
+	// maxLogWait limits the total time per second that callers wait for the log output.
 	maxLogWait = 100 * time.Millisecond
 	// maxLogCloseWait is how long the shutdown waits for queued log lines.
 	maxLogCloseWait = 5 * time.Second
@@ -31,6 +31,9 @@ type logQueue struct {
 	writes []logWrite
 	// size is the total size of writes, in bytes.
 	size int
+	// allowance is the unused part of maxLogWait. It is refilled at refillAt.
+	allowance time.Duration
+	refillAt  time.Time
 }
 
 type logWrite struct {
@@ -44,8 +47,21 @@ func (q *logQueue) add(size int, write func()) {
 	if q.queuedBytes() >= maxQueuedLogBytes {
 		q.dropped.Add(1)
 	} else if done, idle := q.push(size, write); idle {
-		q.wait(done, maxLogWait)
+		start := q.clock.Now()
+		q.wait(done, q.spend(start, 0))
+		q.spend(start, q.clock.Since(start))
 	}
+}
+
+// spend subtracts waited from the allowance, and returns the remainder.
+func (q *logQueue) spend(now time.Time, waited time.Duration) time.Duration {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if !now.Before(q.refillAt) {
+		q.allowance, q.refillAt = maxLogWait, now.Add(time.Second)
+	}
+	q.allowance -= waited
+	return q.allowance
 }
 
 // close calls closeOutputs after the queued writes. It gives up if the output stays blocked.

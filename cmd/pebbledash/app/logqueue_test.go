@@ -98,3 +98,22 @@ func TestFollowWithBlockedLog(t *testing.T) {
 		}
 	})
 }
+
+// A slow output delays a burst of lines by maxLogWait in total.
+func TestSlowLogOutput(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		queue := &logQueue{clock: clock.Real{}}
+		for range 2 {
+			start, written := time.Now(), 0
+			for range 50 {
+				queue.add(1, func() {
+					<-queue.clock.After(30 * time.Millisecond)
+					written++
+				})
+			}
+			require.Equal(t, maxLogWait, time.Since(start))
+			require.NoError(t, queue.close(closers{}.Close))
+			require.Equal(t, 50, written)
+		}
+	})
+}

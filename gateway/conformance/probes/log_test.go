@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// Members whose log output is blocked still elect a leader, serve writes, and stop.
+// Members whose log output is blocked still transfer leadership, elect a leader, serve writes, and stop.
 func TestClusterWithBlockedLog(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "pipe")
 	require.NoError(t, syscall.Mkfifo(path, 0o600))
@@ -27,6 +27,12 @@ func TestClusterWithBlockedLog(t *testing.T) {
 	}
 	require.ErrorIs(t, err, syscall.EAGAIN, "the pipe must be full")
 
+	// The transfer is retried, because a busy machine may cause an election.
+	c.until(c.members[0], func() bool {
+		leader, follower := c.roles()
+		_, err := leader.client.MoveLeader(c.ctx, c.status(follower).Header.MemberId)
+		return err == nil
+	})
 	leader, _ := c.roles()
 	require.NoError(t, leader.Kill())
 	survivors := slices.DeleteFunc(slices.Clone(c.members), func(m *member) bool { return m == leader })
