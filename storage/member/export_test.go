@@ -194,7 +194,12 @@ func (m *Member) FenceLastGroup(epoch uint64) {
 
 // EpochOfLastGroup returns the epoch of the newest fence that the last group has applied.
 func (m *Member) EpochOfLastGroup() uint64 {
-	return m.backend.replicas[len(m.backend.replicas)-1].store.Applied().Epoch
+	export, err := m.backend.replicas[len(m.backend.replicas)-1].store.Export(1)
+	if err != nil {
+		panic(err)
+	}
+	defer export.Close()
+	return export.Applied().Epoch
 }
 
 // LastIndexOfCore returns the last index in core's log.

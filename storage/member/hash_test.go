@@ -33,7 +33,7 @@ func TestHashOfMuch(t *testing.T) {
 		cached := n.CachedBytes()
 		res, err := n.HashKV(t.Context(), rev)
 		require.NoError(t, err)
-		require.InDelta(t, cached, n.CachedBytes(), 100_000)
+		require.Less(t, n.CachedBytes(), cached+100_000) // An LSM compaction may shrink the cache.
 		return res
 	}
 	// Call EachVersion only for its side effect: it flushes the memtables.
