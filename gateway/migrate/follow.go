@@ -61,7 +61,7 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 // compaction (etcd issues 17529 and 18089).
 const errSkipped = transientError("the source's watch has skipped revisions")
 
-// mirrorWatched sends the changes that are queued on disk (see [spool]) to the destination.
+// mirrorWatched sends the source's queued watch events to the destination.
 func (m *mirror) mirrorWatched(ctx context.Context) error {
 	for {
 		r, came, err := m.spool.take()

@@ -64,9 +64,10 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 	return nil
 }
 
-// windowProbe is the payload of the pings that grpc-go clients send to measure bandwidth. A busy client pings again
-// right after each ack, which wastes CPU. So the server delays these acks, by up to a second.
+// grpc-go clients send pings to measure bandwidth. A busy client pings again right after each ack, which wastes CPU. So
+// the server delays these acks, by up to a second.
 const (
+	// windowProbe is the payload of a bandwidth ping.
 	windowProbe = "\x02\x04\x10\x10\x09\x0e\x07\x07"
 	// probeBytes is the amount of output after which a delayed ack is sent. A grpc-go client needs both the ack and at
 	// least 42 KiB of data to enlarge its flow-control windows. probeBytes must be below 42 KiB, so that a client with

@@ -40,7 +40,7 @@ func (s *Store) RecordsVersion(table string) (int64, error) {
 
 func recordsVersion(row []byte) (int64, error) {
 	if len(row) != 8 {
-		return 0, fmt.Errorf("mvcc: a table of records has a malformed version: %x", row)
+		return 0, fmt.Errorf("mvcc: malformed version counter: got %x, want 8 bytes", row)
 	}
 	return int64(binary.BigEndian.Uint64(row)), nil
 }

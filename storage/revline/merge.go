@@ -45,7 +45,7 @@ const eventOverhead = 200
 
 func eventBytes(e *mvccpb.Event) int { return len(e.Kv.Key) + len(e.Kv.Value) + eventOverhead }
 
-// missed records that some events up to revision are unavailable, and drops the queued events up to there.
+// missed drops the queued events up to the given revision, because some events in that range are missing.
 func (m *merge) missed(revision, closed int64) {
 	if revision <= closed {
 		return
