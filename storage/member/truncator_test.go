@@ -190,7 +190,7 @@ func TestHeldLogIsBounded(t *testing.T) {
 	at := l.metric(leader, "pebbledash_group_applied_index")
 	l.write(200, 20_000)
 	l.truncated(leader, at)
-	const message = "a member is still too far behind after a snapshot, log, " +
+	const message = "a member is still too far behind after a snapshot, " +
 		"and will need another snapshot; use a faster network link, or reduce the write rate"
 	l.eventually(func() bool { return leader.log.count(message) > 0 }, "the leader did not log that it released the log")
 	open()
