@@ -98,7 +98,7 @@ func checkSource(ctx context.Context, cfg Config, revision int64, check func(con
 		if err == nil {
 			return nil
 		}
-		failed = fmt.Errorf("the migration was finished at revision %d, but the final check for missed writes failed: %w", revision, err)
+		failed = fmt.Errorf("the migration was finished at revision %d, but the source cannot be checked for missed writes: %w", revision, err)
 	}
 	return failed
 }

@@ -42,7 +42,7 @@ type logWrite struct {
 	done chan struct{}
 }
 
-// add queues the write of one line. If the output is idle, add waits for the write, so that a crash loses no line.
+// add queues the write of one line. If the output is idle, add waits briefly, so that a crash rarely loses a line.
 func (q *logQueue) add(size int, write func()) {
 	if q.queuedBytes() >= maxQueuedLogBytes {
 		q.dropped.Add(1)

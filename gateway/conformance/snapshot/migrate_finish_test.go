@@ -105,7 +105,7 @@ func TestFinishReportsLosses(t *testing.T) {
 		want, again string
 	}{
 		"put":                       {change: put, want: "new cluster (revisions lost: 1)", again: "missing 1 revision(s)"},
-		"put, then the source dies": {change: put, killSource: true, want: "the final check for missed writes failed", again: "the final check for missed writes failed"},
+		"put, then the source dies": {change: put, killSource: true, want: "the source cannot be checked for missed writes", again: "the source cannot be checked for missed writes"},
 		"new role": {
 			change: func(c *clientv3.Client) error { _, err := c.RoleAdd(t.Context(), "late"); return err },
 			want:   "users or roles changed", again: "there is nothing left to mirror",
