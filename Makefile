@@ -134,15 +134,14 @@ build:
 # These flags shorten the first build. Go caches a package once for each set of flags, so run, cluster
 # and test all use them.
 #
-#   -c=1           compiles each package on one thread, which takes less CPU. Packages still compile in parallel.
 #   -dwarf=false   omits debugging information.
 #   pebblegozstd   makes Pebble use Zstandard in Go instead of C. Almost none of our data uses Zstandard.
 #   -N -l          does not optimise Kubernetes and the libraries that only it needs. They are half of
 #                  the build, and the requests of etcd's clients spend almost no time in them.
 UNOPTIMISED := k8s.io sigs.k8s.io github.com/google/cel-go github.com/google/gnostic-models github.com/antlr4-go \
 	github.com/go-openapi github.com/gogo go.uber.org/zap go.yaml.in
-DEV_GOFLAGS := $(strip $(shell go env GOFLAGS) -tags=pebblegozstd '-gcflags=all=-c=1 -dwarf=false' \
-	$(UNOPTIMISED:%='-gcflags=%/...=-c=1 -dwarf=false -N -l'))
+DEV_GOFLAGS := $(strip $(shell go env GOFLAGS) -tags=pebblegozstd '-gcflags=all=-dwarf=false' \
+	$(UNOPTIMISED:%='-gcflags=%/...=-dwarf=false -N -l'))
 
 # The compiler is faster if it collects garbage only when it needs to.
 .PHONY: build-dev
