@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"time"
@@ -68,7 +67,7 @@ List all members in --endpoints. If authentication is enabled, only root may run
 		queue, stderr := &logQueue{clock: cfg.Clock}, cmd.ErrOrStderr()
 		defer func() { _ = queue.close(closers{}.Close) }()
 		queue.register(registry)
-		cfg.Logger = slog.New(newHandler(options.LogConfig{JSON: !isTerminal(stderr)}, logOutputs{queue, []io.Writer{stderr}}))
+		cfg.Logger = queue.newLogger(newHandler(options.LogConfig{JSON: !isTerminal(stderr)}, logOutputs{queue, []io.Writer{stderr}}))
 		follower := backupclient.NewFollower(cfg)
 		if *address != "" {
 			listener, err := new(net.ListenConfig).Listen(cmd.Context(), "tcp", *address)

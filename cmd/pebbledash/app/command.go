@@ -40,6 +40,12 @@ type configError struct{ error }
 // Unwrap returns the underlying error.
 func (e configError) Unwrap() error { return e.error }
 
+// daemonError is an error from a long-running command: the server or "backup follow".
+type daemonError struct{ error }
+
+// Unwrap returns the underlying error.
+func (e daemonError) Unwrap() error { return e.error }
+
 // stopLimit is how long the command may take to stop. It is below the 30 seconds after which Kubernetes kills a pod.
 // Only a stalled disk delays the command this long.
 const stopLimit = 25 * time.Second
@@ -54,13 +60,12 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	stdout, stderr = &terminal.Writer{To: stdout}, &terminal.Writer{To: stderr}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	run := func(ctx context.Context, cfg *options.CompletedConfig) error {
-		defer stop() // This enables printLimit below, so that a blocked stderr cannot prevent the exit.
-		return Run(ctx, cfg)
-	}
-	err := withStopLimit(ctx, clock.Real{}, stopLimit, func() error { return execute(ctx, run, args, environ, stdout, stderr) })
+	err := withStopLimit(ctx, clock.Real{}, stopLimit, func() error { return execute(ctx, Run, args, environ, stdout, stderr) })
 	if err == nil {
 		return 0
+	}
+	if errors.As(err, &daemonError{}) {
+		stop() // A daemon must exit even if stderr is blocked, so start the time limit below.
 	}
 	_ = withStopLimit(ctx, clock.Real{}, printLimit, func() error {
 		printError(stderr, err)
@@ -110,7 +115,11 @@ func execute(ctx context.Context, run runFunc, args, environ []string, stdout, s
 	cmd.SetOut(stdout)
 	cmd.SetErr(stderr)
 	cmd.SetArgs(options.DoubleDash(cmd.Flags(), args))
-	return cmd.ExecuteContext(ctx)
+	ran, err := cmd.ExecuteContextC(ctx)
+	if err != nil && (ran == cmd || ran.CommandPath() == "pebbledash backup follow") {
+		return daemonError{err}
+	}
+	return err
 }
 
 // etcdctlCommands are the commands of etcdctl that this program does not have.

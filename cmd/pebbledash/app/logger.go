@@ -24,7 +24,7 @@ import (
 func newLogger(cfg options.LogConfig, queue *logQueue, stdout, stderr io.Writer) (*slog.Logger, io.Closer, error) {
 	if slices.Contains(cfg.Outputs, options.LogOutputJournal) {
 		h, err := newJournalHandler(cfg, queue, stderr)
-		return slog.New(h), closers{}, err
+		return queue.newLogger(h), closers{}, err
 	}
 	var writers []io.Writer
 	var files closers
@@ -50,7 +50,7 @@ func newLogger(cfg options.LogConfig, queue *logQueue, stdout, stderr io.Writer)
 			writers = append(writers, f)
 		}
 	}
-	return slog.New(newHandler(cfg, logOutputs{queue, writers})), files, nil
+	return queue.newLogger(newHandler(cfg, logOutputs{queue, writers})), files, nil
 }
 
 // logOutputs writes each line to all writers, through the queue.

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,8 +23,13 @@ const (
 
 // logQueue keeps a blocked log output, such as a full pipe or a hanging disk, from blocking the member.
 type logQueue struct {
-	clock   clock.Clock
+	clock clock.Clock
+	// logger receives the warning about dropped lines.
+	logger *slog.Logger
+	// dropped counts all dropped lines.
 	dropped atomic.Int64
+	// unreported counts the lines dropped since the last warning.
+	unreported atomic.Int64
 
 	// mu guards the fields below. No other lock is taken while mu is held.
 	mu sync.Mutex
@@ -42,10 +48,17 @@ type logWrite struct {
 	done chan struct{}
 }
 
+// newLogger returns a logger for h, which must write through the queue.
+func (q *logQueue) newLogger(h slog.Handler) *slog.Logger {
+	q.logger = slog.New(h)
+	return q.logger
+}
+
 // add queues the write of one line. If the output is idle, add waits briefly, so that a crash rarely loses a line.
 func (q *logQueue) add(size int, write func()) {
 	if q.queuedBytes() >= maxQueuedLogBytes {
 		q.dropped.Add(1)
+		q.unreported.Add(1)
 	} else if done, idle := q.push(size, write); idle {
 		start := q.clock.Now()
 		q.wait(done, q.spend(start, 0))
@@ -78,7 +91,12 @@ func (q *logQueue) push(size int, run func()) (done <-chan struct{}, idle bool) 
 	defer q.mu.Unlock()
 	w := logWrite{run: run, size: size, done: make(chan struct{})}
 	if idle = len(q.writes) == 0; idle {
-		go q.drain()
+		go func() {
+			q.drain()
+			if n := q.unreported.Swap(0); n > 0 {
+				q.logger.Warn("dropped log lines because the log output was blocked", "lines", n)
+			}
+		}()
 	}
 	q.writes, q.size = append(q.writes, w), q.size+size
 	return w.done, idle
@@ -93,6 +111,7 @@ func (q *logQueue) drain() {
 		q.mu.Unlock()
 		w.run()
 		q.mu.Lock()
+		q.writes[0] = logWrite{} // Free the line.
 		q.writes, q.size = q.writes[1:], q.size-w.size
 		close(w.done)
 	}

@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"io"
-	"log/slog"
 	"os"
 	"strconv"
 	"strings"
@@ -32,7 +31,7 @@ func TestBlockedLogOutput(t *testing.T) {
 			logger, _, err := newLogger(options.LogConfig{Outputs: []string{"stderr"}}, queue, nil, w)
 			require.NoError(t, err)
 			if output == "journal" {
-				logger = slog.New(journalTo(options.LogConfig{}, queue, func(line string, _ journal.Priority, _ map[string]string) error {
+				logger = queue.newLogger(journalTo(options.LogConfig{}, queue, func(line string, _ journal.Priority, _ map[string]string) error {
 					_, err := io.WriteString(w, line+"\n")
 					return err
 				}, nil))
@@ -45,31 +44,38 @@ func TestBlockedLogOutput(t *testing.T) {
 			}
 			require.Equal(t, maxLogWait, time.Since(start), "only the first line waits")
 			require.EqualValues(t, dropped, queue.dropped.Load())
-			require.NoError(t, queue.close(w.Close))
+			require.NoError(t, queue.close(closers{}.Close), "close gives up")
 
-			written, err := io.ReadAll(r)
-			require.NoError(t, err)
-			lines := strings.Split(strings.TrimSpace(string(written)), "\n")
-			require.Len(t, lines, kept)
-			for i, line := range lines {
-				_, n, _ := strings.Cut(line, " n=")
+			lines := bufio.NewScanner(r)
+			lines.Buffer(nil, maxQueuedLogBytes)
+			for i := range kept {
+				require.True(t, lines.Scan())
+				_, n, _ := strings.Cut(lines.Text(), " n=")
 				require.Equal(t, strconv.Itoa(i), n)
 			}
+			require.True(t, lines.Scan())
+			require.Contains(t, lines.Text(), "dropped log lines because the log output was blocked  lines=3")
+			require.NoError(t, queue.close(w.Close))
+			require.False(t, lines.Scan())
 			require.Zero(t, queue.queuedBytes())
 		})
 	}
 }
 
-// A failed server must exit even if it cannot print its error, so that it is restarted. Other commands wait for their
+// A failed daemon must exit even if it cannot print its error, so that it is restarted. Other commands wait for their
 // reader, which may be a pager.
 func TestExitWithBlockedStderr(t *testing.T) {
 	dir := t.TempDir()
-	synctest.Test(t, func(t *testing.T) {
-		r, w := io.Pipe()
-		defer r.Close()
-		args := []string{"--data-dir=" + dir, "--log-outputs=" + dir + "/missing/log"}
-		require.Equal(t, exitFailed, Main(t.Context(), args, nil, io.Discard, w))
-	})
+	for _, args := range [][]string{
+		{"--data-dir=" + dir, "--log-outputs=" + dir + "/missing/log"},
+		{"backup", "follow", "--repository=" + dir, "--endpoints=unix://" + dir, "--listen-metrics=no-port"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r, w := io.Pipe()
+			defer r.Close()
+			require.Equal(t, exitFailed, Main(t.Context(), args, nil, io.Discard, w))
+		})
+	}
 	synctest.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
 		defer r.Close()

@@ -126,8 +126,8 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 		return err
 	}
 	setPrivateUmask()
-	stopFollowing := startCertReload(certs)
-	defer stopFollowing()
+	stopReload := startCertReload(certs.clients.Run, certs.members.Run)
+	defer stopReload()
 	for _, l := range env.PeerListeners {
 		logger.Info("listening for other members", "url", l.URL.String(), "address", l.Addr().String())
 	}

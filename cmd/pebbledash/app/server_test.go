@@ -14,8 +14,10 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -217,6 +219,20 @@ func TestRunFails(t *testing.T) {
 	err := <-r.done
 	require.ErrorContains(t, err, "disk on fire")
 	require.ErrorContains(t, err, "cannot close the store")
+}
+
+// A certificate reload that hangs on the disk must not prevent the exit.
+func TestStopWithHangingCertReload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var canceled atomic.Bool
+		stop := startCertReload(func(ctx context.Context) {
+			<-ctx.Done()
+			canceled.Store(true)
+			<-t.Context().Done()
+		})
+		stop()
+		require.True(t, canceled.Load())
+	})
 }
 
 func TestRunFailsOfAFullDisk(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/gateway/serving"
@@ -70,14 +71,20 @@ func selfSign(config *serving.TLSConfig, side string, urls []url.URL, c *options
 	return nil
 }
 
-// startCertReload starts reloading certificates whenever their files change, until stop is called.
-func startCertReload(cs *certificates) (stop func()) {
+// startCertReload runs the loops that reload certificates, until stop is called.
+func startCertReload(loops ...func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
-	var both sync.WaitGroup
-	both.Go(func() { cs.clients.Run(ctx) })
-	both.Go(func() { cs.members.Run(ctx) })
+	var all sync.WaitGroup
+	for _, loop := range loops {
+		all.Go(func() { loop(ctx) })
+	}
 	return func() {
 		cancel()
-		both.Wait()
+		// Limit the wait, because a reload may be stuck on a hanging disk.
+		const limit = 2 * time.Second
+		_ = withStopLimit(ctx, clock.Real{}, limit, func() error {
+			all.Wait()
+			return nil
+		})
 	}
 }
