@@ -616,6 +616,19 @@ func TestAbandonedWaiters(t *testing.T) {
 	require.Less(t, scanned, 2*len(waiters))
 }
 
+// A caller may give up just as its waiter becomes ready. The other waiters must still be counted.
+func TestAbandonReadyWaiter(t *testing.T) {
+	r, ready := newRig(1, nil), false
+	for range 3 {
+		r.when(func(*waiter) bool { return false }, nil)
+	}
+	w := r.when(func(*waiter) bool { return ready }, nil)
+	ready = true
+	require.Len(t, r.takeReadyLocked(), 1)
+	r.abandon(w)
+	require.Equal(t, 3, len(r.waiters)-r.abandoned)
+}
+
 // TestLineConcurrently uses a Line from several goroutines. Events must be published in revision order. At the
 // end, the closed revision must equal the greatest applied revision.
 func TestLineConcurrently(t *testing.T) {

@@ -30,21 +30,17 @@ type waiter struct {
 	ready func(w *waiter) bool
 	fn    func(error)
 	err   error
-	// abandoned is set if the caller has stopped waiting. Line.mu guards it.
-	abandoned bool
+	// ended is set once the waiter is ready or abandoned. Line.mu guards it.
+	ended bool
 }
 
 // takeReadyLocked removes and returns the waiters that are ready.
 func (l *Line) takeReadyLocked() (due []*waiter) {
 	l.waiters = slices.DeleteFunc(l.waiters, func(w *waiter) bool {
-		if w.abandoned {
-			return true
+		if !w.ended && w.ready(w) {
+			w.ended, due = true, append(due, w)
 		}
-		ready := w.ready(w)
-		if ready {
-			due = append(due, w)
-		}
-		return ready
+		return w.ended
 	})
 	l.abandoned = 0
 	return due
@@ -54,10 +50,13 @@ func (l *Line) takeReadyLocked() (due []*waiter) {
 func (l *Line) abandon(w *waiter) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	w.abandoned = true
+	if w.ended {
+		return
+	}
+	w.ended = true
 	// Removal scans the whole list, so wait until half of the waiters are abandoned.
 	if l.abandoned++; 2*l.abandoned >= len(l.waiters) {
-		l.waiters, l.abandoned = slices.DeleteFunc(l.waiters, func(w *waiter) bool { return w.abandoned }), 0
+		l.waiters, l.abandoned = slices.DeleteFunc(l.waiters, func(w *waiter) bool { return w.ended }), 0
 	}
 }
 
