@@ -70,11 +70,11 @@
 //	read_changes.go          past events and previous values, for watches
 //	scan.go                  long scans of keys or versions that spare the block cache
 //	heldreader.go            a reader that keeps the databases open during shutdown
-//	records.go               records: reads, caches and writes the tables of cluster data
+//	records.go               records: reads, caches and writes the tables of cluster data; applies alarms
 //	tableversion.go          TableVersion, and the check that it is current
 //	mirror.go                the state of a migration
 //	leases.go                leases: tracks granted and revoked leases, and their groups
-//	leasekeeper.go           leaseKeeper: renews, describes and expires leases; pauses expiry
+//	leasekeeper.go           leaseKeeper: renews, describes and expires leases
 //
 // Traffic between members:
 //

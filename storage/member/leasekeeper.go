@@ -7,7 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/lease"
@@ -238,24 +237,4 @@ func (m *Member) ReleaseLeases(ctx context.Context) error {
 	m.leases.released = true
 	m.leases.pauseMu.Unlock()
 	return m.withDatabases(ctx, func(context.Context) error { return m.updateRestrictions() })
-}
-
-// updateRestrictions stops or resumes writes and lease expiry. A CORRUPT alarm stops both. A migration stops lease
-// expiry, because clients send their renewals to the old cluster.
-func (m *Member) updateRestrictions() error {
-	m.leases.pauseMu.Lock()
-	defer m.leases.pauseMu.Unlock()
-	_, rows, err := m.records.read(alarm.Table)
-	if err != nil {
-		return err
-	}
-	isCorrupt := false
-	for row := range rows {
-		a, ok := alarm.Parse(row)
-		isCorrupt = isCorrupt || ok && a.Kind == alarm.Corrupt
-	}
-	m.writes.corruptAlarm.Store(isCorrupt)
-	paused := isCorrupt || m.mirroring.Load() || m.cfg.HoldLeases && !m.leases.released
-	m.leases.Pause(paused, m.cfg.electionTimeout())
-	return nil
 }

@@ -89,6 +89,26 @@ func (m *Member) recordsChanged(tables []string) {
 	m.records.changed.notify()
 }
 
+// updateRestrictions stops or resumes writes and lease expiry. A CORRUPT alarm stops both. A migration stops lease
+// expiry, because clients send their renewals to the old cluster.
+func (m *Member) updateRestrictions() error {
+	m.leases.pauseMu.Lock()
+	defer m.leases.pauseMu.Unlock()
+	_, rows, err := m.records.read(alarm.Table)
+	if err != nil {
+		return err
+	}
+	isCorrupt := false
+	for row := range rows {
+		a, ok := alarm.Parse(row)
+		isCorrupt = isCorrupt || ok && a.Kind == alarm.Corrupt
+	}
+	m.writes.corruptAlarm.Store(isCorrupt)
+	paused := isCorrupt || m.mirroring.Load() || m.cfg.HoldLeases && !m.leases.released
+	m.leases.Pause(paused, m.cfg.electionTimeout())
+	return nil
+}
+
 // Records returns this member's copy of a table, and its version, which counts the table's changes. The caller must not
 // modify the rows. Records fails only if the disk has failed or the member has stopped.
 func (m *Member) Records(name string) (version int64, rows map[string][]byte, err error) {
