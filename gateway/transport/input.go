@@ -30,13 +30,7 @@ type input struct {
 
 func (in *input) init(nc net.Conn, pool *sync.Pool) {
 	in.nc, in.pool = nc, pool
-	if in.socket = newSocket(nc); in.socket != nil {
-		in.socket.getBuffer = func() []byte {
-			in.take()
-			return in.buffer[in.to:]
-		}
-		in.socket.putBuffer = in.release
-	} else {
+	if in.socket = newSocket(in); in.socket == nil {
 		in.idleBuffer = make([]byte, minIdleBuffer)
 	}
 }

@@ -16,15 +16,13 @@ import (
 type socket struct {
 	raw syscall.RawConn
 
-	// Only the reading goroutine uses the fields from getBuffer to readErr.
+	// The following fields belong to the reading goroutine.
 
-	// getBuffer returns the buffer for a read.
-	getBuffer func() []byte
-	// putBuffer releases the buffer from getBuffer. It is called when a read would block.
-	putBuffer func()
-	readFunc  func(fd uintptr) bool
-	read      int
-	readErr   error
+	// input owns the buffer that reads fill.
+	input    *input
+	readFunc func(fd uintptr) bool
+	read     int
+	readErr  error
 
 	// The following fields belong to the writing goroutine.
 
@@ -37,8 +35,8 @@ type socket struct {
 }
 
 // newSocket returns the socket of a connection, or nil if a layer such as TLS wraps the socket.
-func newSocket(nc net.Conn) *socket {
-	sc, ok := nc.(syscall.Conn)
+func newSocket(in *input) *socket {
+	sc, ok := in.nc.(syscall.Conn)
 	if !ok {
 		return nil
 	}
@@ -46,7 +44,7 @@ func newSocket(nc net.Conn) *socket {
 	if err != nil {
 		return nil
 	}
-	s := &socket{raw: raw}
+	s := &socket{raw: raw, input: in}
 	s.readFunc, s.writeFunc = s.tryRead, s.tryWrite
 	return s
 }
@@ -65,12 +63,13 @@ func (s *socket) receive() (int, error) {
 
 func (s *socket) tryRead(fd uintptr) bool {
 	for {
-		n, err := nonblock.Read(fd, s.getBuffer())
+		s.input.take()
+		n, err := nonblock.Read(fd, s.input.buffer[s.input.to:])
 		switch {
 		case errors.Is(err, unix.EINTR):
 			continue
 		case errors.Is(err, unix.EAGAIN):
-			s.putBuffer()
+			s.input.release()
 			return false
 		case err != nil:
 			s.readErr = err

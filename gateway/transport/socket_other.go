@@ -5,12 +5,9 @@ package transport
 import "net"
 
 // socket is implemented only on Linux. Elsewhere all I/O goes through net.Conn.
-type socket struct {
-	getBuffer func() []byte
-	putBuffer func()
-}
+type socket struct{}
 
-func newSocket(net.Conn) *socket { return nil }
+func newSocket(*input) *socket { return nil }
 
 type backlog struct{}
 
