@@ -53,20 +53,13 @@ type snapshotSender struct {
 // snapshotSum is the length of the checksum at the end of a snapshot.
 const snapshotSum = 32
 
-// Write implements io.Writer. Data that fills a whole message is sent directly, without being buffered.
+// Write implements io.Writer. It always copies p, because a send that has timed out may still read its message.
 func (s *snapshotSender) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {
 		room := snapshotChunk - len(s.buf)
 		if body := s.left - snapshotSum - int64(len(s.buf)); body > 0 {
 			room = int(min(int64(room), body))
-		}
-		if len(s.buf) == 0 && len(p) >= room {
-			if err := s.send(p[:room]); err != nil {
-				return 0, err
-			}
-			p = p[room:]
-			continue
 		}
 		take := min(room, len(p))
 		s.buf, p = append(s.buf, p[:take]...), p[take:]
@@ -84,13 +77,8 @@ func (s *snapshotSender) flush() error {
 	if len(s.buf) == 0 {
 		return nil
 	}
-	err := s.send(s.buf)
-	s.buf = s.buf[:0]
-	return err
-}
-
-// send sends blob as one message. The codec copies blob, so the caller may reuse it.
-func (s *snapshotSender) send(blob []byte) error {
+	blob := s.buf
+	s.buf = s.buf[:0] // Send copies blob, so the buffer can be reused.
 	if err := s.mayContinue(); err != nil {
 		return err
 	}

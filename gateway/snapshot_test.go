@@ -24,6 +24,8 @@ type snapshotSink struct {
 	grpc.ServerStreamingServer[pb.SnapshotResponse]
 	got  []*pb.SnapshotResponse
 	fail int
+	// unsent is the message for which Send failed.
+	unsent *pb.SnapshotResponse
 }
 
 var errGone = status.Error(codes.Unavailable, "the client is gone")
@@ -32,6 +34,7 @@ func (s *snapshotSink) Context() context.Context { return context.Background() }
 
 func (s *snapshotSink) Send(r *pb.SnapshotResponse) error {
 	if s.fail > 0 && len(s.got) == s.fail {
+		s.unsent = r
 		return errGone
 	}
 	s.got = append(s.got, &pb.SnapshotResponse{
@@ -82,6 +85,17 @@ func TestSnapshotMessages(t *testing.T) {
 			require.Len(t, sink.got, (body+snapshotChunk-1)/snapshotChunk+1)
 		}
 	}
+}
+
+// A send that has timed out may still read its message (guardedStream.SendMsg), while the store reuses its buffer.
+func TestFailedSnapshotWriteRetainsNothing(t *testing.T) {
+	sink := &snapshotSink{fail: 1}
+	out := &snapshotSender{stream: sink, left: 3 * snapshotChunk, mayContinue: func() error { return nil }}
+	page := bytes.Repeat([]byte{1}, 2*snapshotChunk)
+	_, err := out.Write(page)
+	require.ErrorIs(t, err, errGone)
+	clear(page)
+	require.Equal(t, snapshotChunk, bytes.Count(sink.unsent.Blob, []byte{1}))
 }
 
 // The stream ends with an error in three cases: the store fails midway, the store writes less than it announced, or the
