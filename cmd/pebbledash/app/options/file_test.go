@@ -252,3 +252,9 @@ ClientTLSInfo: {CRLFile: revoked.crl, TrustedCAFile: ca.crt}
 	_, err := o.ApplyFile(flags, []byte("{PeerTLSInfo: {CRLFile: a.crl}, peer-crl-file: a.crl}"))
 	require.NoError(t, err, "both keys name the same file")
 }
+
+func TestDurationWithoutUnit(t *testing.T) {
+	for value, warnings := range map[string]int{"300": 1, "0": 0, "300s": 0, "300000000000": 0} {
+		require.Len(t, config(t, "corrupt-check-time: "+value).Warnings, warnings, value)
+	}
+}
