@@ -16,6 +16,8 @@ const (
 
 	// minWatchProgressInterval is etcd's minimum. Shorter intervals are raised to it.
 	minWatchProgressInterval = 100 * time.Millisecond
+	// maxWatchProgressInterval keeps the interval from overflowing when the server adds jitter.
+	maxWatchProgressInterval = 100 * 365 * 24 * time.Hour
 	// maxMaxRequestBytes is the upper bound of --max-request-bytes. It keeps requests within the size limits of
 	// gRPC, the log and clients.
 	maxMaxRequestBytes = 1 << 30
@@ -166,7 +168,8 @@ func (o *ClientOptions) applyTo(c *CompletedConfig) {
 	c.MaxTxnOps = int(o.MaxTxnOps)
 	c.MaxConcurrentStreams = cmp.Or(o.MaxConcurrentStreams, math.MaxUint32)
 	c.KeepAlive = o.KeepAlive.withDefaults()
-	c.WatchProgressNotifyInterval = o.WatchProgressInterval
+	c.KeepAlive.Interval = max(c.KeepAlive.Interval, time.Second) // This is grpc-go's minimum, and so etcd's.
+	c.WatchProgressNotifyInterval = min(o.WatchProgressInterval, maxWatchProgressInterval)
 	switch {
 	case o.WatchProgressInterval == 0: // As in etcd, 0 selects the default.
 		c.WatchProgressNotifyInterval = newClientOptions().WatchProgressInterval

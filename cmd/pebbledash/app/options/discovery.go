@@ -107,6 +107,9 @@ func (o *DiscoveryOptions) Validate(hasInitialCluster, hasData bool) []error {
 	if (o.Token == "") != (len(o.Endpoints) == 0) {
 		errs = append(errs, errors.New("--discovery-token and --discovery-endpoints must be given together"))
 	}
+	if len(o.Endpoints) > 0 && !hasData && o.RequestTimeout <= 0 {
+		errs = append(errs, fmt.Errorf("--discovery-request-timeout must be more than 0, not %v", o.RequestTimeout))
+	}
 	if o.ServiceName != "" && o.SRV == "" {
 		errs = append(errs, errors.New("--discovery-srv-name needs --discovery-srv"))
 	}
