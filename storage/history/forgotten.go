@@ -39,6 +39,9 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
+// minYear is the earliest plausible year. A clock that shows an earlier year has not been set since the machine booted.
+const minYear = 2026
+
 // updateForgotten updates the start time of each resource's history after a configuration change. For example, if the
 // history has just been turned on for pods, their start time becomes the current time.
 func (st *Store) updateForgotten() error {
@@ -53,7 +56,8 @@ func (st *Store) updateForgotten() error {
 		}
 		if !does {
 			t = Latest
-		} else if t.After(now) {
+		} else if t.Equal(Latest) || t.After(now) && now.Year() >= minYear {
+			// The history was turned off, or was trimmed while the clock was ahead.
 			t = now
 		}
 		after[class] = t

@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/history"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -163,4 +164,20 @@ func TestLimitsChange(t *testing.T) {
 			m.checkAge("/registry/pods/a", 3*day)
 		}
 	}
+}
+
+// A member starts before its clock is set. Afterwards, the history must not claim to have the versions that it deleted.
+func TestStartWithUnsetClock(t *testing.T) {
+	m := newMember(t, newTimeline(7), func(cfg *history.Config) { cfg.Limits.MaxBytes = 100 << 10 })
+	m.storm(500)
+	require.NoError(t, m.history.Trim(t.Context()))
+	before, _ := m.history.Since(all)
+	require.NotZero(t, before)
+
+	m.close()
+	m.cfg.Clock = clock.NewManual(time.Unix(30, 0))
+	m.open()
+	m.apply() // This also sets the clock.
+	after, _ := m.history.Since(all)
+	require.Equal(t, before.UnixMilli(), after.UnixMilli())
 }
