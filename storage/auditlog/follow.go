@@ -36,6 +36,10 @@ func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 			return err
 		}
 		defer func() { err = errors.Join(err, it.Close()) }()
+		if it.Last() && bytes.Compare(it.Key()[1:1+cursorLen], cursor) < 0 {
+			// This member has restarted with an empty outbox and an earlier clock, so its sequence numbers have fallen.
+			next = numberKey(tableOutbox, 0)
+		}
 		for ok := it.SeekGE(next); ok && len(answer) < maxEntryBytes; ok = it.Next() {
 			entry, err := it.ValueAndErr()
 			if err != nil {

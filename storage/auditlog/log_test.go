@@ -305,3 +305,36 @@ func TestOutboxAfterClockWasAhead(t *testing.T) {
 	require.Equal(t, undatedEntries, entries)
 	require.Equal(t, []string{"alice"}, usersAt(t, l, pod, now.Now()))
 }
+
+// The log was full while the clock was a year ahead. It must find the requests that arrive after the correction.
+func TestFloorAfterClockWasAhead(t *testing.T) {
+	cfg, now := testConfig()
+	l, future := openIdle(t, cfg), now.Now().AddDate(1, 0, 0)
+	l.cfg.Clock = clock.NewManual(future)
+	_, err := l.deleteBefore(t.Context(), minuteOf(future.UnixMilli()))
+	require.NoError(t, err)
+
+	l.cfg.Clock = now
+	require.NoError(t, l.trim(t.Context()))
+	now.Advance(time.Minute)
+	l.Add(request(pod, "alice", now.Now(), 0))
+	l.writeQueue()
+	require.Equal(t, []string{"alice"}, usersAt(t, l, pod, now.Now()))
+}
+
+// A member whose clock was a year ahead restarts with an empty outbox. The others must copy its new requests, once.
+func TestFollowAfterClockWasAhead(t *testing.T) {
+	cfg, now := testConfig()
+	var origin *Log
+	cfg.Fetch = func(_ context.Context, _ uint64, cursor []byte) ([]byte, error) { return origin.Outbox(cursor) }
+	l := openIdle(t, cfg)
+	for _, at := range []time.Time{now.Now().AddDate(1, 0, 0), now.Now()} {
+		cfg.FS, cfg.Metrics, cfg.Clock = engine.NewMem(), NewMetrics(nil), clock.NewManual(at)
+		origin = openIdle(t, cfg)
+		origin.Add(request(pod, "alice", at, 0))
+		origin.writeQueue()
+		require.NoError(t, l.follow(t.Context(), 1))
+		require.Equal(t, []string{"alice"}, usersAt(t, l, pod, at))
+	}
+	require.InDelta(t, 2, testutil.ToFloat64(l.cfg.Metrics.stored), 0)
+}
