@@ -171,6 +171,10 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	now := c.clock.Now().UTC()
 	m.Time = now
 	m.SteadyTime, m.Interval = nextSteadyTime(c.Previous, now, c.Interval)
+	if p := c.Previous; p != nil && p.Line == m.Line && p.Revision == m.Revision && m.MemberTime.Before(p.MemberTime) {
+		// Backups of one revision are ordered by time. Keep m last, because it has the newer users and leases.
+		m.MemberTime = p.MemberTime.Add(time.Millisecond)
+	}
 	m.NewBytes, m.Files, m.Full, m.Increments = c.next.NewBytes, slices.Clone(c.next.Files), c.next.Full, c.next.Increments
 	m.Format = m.leastFormat()
 	slices.SortFunc(m.Files, func(a, b File) int { return strings.Compare(a.Name, b.Name) })

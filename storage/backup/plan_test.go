@@ -328,3 +328,14 @@ func TestLatestOfTwoLines(t *testing.T) {
 		require.Equal(t, c.want, p.Revision, "%s, after a prune", name)
 	}
 }
+
+// Two backups of one revision can differ in users and leases. Find(Latest) must choose the second, even if it came from
+// a member whose clock is behind.
+func TestLatestOfOneRevision(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	addToLine(t, cfg, "a", 10, second(300))
+	addToLine(t, cfg, "a", 10, second(60))
+	p, err := catalog(t, cfg).Find(backup.Latest)
+	require.NoError(t, err)
+	require.Equal(t, list(t, cfg)[1], p.Backup.ID)
+}
