@@ -269,3 +269,18 @@ func TestDiskLog(t *testing.T) {
 		require.Equal(t, step.want, level, "step %d", i)
 	}
 }
+
+// setBack is a clock whose system time was set back by a year. Since measures earlier readings monotonically.
+type setBack struct{ *clock.Manual }
+
+func (c setBack) Now() time.Time { return c.Manual.Now().AddDate(-1, 0, 0) }
+
+// A correction of a member's clock must not hide that the backups have stopped.
+func TestBackupsAfterClockWasAhead(t *testing.T) {
+	c := newCluster()
+	f := c[1]
+	f.followed, f.backups = f.started, []time.Time{f.started}
+	c.pass(72 * time.Hour)
+	f.cfg.Clock = setBack{f.clock}
+	require.Contains(t, c.findings(t), "No member has served a backup or a snapshot for 3 days.")
+}

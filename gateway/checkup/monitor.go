@@ -134,10 +134,24 @@ func (m *Monitor) measure(r *Report) {
 	if s.fetches > m.latest.fetches && s.fetches-ago(shortWindow).fetches >= minFetches {
 		m.followed = s.at
 	}
-	m.latest, r.Backups, r.Followed = s, slices.Clone(m.backups), m.followed
+	m.latest, r.Followed = s, m.redate(m.followed)
+	for _, t := range m.backups {
+		r.Backups = append(r.Backups, m.redate(t))
+	}
 	if s.at.Sub(m.samples[len(m.samples)-1].at) >= sampleInterval {
 		m.samples = append(slices.Clone(m.samples[slices.Index(m.samples, ago(longWindow)):]), s)
 	}
+}
+
+// redate corrects t for changes of the system time since t was read. A Report needs this, because JSON drops the
+// monotonic clock reading.
+func (m *Monitor) redate(t time.Time) time.Time {
+	if t.IsZero() {
+		return t
+	}
+	// Round the correction, so that equal times stay equal.
+	step := m.cfg.Clock.Now().Round(0).Sub(t) - m.cfg.Clock.Since(t)
+	return t.Round(0).Add(step.Round(time.Second))
 }
 
 // ReportJSON returns this member's Report as JSON, for use as member.Config.Report.
@@ -172,7 +186,7 @@ func (m *Monitor) report(ctx context.Context) *Report {
 }
 
 func (m *Monitor) buildReport(ctx context.Context) *Report {
-	r := &Report{Version: m.cfg.Version, Started: m.started}
+	r := &Report{Version: m.cfg.Version, Started: m.redate(m.started)}
 	// Ignore an error here, because the "disk" health check reports it.
 	r.DiskLeft, r.DiskTotal, _ = m.cfg.Space()
 	r.Findings = diskFindings(r.DiskLeft, r.DiskTotal)
