@@ -306,22 +306,6 @@ func TestOutboxAfterClockWasAhead(t *testing.T) {
 	require.Equal(t, []string{"alice"}, usersAt(t, l, pod, now.Now()))
 }
 
-// The log was full while the clock was a year ahead. It must find the requests that arrive after the correction.
-func TestFloorAfterClockWasAhead(t *testing.T) {
-	cfg, now := testConfig()
-	l, future := openIdle(t, cfg), now.Now().AddDate(1, 0, 0)
-	l.cfg.Clock = clock.NewManual(future)
-	_, err := l.deleteBefore(t.Context(), minuteOf(future.UnixMilli()))
-	require.NoError(t, err)
-
-	l.cfg.Clock = now
-	require.NoError(t, l.trim(t.Context()))
-	now.Advance(time.Minute)
-	l.Add(request(pod, "alice", now.Now(), 0))
-	l.writeQueue()
-	require.Equal(t, []string{"alice"}, usersAt(t, l, pod, now.Now()))
-}
-
 // A member whose clock was a year ahead restarts with an empty outbox. The others must copy its new requests, once.
 func TestFollowAfterClockWasAhead(t *testing.T) {
 	cfg, now := testConfig()

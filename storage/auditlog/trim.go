@@ -70,10 +70,9 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 	if err != nil {
 		return 0, err
 	}
-	// Lower l.floor only if the clock was set back. A floor in the future would hide all new requests from Find.
-	newFloor := max(floor, min(l.floor.Load(), minuteOf(l.cfg.Clock.Now().UnixMilli())+1))
-	if l.floor.Swap(newFloor) != newFloor {
-		if err := l.db.Set(numberKey(tableFloor, 0), binary.BigEndian.AppendUint64(nil, uint64(newFloor)), engine.NoSync); err != nil {
+	if floor > l.floor.Load() {
+		l.floor.Store(floor)
+		if err := l.db.Set(numberKey(tableFloor, 0), binary.BigEndian.AppendUint64(nil, uint64(floor)), engine.NoSync); err != nil {
 			return 0, err
 		}
 	}
