@@ -167,7 +167,7 @@ func (s *scrubber) wait(ctx context.Context, rev int64) error {
 // forgetTimes deletes revision timestamps once they are older than the history's longest retention period.
 func (s *scrubber) forgetTimes() error {
 	for _, r := range s.backend.replicas {
-		if err := r.store.ForgetTimes(s.history.timesHorizon()); err != nil {
+		if err := r.store.ForgetTimes(s.history.timesHorizon(), s.cfg.Clock.Now()); err != nil {
 			return fmt.Errorf("member: cannot delete old revision timestamps of group %s: %w", r.name, err)
 		}
 	}

@@ -1,7 +1,6 @@
 package mvcc
 
 import (
-	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -121,31 +120,33 @@ const timesSlack = time.Hour
 //
 // The last timestamp before t is kept, because a revision without its own timestamp takes its time from the preceding
 // timestamp.
-func (s *Store) ForgetTimes(t time.Time) error {
+func (s *Store) ForgetTimes(t, now time.Time) error {
 	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
-	after, ok, err := s.MomentAfter(t)
-	if err != nil {
-		return err
-	}
-	if !ok {
-		after.Revision = maxRevision
-	}
-	last, ok, err := s.MomentOf(after.Revision - 1)
-	if err != nil || !ok {
-		return err
-	}
-	lower, _ := s.group.bounds(tableTime)
 	it, err := s.times()
 	if err != nil {
 		return err
 	}
+	defer func() { _ = it.Close() }()
 	first, ok, err := momentAt(it, it.First())
-	err = cmp.Or(err, it.Close())
-	if err != nil || !ok || first.Revision >= last.Revision || t.Sub(first.Time).Abs() < timesSlack {
-		return err // Let expired timestamps pile up for a while, to delete many at once.
+	if !ok || t.Sub(first.Time).Abs() < timesSlack {
+		return err
 	}
+	// Find the last expired timestamp. A binary search could skip valid timestamps, because a wrong clock leaves the
+	// times unsorted.
+	last := first
+	for m := first; ok; m, ok, err = momentAt(it, it.Next()) {
+		if !m.Time.After(t) {
+			last = m
+		} else if m.Time.Sub(now) < timesSlack { // A time in the future must not stop the search.
+			break
+		}
+	}
+	if err != nil || last.Revision == first.Revision {
+		return err
+	}
+	lower, _ := s.group.bounds(tableTime)
 	if err := s.db.DeleteRange(lower, s.group.timeKey(nil, last.Revision), engine.NoSync); err != nil {
 		return fmt.Errorf("mvcc: cannot delete old revision timestamps: %w", err)
 	}
