@@ -87,11 +87,8 @@ func (r *request) put(p *Put, res *Result) error {
 			return err
 		}
 	}
-	if !ok {
-		before = mvcc.Head{}
-		if p.IgnoreValue || p.IgnoreLease {
-			return ErrKeyNotFound // The same transaction has deleted the key.
-		}
+	if !ok && (p.IgnoreValue || p.IgnoreLease) {
+		return ErrKeyNotFound // The same transaction has deleted the key.
 	}
 	v := &version{value: value, head: mvcc.Head{Create: before.Create, Version: before.Version + 1, Lease: p.Lease}}
 	if p.IgnoreLease {

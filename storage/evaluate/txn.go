@@ -92,10 +92,7 @@ func (r *request) txn(t *Txn, res *Result) error {
 // holds reports whether the comparison c is true. Most comparisons need only the metadata of one key.
 func (r *request) holds(c *Compare) (bool, error) {
 	if len(c.End) == 0 && c.Target != CompareValue {
-		h, ok, err := r.s.w.head(c.Key)
-		if !ok {
-			h = mvcc.Head{}
-		}
+		h, _, err := r.s.w.head(c.Key)
 		return err == nil && relation(compareHead(h, c), c.Result), err
 	}
 	return holds(r.scanContext(), &r.s.w, c)

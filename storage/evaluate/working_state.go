@@ -62,7 +62,7 @@ func (w *workingState) unapplied(key []byte) *version {
 	return v
 }
 
-// head returns the key's newest version without its value.
+// head returns the key's newest version without its value. For a missing key, it returns the zero Head and false.
 func (w *workingState) head(key []byte) (mvcc.Head, bool, error) {
 	if v := w.unapplied(key); v != nil {
 		return v.head, !v.deleted, nil
