@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// An Op is a request, or one operation of a Txn. It must not be modified after submission: the log may share its byte
-// slices.
+// An Op is a request, or one operation of a Txn. It must not be modified after submission, even once it is answered:
+// the evaluator and the answers to later requests may share its byte slices.
 type Op interface{ isOp() }
 
 // SortTarget names the field by which a Range sorts.

@@ -574,7 +574,8 @@ func (g *Group) log(m *raftpb.Message) {
 	// group has no other work to do until the write is done.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
-		// Increment the count first, because writeNow calls g.written, which decrements it.
+		// Increment the count first, because writeNow calls g.written, which decrements it. If the writer has failed,
+		// it does not call g.written. The count must then stay raised, so that m is never reported as durable.
 		g.writing++
 		if g.cfg.Writer.writeNow(appendRequest{log: g.cfg.Log, msg: m, done: g.written}) {
 			return
