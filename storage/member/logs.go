@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"regexp"
 
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -66,7 +67,7 @@ func (be *backend) openLogs() (logStore, error) {
 		}
 	}
 	// Remove the old log database. It may be left over from moving the logs to files.
-	if err := be.dir.checkRemoved(logName, be.cfg.FS.RemoveAll(be.dir.LogDir())); err != nil {
+	if err := be.removeLogRows(); err != nil {
 		return nil, err
 	}
 	files, err := raftlog.Open(be.logConfig(dir))
@@ -74,6 +75,25 @@ func (be *backend) openLogs() (logStore, error) {
 		return nil, err
 	}
 	return logFiles{files}, nil
+}
+
+// pebbleFile matches the names of the files of a Pebble database.
+var pebbleFile = regexp.MustCompile(`^(LOCK|(MANIFEST|OPTIONS)-\d+|marker\..+|.+\.dbtmp|\d+\.(log|sst|blob))$`)
+
+// removeLogRows removes the old log database. It keeps other files in log/, which may be those of --log-outputs, or
+// even the current raft logs if raft/ is a link into log/.
+func (be *backend) removeLogRows() error {
+	if be.cfg.FS.Remove(be.dir.LogDir()) == nil {
+		return nil // It was empty, or a symbolic link, whose target we leave alone.
+	}
+	names, err := be.dir.list(logName)
+	for _, name := range names {
+		if pebbleFile.MatchString(name) {
+			err = errors.Join(err, be.cfg.FS.Remove(be.cfg.FS.PathJoin(be.dir.LogDir(), name)))
+		}
+	}
+	_ = be.cfg.FS.Remove(be.dir.LogDir()) // This fails for a mount point, or if other files remain.
+	return err
 }
 
 func (be *backend) logConfig(dir string) raftlog.Config {

@@ -131,3 +131,20 @@ func TestNoRoomForLogFiles(t *testing.T) {
 		require.NotContains(t, names, "raft.tmp")
 	}
 }
+
+// A start removes the old database from log/, but keeps what an operator has put there.
+func TestOtherFilesInLogDir(t *testing.T) {
+	fs := engine.NewMem()
+	require.NoError(t, start(t, fs, nil).Close())
+	require.NoError(t, fs.MkdirAll("data/log", 0o700))
+	others := []string{"pebbledash.log", "0000000000000001-0123456789012345.log"}
+	for _, name := range append(others, "000002.log", "MANIFEST-000001") {
+		f, err := fs.Create("data/log/"+name, "test")
+		require.NoError(t, err)
+		require.NoError(t, f.Close())
+	}
+	require.NoError(t, start(t, fs, nil).Close())
+	names, err := fs.List("data/log")
+	require.NoError(t, err)
+	require.ElementsMatch(t, others, names)
+}
