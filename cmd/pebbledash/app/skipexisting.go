@@ -44,7 +44,9 @@ func addSkipExisting(cmd *cobra.Command) {
 			_ = flags.Set("wal-dir", "")
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.
-		if info, err := os.Lstat(dir); err == nil && info.Mode()&fs.ModeSymlink != 0 {
+		info, err := os.Lstat(dir)
+		isLink := err == nil && info.Mode()&fs.ModeSymlink != 0
+		if isLink {
 			if dir, err = filepath.EvalSymlinks(dir); err != nil {
 				return fmt.Errorf("--data-dir is a broken symbolic link: %w", err)
 			}
@@ -52,6 +54,12 @@ func addSkipExisting(cmd *cobra.Command) {
 		if err := os.Remove(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("cannot restore into --data-dir: a directory without member data must be empty "+
 				"and must not be a mount point: %w", err)
+		}
+		if isLink {
+			// Put the target back. Otherwise a failed restore would leave a broken link, which every retry refuses.
+			if err := os.Mkdir(dir, 0o700); err != nil {
+				return err
+			}
 		}
 		// Restore into a staging directory, so that an interrupted restore is not mistaken for an existing member.
 		staging := dir + restoringSuffix
@@ -67,8 +75,8 @@ func addSkipExisting(cmd *cobra.Command) {
 			_ = os.Remove(staging)
 			return err
 		}
-		if err := os.Rename(staging, dir); err != nil {
-			return err
+		if err := syscall.Rename(staging, dir); err != nil { // Unlike os.Rename, it replaces an empty directory.
+			return fmt.Errorf("rename %s %s: %w", staging, dir, err)
 		}
 		if err := engine.SyncDir(engine.OSFS(), filepath.Dir(dir)); err != nil {
 			return err

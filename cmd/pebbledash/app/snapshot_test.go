@@ -141,6 +141,9 @@ func TestRestoreSkipsExistingThroughLink(t *testing.T) {
 	require.Equal(t, exitFailed, code, stderr)
 
 	require.NoError(t, os.Mkdir(target, 0o700))
+	code, _, stderr = runMain(t, nil, "snapshot", "restore", path+"-is-gone", "--data-dir="+link, "--skip-existing")
+	require.Equal(t, exitFailed, code, stderr)
+	require.DirExists(t, target, "a failed restore must not break the link")
 	code, _, stderr = runMain(t, nil, args...)
 	require.Zero(t, code, stderr)
 	for _, dir := range []string{link, target} {
