@@ -135,6 +135,7 @@ func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 	if !ok {
 		scheme, address = "", endpoint
 	}
+	scheme = strings.ToLower(scheme)
 	creds := insecure.NewCredentials()
 	switch {
 	case scheme == "https" || scheme == "unixs" || scheme == "" && cfg.TLS != nil:
@@ -144,7 +145,7 @@ func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 	case cfg.TLS != nil:
 		return nil, fmt.Errorf("endpoint %q does not use TLS, but certificates are given: use https:// or unixs://", endpoint)
 	}
-	target := "passthrough:///" + address
+	target := "passthrough:///" + strings.TrimSuffix(address, "/")
 	if strings.HasPrefix(scheme, "unix") {
 		target = "unix:" + address
 	}

@@ -75,3 +75,14 @@ func TestLargeResponse(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, conn.Close())
 }
+
+// etcdctl accepts these forms of a URL too.
+func TestURLForms(t *testing.T) {
+	addr := refusing(t, rpctypes.ErrGRPCAuthNotEnabled)
+	for _, endpoint := range []string{"http://" + addr + "/", "HTTP://" + addr} {
+		cfg := dial.Config{Endpoints: []string{endpoint}, DialTimeout: time.Minute}
+		conn, err := dial.First(t.Context(), cfg, func(context.Context, *grpc.ClientConn) error { return nil })
+		require.NoError(t, err)
+		require.NoError(t, conn.Close())
+	}
+}
