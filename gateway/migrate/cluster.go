@@ -84,14 +84,15 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 	if attempt < len(e.URLs)-1 {
 		options = append(options, grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: connectLimit}))
 	}
-	conn, err := grpc.NewClient(u.Host, options...)
+	target := strings.ReplaceAll(u.Host, "%", "%25") // gRPC parses the target as a URL, so escape any IPv6 zone.
+	conn, err := grpc.NewClient(target, options...)
 	if err != nil || e.User == "" {
 		return newCluster(conn), err
 	}
 	got, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: e.User, Password: e.Password})
 	if err == nil {
 		_ = conn.Close()
-		conn, err = grpc.NewClient(u.Host, append(options, grpc.WithPerRPCCredentials(token(got.Token)))...)
+		conn, err = grpc.NewClient(target, append(options, grpc.WithPerRPCCredentials(token(got.Token)))...)
 	} else if code := status.Code(err); code == codes.FailedPrecondition {
 		err = nil // authentication is not enabled yet
 	}

@@ -108,3 +108,14 @@ func TestEveryPairOfURLsIsTried(t *testing.T) {
 		}
 	}
 }
+
+func TestConnectWithIPv6Zone(t *testing.T) {
+	refuse := grpc.WithContextDialer(func(_ context.Context, address string) (net.Conn, error) {
+		return nil, &net.AddrError{Err: "dialed", Addr: address}
+	})
+	c, err := connect(t.Context(), Endpoint{URLs: []string{"http://[::1%25lo]:1"}}, 0, refuse)
+	require.NoError(t, err)
+	defer c.close()
+	_, err = c.head(t.Context())
+	require.ErrorContains(t, err, "[::1%lo]:1: dialed")
+}
