@@ -218,8 +218,9 @@ func (kh *keyHistory) namespace(ctx context.Context, allKeys mvcc.Span, name str
 			return nil, err
 		}
 		for resource := range usage {
-			if resource != "" {
-				paths[prefix.Join(resource)+"/"] = true
+			// NB: the name comes from a key. prefix.Join would resolve ".." and "//" in it.
+			if path := prefix.ResourcePath([]byte(string(allKeys.Key) + resource + "/")); path != nil {
+				paths[string(path)] = true
 			}
 		}
 	}

@@ -193,3 +193,22 @@ func TestHistoryFailsBetweenPages(t *testing.T) {
 		})
 	}
 }
+
+// A key that contains ".." or "//" must not add other keys to a namespace.
+func TestNamespaceWithOddKeys(t *testing.T) {
+	c := newCluster(t, 1, withHistory)
+	n := c.nodes[0]
+	c.eventually(func() bool { return n.Formats() == group.NewestFormats }, "the level does not rise")
+	for range 2 {
+		n.put("/registry/example.com/../x", "odd")
+		n.put("/registry/example.com//x", "odd")
+	}
+	n.put("/registry/jobs/shop/a", "outside")
+	n.put("/registry/example.com/jobs/shop/a", "outside")
+	rev := n.put("/registry/jobs/jobs/a", "inside")
+	n.compact(rev)
+
+	_, got, err := n.versions(&member.VersionsRequest{Key: []byte("/registry/"), End: []byte("/registry0"), Namespace: "jobs"})
+	require.NoError(t, err)
+	require.Equal(t, []string{fmt.Sprintf("/registry/jobs/jobs/a@%d inside", rev)}, got)
+}
