@@ -112,7 +112,7 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 
 // OnlyStatus reports whether a version changed nothing but the status.
 func (r *Record) OnlyStatus() bool {
-	return r.What == Unchanged || r.What == Changed && r.Note == "" && objects.OnlyStatus(r.Changes)
+	return r.What == Unchanged || len(r.Changes) > 0 && objects.OnlyStatus(r.Changes)
 }
 
 // mostChanges is the maximum number of changed fields that a summary lists.
