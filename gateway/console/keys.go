@@ -64,13 +64,7 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	if p.Then, err = c.parsePageMoment(r, "keys", field{"prefix", p.Prefix}); err != nil {
 		return "", nil, err
 	}
-	for i := range p.Prefix {
-		if p.Prefix[i] == '/' && i > 0 {
-			above := p.Prefix[:i+1]
-			name := above[strings.LastIndexByte(above[:i], '/')+1:]
-			p.Above = append(p.Above, entry{Name: name, Key: above, IsFolder: true})
-		}
-	}
+	p.Above = foldersOf(p.Prefix)
 	at, end := scope{Prefix: p.Prefix}.keys()
 	if p.After != "" {
 		at = keyAfter(p.Prefix, p.After)
@@ -99,6 +93,22 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 		p.Filters = search.Query{Kinds: search.ResourceName(c.Prefix, string(at.Path)), Namespace: string(at.Namespace)}
 	}
 	return "Keys", p, nil
+}
+
+// maxFolders limits the links to enclosing folders. Each link repeats the prefix, so without a limit the page would
+// grow with the square of the prefix's length.
+const maxFolders = 32
+
+// foldersOf returns the last maxFolders folders on the way to prefix.
+func foldersOf(prefix string) (all []entry) {
+	for i := range prefix {
+		if prefix[i] == '/' && i > 0 {
+			above := prefix[:i+1]
+			name := above[strings.LastIndexByte(above[:i], '/')+1:]
+			all = append(all, entry{Name: name, Key: above, IsFolder: true})
+		}
+	}
+	return all[max(0, len(all)-maxFolders):]
 }
 
 // describe fills in an entry's size, revisions and creation time from a version of its key.

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -14,4 +15,11 @@ func TestListSlashKey(t *testing.T) {
 	require.Equal(t, "/\x00", string(l.nextKey))
 	require.True(t, l.add([]byte("/registry/pods")))
 	require.Equal(t, "/registry0", string(l.nextKey))
+}
+
+func TestFoldersOfDeepPrefix(t *testing.T) {
+	prefix := strings.Repeat("a/", 2*maxFolders)
+	all := foldersOf(prefix)
+	require.Len(t, all, maxFolders)
+	require.Equal(t, entry{Name: "a/", Key: prefix, IsFolder: true}, all[maxFolders-1])
 }
