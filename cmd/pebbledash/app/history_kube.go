@@ -131,11 +131,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		h := list.History
 		onHead(&historypb.Head{From: h.From, To: h.To, Since: h.Since, SinceTime: millisOf(h.SinceTime), NotKept: h.NotKept})
 		for i := range list.Items {
-			v, err := k.version(&list.Items[i])
-			if err == nil {
-				err = fn(v)
-			}
-			if err != nil {
+			if err := fn(k.version(&list.Items[i])); err != nil {
 				return err
 			}
 		}
@@ -180,10 +176,13 @@ func momentText(m *historypb.Moment) string {
 }
 
 // version converts an ObjectVersion to the message that the History service would send.
-func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) (*historypb.Version, error) {
+func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) *historypb.Version {
 	path, err := objects.PathOfStored(v.Resource)
-	if err != nil {
-		return nil, err
+	if err != nil { // Kubernetes allows no such name, so another client wrote the key.
+		path = v.Resource
+		if resource, group, ok := strings.Cut(path, "."); ok {
+			path = group + "/" + resource
+		}
 	}
 	if v.Namespace != "" {
 		path += "/" + v.Namespace
@@ -192,8 +191,10 @@ func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) (*historypb.Version, er
 	if value == nil && v.Object != nil {
 		value = v.Object.Raw
 	}
+	// NB: k.prefix.Join would resolve "..", and so return the key of another object.
+	key := strings.TrimSuffix(string(k.prefix), "/") + "/" + path + "/" + v.ObjectName
 	return &historypb.Version{
-		Key: []byte(k.prefix.Join(path + "/" + v.ObjectName)), Value: value, Revision: v.Revision, Time: millisOf(v.Time),
+		Key: []byte(key), Value: value, Revision: v.Revision, Time: millisOf(v.Time),
 		CreateRevision: v.CreateRevision, Version: v.Version, Deleted: v.Version == 0, Authors: v1alpha1.ToProto(v.Authors),
-	}, nil
+	}
 }

@@ -11,6 +11,7 @@ import (
 	"k8s.io/client-go/rest"
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 
+	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/gateway/search"
 )
 
@@ -40,4 +41,21 @@ func TestKubeconfigWithOIDC(t *testing.T) {
 		Name: "oidc", Config: map[string]string{"idp-issuer-url": neverContacted, "client-id": "kubectl"},
 	}}, "/registry")
 	require.NoError(t, err)
+}
+
+// Other clients may store keys below kube-apiserver's prefix. Such a key must neither fail the read, nor be taken for
+// another key.
+func TestForeignKeysThroughKube(t *testing.T) {
+	k := kubeHistory{prefix: "/registry"}
+	for want, v := range map[string]*v1alpha1.ObjectVersion{
+		"/registry/My_App/a/b":             {Resource: "My_App", ObjectName: "b"},
+		"/registry/example.com/My_App/a/b": {Resource: "My_App.example.com", ObjectName: "b"},
+		"/registry/pods/a/../shop/web":     {Resource: "pods", ObjectName: "../shop/web"},
+		"/registry/pods/a/web/":            {Resource: "pods", ObjectName: "web/"},
+	} {
+		t.Run(want, func(t *testing.T) {
+			v.Namespace = "a"
+			require.Equal(t, want, string(k.version(v).Key))
+		})
+	}
 }
