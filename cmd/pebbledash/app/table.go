@@ -14,19 +14,30 @@ type tableWriter struct {
 	out  io.Writer
 	rows int
 	err  error
+	// wasWide is set if the last row exceeded maxAlignedBytes.
+	wasWide bool
 }
 
 // tableRows is the number of rows that a tableWriter buffers and aligns together.
 const tableRows = 1000
+
+// maxAlignedBytes is the width of the widest cell to which other rows are aligned. A key can have a megabyte.
+const maxAlignedBytes = 1024
 
 func newTableWriter(out io.Writer) *tableWriter {
 	return &tableWriter{Writer: tabwriter.NewWriter(out, 0, 8, 2, ' ', 0), out: out}
 }
 
 func (t *tableWriter) row(cells ...any) {
-	if t.rows++; t.rows%tableRows == 0 && t.err == nil {
+	isWide := false
+	for i, c := range cells {
+		text, _ := c.(string)
+		isWide = isWide || len(text) > maxAlignedBytes && i < len(cells)-1 // The last cell is never padded.
+	}
+	if t.rows++; (t.rows%tableRows == 0 || isWide || t.wasWide) && t.err == nil {
 		t.err = t.Flush()
 	}
+	t.wasWide = isWide
 	for i, c := range cells {
 		sep := "\t"
 		if i == len(cells)-1 {
