@@ -16,6 +16,8 @@ type DB struct {
 	pebble *pebble.DB
 	// packed is set if the database is tuned for rarely read data, with stronger compression (see Config.Packed).
 	packed bool
+	// excises points to failStop.excises, if the database is writable.
+	excises *atomic.Int32
 
 	// replaceMu keeps Replace from running during NewFileIters or Checkpoint. No other lock is taken under it.
 	replaceMu sync.RWMutex
@@ -25,7 +27,7 @@ type DB struct {
 }
 
 func newDB(db *pebble.DB) *DB {
-	d := &DB{pebble: db}
+	d := &DB{pebble: db, excises: new(atomic.Int32)}
 	d.replaceState.Store(&replacement{})
 	return d
 }
@@ -94,6 +96,8 @@ func (d *DB) Ingest(ctx context.Context, paths []string) error { return d.pebble
 //
 // REQUIRES: lower and upper are keys without a version suffix (see [AppendPrefix]).
 func (d *DB) Excise(ctx context.Context, lower, upper []byte) error {
+	d.excises.Add(1)
+	defer d.excises.Add(-1)
 	return d.pebble.Excise(ctx, pebble.KeyRange{Start: lower, End: upper})
 }
 

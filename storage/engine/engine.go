@@ -125,6 +125,9 @@ func Open(cfg Config) (*DB, error) {
 	cfg.Fatal = func(err error) {
 		if cfg.handleCorruption == nil || !pebble.IsCorruptionError(err) || !cfg.handleCorruption(err) {
 			stop.fail(err)
+			if stop.excises.Load() > 0 {
+				select {} // Pebble mishandles a corrupt block as it does a failed read (see failStop).
+			}
 		}
 	}
 	opts := &pebble.Options{
@@ -160,14 +163,15 @@ func Open(cfg Config) (*DB, error) {
 		separation.MaxBlobReferenceDepth *= cfg.runs() / minRuns
 		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return separation }
 	}
-	// Pebble may queue ingested tables for a later flush. That is not durable without a write-ahead log.
-	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.Log }
+	// Pebble may queue ingested tables for a later flush. That is not durable without a write-ahead log. A queued
+	// excise would run after stop.excises has stopped counting it.
+	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.Log || stop.excises.Load() > 0 }
 	db, err := stop.open(cfg.Dir, opts)
 	if err != nil {
 		return nil, fmt.Errorf("engine: cannot open the database in %s: %w", cfg.Dir, err)
 	}
 	manifests.opened.Store(true)
 	d := newDB(db)
-	d.packed = cfg.Packed
+	d.packed, d.excises = cfg.Packed, &stop.excises
 	return d, nil
 }

@@ -13,14 +13,16 @@ import (
 // blobSuffix is the extension of Pebble's blob files, which hold separated values.
 const blobSuffix = ".blob"
 
-// failStop is a file system that intercepts the disk errors that would crash Pebble 2.1.7:
+// failStop is a file system that intercepts the disk errors that Pebble 2.1.7 mishandles:
 //
 //   - A failed write, sync or close of a blob file causes a nil dereference in sstable/blob.FileWriter.Close.
 //   - A failed sync of a directory causes a panic.
 //   - A failed write during Open makes Pebble tear down state that its background jobs still use.
+//   - A failed read of a table during [DB.Excise] or [Replace] counts as "no more rows". Pebble then deletes the table's
+//     rows outside the given range too, and reports success (see TestBadReadDuringExcise).
 //
 // failStop reports such an error (see [failStop.fail]), and then blocks the calling goroutine forever. The call cannot
-// return: an error would crash Pebble, and success would claim that the data is on disk.
+// return: Pebble would mishandle an error, and success would claim that the data is on disk.
 //
 // Pass failStop as a pointer. Pebble compares file systems with ==, which can panic for struct values.
 type failStop struct {
@@ -37,6 +39,8 @@ type failStop struct {
 	failed atomic.Bool
 	// aborted is set after an error that Pebble treats as fatal. From then on, no files are deleted (see abort).
 	aborted atomic.Bool
+	// excises counts the running calls of DB.Excise and Replace.
+	excises atomic.Int32
 }
 
 func newFailStop(fatal func(error)) *failStop {
@@ -115,6 +119,16 @@ func (fs *failStop) Create(name string, category vfs.DiskWriteCategory) (vfs.Fil
 	return f, nil
 }
 
+// Open implements FS.
+func (fs *failStop) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
+	f, err := fs.FS.Open(name, opts...)
+	// Pebble passes no options for a table that it has yet to ingest, and handles its read errors correctly.
+	if err != nil || !strings.HasSuffix(name, tableSuffix) || len(opts) == 0 {
+		return f, err
+	}
+	return &failStopFile{f, fs, false}, nil
+}
+
 // Remove implements FS. It does nothing after abort.
 func (fs *failStop) Remove(name string) error {
 	if fs.aborted.Load() {
@@ -143,6 +157,15 @@ type failStopFile struct {
 	// alwaysFatal makes every failed write, sync or close of this file fatal. If it is false, errors are fatal only
 	// while the database is being opened.
 	alwaysFatal bool
+}
+
+// ReadAt implements File.
+func (f *failStopFile) ReadAt(p []byte, offset int64) (int, error) {
+	n, err := f.File.ReadAt(p, offset)
+	if err != nil && f.fs.excises.Load() > 0 {
+		return n, f.fs.check(err, true)
+	}
+	return n, err
 }
 
 // Write implements File.

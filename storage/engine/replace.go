@@ -22,6 +22,8 @@ func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) e
 		return fmt.Errorf("engine: cannot flush the database before replacing a key range: %w", err)
 	}
 	err := db.replace(lower, upper, func() error {
+		db.excises.Add(1)
+		defer db.excises.Add(-1)
 		_, err := db.pebble.IngestAndExcise(ctx, paths, nil, nil, pebble.KeyRange{Start: lower, End: upper})
 		return err
 	})
