@@ -18,8 +18,9 @@ import (
 const (
 	// batchBytes is the target size of a batch. A single large revision may exceed it.
 	batchBytes = 4 << 20
-	// messageBytes is the target size of each message of a batch. It fits a server's default limit.
-	messageBytes = 1 << 20
+	// messageBytes is the target size of each message of a batch. Every server accepts this size, whatever its
+	// --max-request-bytes.
+	messageBytes = 512 << 10
 	// changeBytes is the approximate size of a change without its key and value.
 	changeBytes = 64
 	// maxUnacked limits the number of batches that were sent but not yet acknowledged.

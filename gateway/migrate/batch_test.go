@@ -205,3 +205,17 @@ func TestSubRevisions(t *testing.T) {
 	require.NoError(t, m.mirrorWatched(t.Context()))
 	require.Equal(t, []int64{0, 1, 2, 0, 1}, stream.subs)
 }
+
+// Small changes must reach a destination with a low --max-request-bytes. A server accepts 512 KiB more than that flag.
+func TestMessagesFitLowRequestLimit(t *testing.T) {
+	t.Parallel()
+	const maxRequestBytes = 2 << 10
+	r := &migrationpb.MirrorRequest{}
+	changes := []*migrationpb.Change{{Key: []byte("k"), Value: make([]byte, maxRequestBytes/2)}}
+	for revision := range int64(2000) {
+		r.Revisions = append(r.Revisions, &migrationpb.Revision{Revision: revision, Changes: changes})
+	}
+	for _, message := range split(r) {
+		require.LessOrEqual(t, proto.Size(message), maxRequestBytes+512<<10)
+	}
+}
