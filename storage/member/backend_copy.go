@@ -49,6 +49,7 @@ func (be *backend) withCopiedStores(fn func([]*mvcc.Store) error) error {
 			if stores[i], err = mvcc.Open(db, stores[i].Group()); err != nil {
 				return fmt.Errorf("member: %w", err)
 			}
+			stores[i].DeferCompactions() // Core's last compaction may still be waiting for a lagging group.
 		}
 		return fn(stores)
 	})

@@ -143,7 +143,7 @@ func (m *Member) ForgetMessagesFrom(id uint64) { m.network.lastHeard.Delete(id) 
 // InFlightInCore returns the number of entries that this member has proposed to core and not yet applied.
 func (m *Member) InFlightInCore() int64 { return m.backend.core.InFlight() }
 
-// RevokeExpired revokes leases as if they had just expired. The callback supplies their IDs.
+// RevokeExpired exports leaseKeeper.revokeExpired.
 func (m *Member) RevokeExpired(ctx context.Context, choose func(context.Context) []int64) {
 	m.leaseKeeper.revokeExpired(ctx, choose)
 }
@@ -225,3 +225,14 @@ func (m *Member) PublishAgain(ctx context.Context) bool {
 	m.publish(ctx)
 	return m.readiness.published.Load()
 }
+
+// CompactAhead makes core apply a compaction at a revision that this member has not reached, as if a group lagged.
+func (m *Member) CompactAhead(rev int64) {
+	effects, applied := mvcc.NewEffects(nil), make(chan struct{})
+	effects.Compact(rev)
+	m.backend.core.Submit(m.backend.line.Epoch(), group.KindEffects, 0, effects.Bytes(), nil, func(uint64) { close(applied) })
+	<-applied
+}
+
+// Restoring notifies the member as if core were about to apply a snapshot that is compacted at floor.
+func (m *Member) Restoring(floor int64) { observer{m, 0}.Restoring(floor) }

@@ -140,3 +140,30 @@ func TestHashAfterInterruptedScrub(t *testing.T) {
 	require.Equal(t, want, got.Hash)
 	require.NoError(t, m.Close())
 }
+
+// A compaction that waits for a lagging group must not affect the hash, even if a copy of the state is hashed.
+func TestHashBeforePendingCompaction(t *testing.T) {
+	n := newCluster(t, 1, steady).nodes[0]
+	rev := n.do(&evaluate.Put{Key: []byte("k"), Value: make([]byte, 100_000)}).Revision
+	want, err := n.HashKV(t.Context(), 0)
+	require.NoError(t, err)
+	n.CompactAhead(rev + 1)
+	got, err := n.HashKV(t.Context(), 0)
+	require.NoError(t, err)
+	require.Equal(t, want, got)
+}
+
+// One group's snapshot can be compacted past the other groups. A hash of the newest revision must wait for them.
+func TestHashBetweenSnapshots(t *testing.T) {
+	n := newCluster(t, 1, steady).nodes[0]
+	n.Restoring(n.put("k", "1") + 1)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, err := n.HashKV(ctx, 0)
+	require.ErrorIs(t, err, context.Canceled)
+	rev := n.put("k", "2")
+	n.CompactUnnoticed(rev) // Applying the snapshot also compacts the group's store.
+	got, err := n.HashKV(t.Context(), 0)
+	require.NoError(t, err)
+	require.Equal(t, rev, got.HashRevision)
+}

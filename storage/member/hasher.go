@@ -88,13 +88,15 @@ func (hs *hasher) hashAt(
 	if err := hs.readiness.wait(ctx); err != nil {
 		return HashResult{}, err
 	}
-	present := hs.backend.line.Present()
+	// After a raft snapshot of one group, the compacted revision can be above the current one.
+	newest := func() int64 { return max(hs.backend.line.Present(), hs.backend.maxCompacted()) }
+	present := newest()
 	if rev > present {
 		return HashResult{}, mvcc.ErrFutureRevision
 	}
 	if rev <= 0 {
 		res, err := hs.hashAt(ctx, present, hashOf)
-		if now := hs.backend.line.Present(); errors.Is(err, mvcc.ErrCompacted) && now > present {
+		if now := newest(); errors.Is(err, mvcc.ErrCompacted) && now > present {
 			return hs.hashAt(ctx, now, hashOf) // The revision was compacted meanwhile. Retry at the newest one.
 		}
 		return res, err
