@@ -13,6 +13,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -224,4 +225,18 @@ func TestPanicInMeanwhile(t *testing.T) {
 	e.SetYieldInterval(1)
 	e.Begin(nil)
 	require.PanicsWithValue(t, "raft", func() { _, _ = e.Do(t.Context(), &evaluate.Put{Key: []byte("k")}) })
+}
+
+// The expiry of a lease must not revoke a new lease with the same ID whose grant is in flight.
+func TestExpirySparesGrantInFlight(t *testing.T) {
+	b := newBench(t)
+	b.lease = 7
+	ctx := evaluate.OnlyIfExpired(t.Context(), func(int64) bool { return true })
+	b.eval.Begin(nil)
+	for _, op := range []evaluate.Op{&evaluate.LeaseRevoke{ID: 7}, &evaluate.LeaseGrant{ID: 7, TTL: 600}} {
+		_, err := b.eval.Do(ctx, op)
+		require.NoError(t, err)
+	}
+	_, err := b.eval.Do(ctx, &evaluate.LeaseRevoke{ID: 7})
+	require.ErrorIs(t, err, lease.ErrNotFound)
 }

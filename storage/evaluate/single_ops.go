@@ -301,9 +301,21 @@ func (r *request) grant(g *LeaseGrant, res *Result) error {
 	return nil
 }
 
+type expiredKey struct{}
+
+// OnlyIfExpired returns a context in which a [LeaseRevoke] fails with lease.ErrNotFound, unless isExpired returns true
+// during its evaluation.
+func OnlyIfExpired(ctx context.Context, isExpired func(id int64) bool) context.Context {
+	return context.WithValue(ctx, expiredKey{}, isExpired)
+}
+
 // revoke deletes the lease's keys, in key order, and then the lease.
 func (r *request) revoke(g *LeaseRevoke, res *Result) error {
 	if !r.s.leaseExists(g.ID) {
+		return lease.ErrNotFound
+	}
+	// isExpired knows only applied leases. If a grant is in flight, the ID belongs to a new lease.
+	if isExpired, ok := r.ctx.Value(expiredKey{}).(func(int64) bool); ok && (r.s.overlay.leases[g.ID].exists || !isExpired(g.ID)) {
 		return lease.ErrNotFound
 	}
 	if err := r.s.scope.mayRevoke(g.ID); err != nil {

@@ -67,6 +67,15 @@ func (le *Lessor) Expired(limit int) []int64 {
 	return ids
 }
 
+// IsRevoking reports whether [Lessor.Expired] has returned the lease since its grant, and since the last promotion or
+// demotion.
+func (le *Lessor) IsRevoking(id int64) bool {
+	le.mu.RLock()
+	defer le.mu.RUnlock()
+	l := le.leases[id]
+	return l != nil && l.revoking
+}
+
 // RevokeFailed records that a revocation has failed, or that its outcome is unknown. [Lessor.Expired] returns the lease
 // again after RetryInterval.
 func (le *Lessor) RevokeFailed(id int64) {

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"sync"
-	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
@@ -30,9 +29,6 @@ type leaseKeeper struct {
 	seq     *sequencerLink
 	leases  *leases
 	writes  *writePath
-
-	// cancelRevocations cancels the current batch of revocations. It is nil before the first batch.
-	cancelRevocations atomic.Pointer[context.CancelFunc]
 }
 
 // LeaseInfo describes a lease.
@@ -205,30 +201,22 @@ func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (id
 // revokeExpired revokes a batch of expired leases concurrently, so that the revocations share a log entry. Each
 // gets its own revision.
 func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.Context) []int64) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	lk.cancelRevocations.Store(&cancel)
+	// While a revocation waits, a client may reuse the lease's ID, or a new epoch may give the lease more time.
+	ctx = evaluate.OnlyIfExpired(ctx, lk.leases.IsRevoking)
 	var wg sync.WaitGroup
 	for _, id := range expired(ctx) {
 		wg.Go(func() {
 			_, err := lk.writes.doLocal(ctx, &evaluate.LeaseRevoke{ID: id}, TableVersion{})
-			if err == nil || errors.Is(err, lease.ErrNotFound) {
+			if err == nil {
 				return
 			}
-			lk.cfg.Logger.Warn("could not revoke an expired lease; retrying", "lease", id, "error", err)
+			if !errors.Is(err, lease.ErrNotFound) {
+				lk.cfg.Logger.Warn("could not revoke an expired lease; retrying", "lease", id, "error", err)
+			}
 			lk.leases.RevokeFailed(id)
 		})
 	}
 	wg.Wait()
-}
-
-// demote turns off lease expiry when this member stops being the sequencer. It cancels the revocations in progress,
-// because the next sequencer gives those leases more time.
-func (lk *leaseKeeper) demote() {
-	lk.leases.Demote()
-	if cancel := lk.cancelRevocations.Load(); cancel != nil {
-		(*cancel)()
-	}
 }
 
 // ReleaseLeases ends the pause in lease expiry that Config.HoldLeases requested.

@@ -48,3 +48,19 @@ func TestRenewAtDeposedSequencer(t *testing.T) {
 	_, err = deposed.LeaseRenew(t.Context(), 7)
 	require.NoError(t, err)
 }
+
+// A client revokes an expired lease before the sequencer does, and grants its ID again. The new lease must survive.
+func TestExpirySparesReusedID(t *testing.T) {
+	n := newCluster(t, 1, steady).nodes[0]
+	for i, key := range groupKeys {
+		id := int64(i + 1)
+		n.do(&evaluate.LeaseGrant{ID: id, TTL: 600})
+		n.RevokeExpired(t.Context(), func(context.Context) []int64 {
+			n.do(&evaluate.LeaseRevoke{ID: id})
+			n.do(&evaluate.LeaseGrant{ID: id, TTL: 600})
+			n.do(&evaluate.Put{Key: []byte(key), Value: []byte("v"), Lease: id})
+			return []int64{id}
+		})
+		require.Equal(t, "v", n.get(key))
+	}
+}

@@ -126,7 +126,7 @@ func (m *Member) onEpochBegin(uint64) {
 // onEpochEnd is called when this member is no longer the sequencer.
 func (m *Member) onEpochEnd() {
 	m.seq.isLocal.Store(false)
-	m.leaseKeeper.demote()
+	m.leases.Demote()
 	m.seq.changed.notify()
 }
 
