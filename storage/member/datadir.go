@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"reflect"
+	"regexp"
 	"slices"
 	"syscall"
 
@@ -251,7 +252,7 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	}
 	// The directory for log files is empty, perhaps because it is a fresh mount point. Older releases kept the raft
 	// logs in a Pebble database, so check whether the logs are there.
-	rows, err := d.listContents(logName)
+	rows, err := d.listLogDatabase()
 	return dir, err == nil && len(rows) == 0, err
 }
 
@@ -286,6 +287,15 @@ func (d *DataDir) list(sub string) ([]string, error) {
 func (d *DataDir) listContents(sub string) ([]string, error) {
 	names, err := d.list(sub)
 	return slices.DeleteFunc(names, func(name string) bool { return name == lostAndFound }), err
+}
+
+// pebbleFile matches the names of the files of a Pebble database.
+var pebbleFile = regexp.MustCompile(`^(LOCK|(MANIFEST|OPTIONS)-\d+|marker\..+|.+\.dbtmp|\d+\.(log|sst|blob))$`)
+
+// listLogDatabase returns the names of Pebble's files in log/.
+func (d *DataDir) listLogDatabase() ([]string, error) {
+	names, err := d.list(logName)
+	return slices.DeleteFunc(names, func(name string) bool { return !pebbleFile.MatchString(name) }), err
 }
 
 // checkRemoved filters the error from removing the subdirectory sub. It returns nil if sub is now gone or empty, and

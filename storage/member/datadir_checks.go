@@ -64,7 +64,7 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err != nil {
 			return nil, err
 		}
-		rows, err := d.listContents(logName)
+		rows, err := d.listLogDatabase()
 		state, serr := d.listContents(stateName)
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"regexp"
 
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -77,20 +76,14 @@ func (be *backend) openLogs() (logStore, error) {
 	return logFiles{files}, nil
 }
 
-// pebbleFile matches the names of the files of a Pebble database.
-var pebbleFile = regexp.MustCompile(`^(LOCK|(MANIFEST|OPTIONS)-\d+|marker\..+|.+\.dbtmp|\d+\.(log|sst|blob))$`)
-
-// removeLogRows removes the old log database. It keeps other files in log/, which may be those of --log-outputs, or
-// even the current raft logs if raft/ is a link into log/.
+// removeLogRows removes the old log database. It keeps any files that an operator has put into log/.
 func (be *backend) removeLogRows() error {
 	if be.cfg.FS.Remove(be.dir.LogDir()) == nil {
 		return nil // It was empty, or a symbolic link, whose target we leave alone.
 	}
-	names, err := be.dir.list(logName)
+	names, err := be.dir.listLogDatabase()
 	for _, name := range names {
-		if pebbleFile.MatchString(name) {
-			err = errors.Join(err, be.cfg.FS.Remove(be.cfg.FS.PathJoin(be.dir.LogDir(), name)))
-		}
+		err = errors.Join(err, be.cfg.FS.Remove(be.cfg.FS.PathJoin(be.dir.LogDir(), name)))
 	}
 	_ = be.cfg.FS.Remove(be.dir.LogDir()) // This fails for a mount point, or if other files remain.
 	return err

@@ -147,4 +147,9 @@ func TestOtherFilesInLogDir(t *testing.T) {
 	names, err := fs.List("data/log")
 	require.NoError(t, err)
 	require.ElementsMatch(t, others, names)
+
+	// The operator's files must not be mistaken for raft logs.
+	require.NoError(t, fs.RemoveAll("data/raft"))
+	_, err = member.OpenDataDir(member.DataDirConfig{Dir: "data", FS: fs})
+	require.ErrorContains(t, err, "is missing the subdirectory raft/")
 }
