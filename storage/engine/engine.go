@@ -166,6 +166,7 @@ func Open(cfg Config) (*DB, error) {
 	// Pebble may queue ingested tables for a later flush. That is not durable without a write-ahead log. A queued
 	// excise would run after stop.excises has stopped counting it.
 	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.Log || stop.excises.Load() > 0 }
+	// NB: leave IngestSplit and EnableDeleteOnlyCompactionExcises off. failStop does not guard their excises.
 	db, err := stop.open(cfg.Dir, opts)
 	if err != nil {
 		return nil, fmt.Errorf("engine: cannot open the database in %s: %w", cfg.Dir, err)

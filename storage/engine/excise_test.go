@@ -81,6 +81,7 @@ func TestBadReadDuringExcise(t *testing.T) {
 					return errors.Join(db.Excise(t.Context(), lower, upper), db.Flush(), db.Close())
 				})
 				if spoiled = fs.countdown.Load() <= 0; !spoiled {
+					require.Greater(t, read, int64(1), "no read was spoiled")
 					require.NoError(t, err)
 				}
 				// After a failure Do returns early. Give Pebble a chance to do harm.
