@@ -77,8 +77,8 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// Recheck repeats a permission check if the users or roles may have changed since the caller was identified. It does
-// not verify the token again.
+// Recheck repeats a permission check if the users or roles may have changed since the caller was identified. A
+// token that merely expires during the request stays valid.
 //
 // A request that has blocked for any reason must call Recheck before sending data, because the permission may have been
 // revoked in the meantime.
@@ -90,8 +90,9 @@ func (c Caller) Recheck(may Rule) error {
 	if !mayBeNewer(st, c.State) {
 		return nil
 	}
-	if !c.State.Enabled() {
-		// Authentication was off when c was created, so the caller's credentials were ignored. Identify the caller now.
+	// Identify the caller again if authentication was off, because the credentials were ignored then. Do the same if the
+	// user was recreated or has a new password, because the credentials may be outdated.
+	if u, err := st.User(c.User()); !c.State.Enabled() || err == nil && u.Since > c.State.Revision() {
 		now, err := c.authority.identify(c.call, st)
 		if err != nil {
 			return err
