@@ -231,7 +231,7 @@ func TestPanicInMeanwhile(t *testing.T) {
 func TestExpirySparesGrantInFlight(t *testing.T) {
 	b := newBench(t)
 	b.lease = 7
-	ctx := evaluate.OnlyIfExpired(t.Context(), func(int64) bool { return true })
+	ctx := evaluate.OnlyIfDue(t.Context(), func(int64) bool { return true })
 	b.eval.Begin(nil)
 	for _, op := range []evaluate.Op{&evaluate.LeaseRevoke{ID: 7}, &evaluate.LeaseGrant{ID: 7, TTL: 600}} {
 		_, err := b.eval.Do(ctx, op)
@@ -239,4 +239,23 @@ func TestExpirySparesGrantInFlight(t *testing.T) {
 	}
 	_, err := b.eval.Do(ctx, &evaluate.LeaseRevoke{ID: 7})
 	require.ErrorIs(t, err, lease.ErrNotFound)
+}
+
+// A checkpoint skips the leases that are no longer due, or whose grant is in flight. It still records the others.
+func TestCheckpointOnlyIfDue(t *testing.T) {
+	b := newBench(t)
+	b.entry(&evaluate.LeaseGrant{ID: 1, TTL: 600}, &evaluate.LeaseGrant{ID: 2, TTL: 600})
+	b.apply()
+	b.entry(&evaluate.LeaseGrant{ID: 3, TTL: 600})
+	b.eval.Begin(nil)
+	_, err := b.eval.Do(evaluate.OnlyIfDue(t.Context(), func(id int64) bool { return id != 1 }), &evaluate.LeaseCheckpoint{
+		Remaining: []evaluate.LeaseRemaining{{ID: 1, Seconds: 5}, {ID: 2, Seconds: 5}, {ID: 3, Seconds: 5}},
+	})
+	require.NoError(t, err)
+	encoded, _ := b.eval.Seal(0)
+	b.entries = append(b.entries, encoded)
+	b.apply()
+	leases, err := b.store.AllLeases()
+	require.NoError(t, err)
+	require.Equal(t, []mvcc.Lease{{ID: 1, TTL: 600}, {ID: 2, TTL: 600, Remaining: 5}, {ID: 3, TTL: 600}}, leases)
 }

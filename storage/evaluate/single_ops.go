@@ -301,21 +301,24 @@ func (r *request) grant(g *LeaseGrant, res *Result) error {
 	return nil
 }
 
-type expiredKey struct{}
+type dueKey struct{}
 
-// OnlyIfExpired returns a context in which a [LeaseRevoke] fails with lease.ErrNotFound, unless isExpired returns true
-// during its evaluation.
-func OnlyIfExpired(ctx context.Context, isExpired func(id int64) bool) context.Context {
-	return context.WithValue(ctx, expiredKey{}, isExpired)
+// OnlyIfDue returns a context in which a [LeaseRevoke] or a [LeaseCheckpoint] treats a lease as missing, unless isDue
+// returns true for it during the evaluation.
+func OnlyIfDue(ctx context.Context, isDue func(id int64) bool) context.Context {
+	return context.WithValue(ctx, dueKey{}, isDue)
+}
+
+// mustSpare reports whether [OnlyIfDue] excludes the lease from the request.
+func (r *request) mustSpare(id int64) bool {
+	isDue, ok := r.ctx.Value(dueKey{}).(func(int64) bool)
+	// isDue knows only applied leases. If a grant is in flight, the ID belongs to a new lease.
+	return ok && (r.s.overlay.leases[id].exists || !isDue(id))
 }
 
 // revoke deletes the lease's keys, in key order, and then the lease.
 func (r *request) revoke(g *LeaseRevoke, res *Result) error {
-	if !r.s.leaseExists(g.ID) {
-		return lease.ErrNotFound
-	}
-	// isExpired knows only applied leases. If a grant is in flight, the ID belongs to a new lease.
-	if isExpired, ok := r.ctx.Value(expiredKey{}).(func(int64) bool); ok && (r.s.overlay.leases[g.ID].exists || !isExpired(g.ID)) {
+	if !r.s.leaseExists(g.ID) || r.mustSpare(g.ID) {
 		return lease.ErrNotFound
 	}
 	if err := r.s.scope.mayRevoke(g.ID); err != nil {
@@ -391,11 +394,11 @@ func (r *request) leaseKeys(ctx context.Context, id int64, limit int) ([][]byte,
 }
 
 func (r *request) checkpoint(g *LeaseCheckpoint, res *Result) error {
-	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) {
-		for _, l := range g.Remaining {
-			e.LeaseCheckpoint(l.ID, l.Seconds)
+	for _, l := range g.Remaining {
+		if !r.mustSpare(l.ID) {
+			r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.LeaseCheckpoint(l.ID, l.Seconds) })
 		}
-	})
+	}
 	res.Revision = r.currentRevision()
 	return nil
 }

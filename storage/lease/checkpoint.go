@@ -38,6 +38,15 @@ func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
 	return due
 }
 
+// IsCheckpointing reports whether the lease's checkpoint from [Lessor.DueCheckpoints] is still wanted. A new grant of
+// the ID, a promotion or a demotion makes it obsolete.
+func (le *Lessor) IsCheckpointing(id int64) bool {
+	le.mu.RLock()
+	defer le.mu.RUnlock()
+	l := le.leases[id]
+	return l != nil && l.checkpointing
+}
+
 // CheckpointDone records the outcome of a batch from DueCheckpoints. A nil err means that this member has applied the
 // batch. Otherwise the checkpoints are due again after RetryInterval.
 func (le *Lessor) CheckpointDone(batch []Remaining, err error) {

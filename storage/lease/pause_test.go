@@ -103,6 +103,7 @@ func TestResumeDuringCheckpoint(t *testing.T) {
 	cancel()
 	_, _, err := le.Renew(ctx, 1)
 	require.ErrorIs(t, err, context.Canceled, "the renewal must wait for the checkpoint")
+	require.True(t, le.IsCheckpointing(1))
 
 	le.CheckpointDone(due, context.DeadlineExceeded)
 	le.Pause(true, 0)

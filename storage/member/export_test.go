@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
@@ -146,6 +147,14 @@ func (m *Member) InFlightInCore() int64 { return m.backend.core.InFlight() }
 // RevokeExpired exports leaseKeeper.revokeExpired.
 func (m *Member) RevokeExpired(ctx context.Context, choose func(context.Context) []int64) {
 	m.leaseKeeper.revokeExpired(ctx, choose)
+}
+
+// CheckpointLeases exports leaseKeeper.checkpoint. It returns the leases that are stored afterwards.
+func (m *Member) CheckpointLeases(ctx context.Context, due ...lease.Remaining) ([]mvcc.Lease, error) {
+	if err := m.leaseKeeper.checkpoint(ctx, due); err != nil {
+		return nil, err
+	}
+	return m.backend.core.store.AllLeases()
 }
 
 // ReceiveLongAppend delivers an append from core's leader in the way that snapshots and long messages arrive.

@@ -162,17 +162,21 @@ func (m *Member) Leases(ctx context.Context) ([]int64, error) {
 func (lk *leaseKeeper) expire(ctx context.Context) {
 	for lk.leases.Wait(ctx) == nil {
 		lk.revokeExpired(ctx, lk.expired)
-		due := lk.leases.DueCheckpoints(checkpointBatch)
-		if len(due) == 0 {
-			continue
+		if due := lk.leases.DueCheckpoints(checkpointBatch); len(due) > 0 {
+			lk.leases.CheckpointDone(due, lk.checkpoint(ctx, due))
 		}
-		op := &evaluate.LeaseCheckpoint{}
-		for _, d := range due {
-			op.Remaining = append(op.Remaining, evaluate.LeaseRemaining(d))
-		}
-		_, err := lk.writes.doLocal(ctx, op, TableVersion{})
-		lk.leases.CheckpointDone(due, err)
 	}
+}
+
+// checkpoint writes the remaining time of leases to the log.
+func (lk *leaseKeeper) checkpoint(ctx context.Context, due []lease.Remaining) error {
+	op := &evaluate.LeaseCheckpoint{}
+	for _, d := range due {
+		op.Remaining = append(op.Remaining, evaluate.LeaseRemaining(d))
+	}
+	// While the write waits, a client may reuse a lease's ID, or renew the lease in a new epoch.
+	_, err := lk.writes.doLocal(evaluate.OnlyIfDue(ctx, lk.leases.IsCheckpointing), op, TableVersion{})
+	return err
 }
 
 // expired returns the leases that are to be revoked next, the oldest first.
@@ -202,7 +206,7 @@ func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (id
 // gets its own revision.
 func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.Context) []int64) {
 	// While a revocation waits, a client may reuse the lease's ID, or a new epoch may give the lease more time.
-	ctx = evaluate.OnlyIfExpired(ctx, lk.leases.IsRevoking)
+	ctx = evaluate.OnlyIfDue(ctx, lk.leases.IsRevoking)
 	var wg sync.WaitGroup
 	for _, id := range expired(ctx) {
 		wg.Go(func() {

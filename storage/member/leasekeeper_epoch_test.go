@@ -9,6 +9,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/lease"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // A sequencer is about to revoke an expired lease, but loses the leadership first. The lease is then renewed. When the
@@ -63,4 +64,15 @@ func TestExpirySparesReusedID(t *testing.T) {
 		})
 		require.Equal(t, "v", n.get(key))
 	}
+}
+
+// The late checkpoint of a revoked lease must not shorten a new lease with the same ID.
+func TestCheckpointSparesReusedID(t *testing.T) {
+	n := newCluster(t, 1, steady).nodes[0]
+	n.do(&evaluate.LeaseGrant{ID: 7, TTL: 305})
+	n.do(&evaluate.LeaseRevoke{ID: 7})
+	n.do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
+	stored, err := n.CheckpointLeases(t.Context(), lease.Remaining{ID: 7, Seconds: 5})
+	require.NoError(t, err)
+	require.Equal(t, []mvcc.Lease{{ID: 7, TTL: 600}}, stored)
 }
