@@ -207,7 +207,7 @@ func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
 		return nil, err
 	}
 	e, ok := decodeEntry(g, index, row)
-	if !ok || e.GetTerm() != p.term {
+	if !ok || e.GetTerm() != p.term || byte(e.GetType()) != p.entryType {
 		return nil, fmt.Errorf("%s is damaged at byte %d", f.path(s), p.offset)
 	}
 	return e, nil

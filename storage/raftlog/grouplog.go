@@ -26,6 +26,8 @@ type place struct {
 	offset  int64
 	segment uint64
 	length  uint32
+	// entryType lets a read verify the type, which the entry's checksum does not cover.
+	entryType byte
 }
 
 func (l *groupLog) last() uint64 { return l.Begins.Index + uint64(len(l.entries)) }

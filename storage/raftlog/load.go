@@ -73,13 +73,17 @@ func (f *Files) openForAppend(start, end int64) error {
 	}
 	// Write the last record again, because the previous process may have failed to sync it. After such a failure the
 	// kernel considers the pages clean, so another sync alone would not write them to disk.
-	buf := make([]byte, readBytes)
-	for f.w.offset = start; f.w.offset < end; {
-		part := buf[:min(end-f.w.offset, readBytes)]
-		if _, err := f.w.file.ReadAt(part, f.w.offset); err != nil && !errors.Is(err, io.EOF) {
+	if f.w.offset = start; start < end {
+		record := make([]byte, end-start)
+		if _, err := f.w.file.ReadAt(record, start); err != nil && !errors.Is(err, io.EOF) {
 			return err
 		}
-		if f.w.write(part); f.w.err != nil {
+		// Check this copy too, so that a bad read cannot overwrite a good record.
+		r := recordReader{in: bytes.NewReader(record), id: s.id}
+		if _, err := r.read(); err != nil {
+			return fmt.Errorf("two reads of %s at byte %d returned different data", f.path(s), start)
+		}
+		if f.w.write(record); f.w.err != nil {
 			return f.w.err
 		}
 	}
@@ -188,7 +192,8 @@ func (f *Files) eachRecord(s *segment, fn func([]item) error) (last, end int64, 
 			return 0, 0, err
 		}
 	}
-	more, err := hasRecord(file, s, end+1)
+	// Include the incomplete record in the search, in case it was only misread.
+	more, err := hasRecord(file, s, end)
 	if err == nil && more {
 		err = fmt.Errorf("%s is damaged at byte %d", f.path(s), end)
 	}

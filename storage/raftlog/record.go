@@ -195,7 +195,7 @@ func (r *recordReader) entry(it *item) {
 	it.position = r.position()
 	b := r.take(1 + 4 + 4)
 	length, want := binary.BigEndian.Uint32(b[1:]), binary.BigEndian.Uint32(b[5:])
-	it.entry.term, it.entry.length = it.position.Term, length
+	it.entry.term, it.entry.length, it.entry.entryType = it.position.Term, length, b[0]
 	sum := uint32(0)
 	for left := int64(length); left > 0 && r.err == nil; left -= bufferBytes {
 		sum = crc32.Update(sum, castagnoli, r.bytes(int(min(left, bufferBytes))))

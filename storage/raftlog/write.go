@@ -117,7 +117,9 @@ func (f *Files) writeChange(at *segment, c *Change) {
 	}
 	for _, e := range c.Entries {
 		offset := f.w.entry(c.Group, e)
-		f.places = append(f.places, place{term: e.GetTerm(), offset: offset, segment: at.number, length: uint32(len(e.GetData()))})
+		f.places = append(f.places, place{
+			term: e.GetTerm(), offset: offset, segment: at.number, length: uint32(len(e.GetData())), entryType: byte(e.GetType()),
+		})
 	}
 	if c.HardState != nil {
 		f.w.item(itemHardState, c.Group)
