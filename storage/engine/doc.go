@@ -36,6 +36,7 @@
 //	manifestfs.go   the file system that gives Pebble the shortened manifest during Open
 //
 //	failstop.go     the stop of a database after a fatal disk error
+//	badread.go      files that report the bad reads that Pebble would overlook
 //	fuse.go         the Fuse, which lets the process outlive a failed database
 //	guard.go        the Guard, which turns a panic or runtime.Goexit in one call into an error
 //	damage.go       recognition of a damaged database

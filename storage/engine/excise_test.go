@@ -15,9 +15,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// badReadFS spoils the read of a table that brings countdown to zero.
+// badReadFS spoils the read that brings countdown to zero.
 type badReadFS struct {
 	engine.FS
+	// files is a part of the names of the files whose reads count.
+	files     string
 	countdown atomic.Int64
 	// corrupts makes that read return wrong bytes instead of an error.
 	corrupts bool
@@ -25,7 +27,7 @@ type badReadFS struct {
 
 func (fs *badReadFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	f, err := fs.FS.Open(name, opts...)
-	if err != nil || !strings.HasSuffix(name, ".sst") {
+	if err != nil || !strings.Contains(name, fs.files) {
 		return f, err
 	}
 	return badReadFile{f, fs}, nil
@@ -38,13 +40,22 @@ type badReadFile struct {
 
 func (f badReadFile) ReadAt(p []byte, offset int64) (int, error) {
 	n, err := f.File.ReadAt(p, offset)
-	if f.fs.countdown.Add(-1) != 0 {
+	return f.spoil(p, n, err)
+}
+
+func (f badReadFile) Read(p []byte) (int, error) {
+	n, err := f.File.Read(p)
+	return f.spoil(p, n, err)
+}
+
+func (f badReadFile) spoil(p []byte, n int, err error) (int, error) {
+	if n == 0 || f.fs.countdown.Add(-1) != 0 {
 		return n, err
 	}
 	if !f.fs.corrupts {
 		return 0, errorfs.ErrInjected
 	}
-	p[0]++
+	p[n/2] ^= 0xff
 	return n, err
 }
 
@@ -57,7 +68,7 @@ func TestBadReadDuringExcise(t *testing.T) {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			for read, spoiled := int64(1), true; spoiled; read++ {
 				mem := engine.NewCrashableMem()
-				fs := &badReadFS{FS: mem, corrupts: c.corrupts}
+				fs := &badReadFS{FS: mem, files: ".sst", corrupts: c.corrupts}
 				fuse := engine.NewFuse(func(err error) error { return err })
 				cfg := config(fs, !c.replaces)
 				cfg.CacheBytes, cfg.MemTableBytes, cfg.Fatal = 1, 1<<20, fuse.Fatal

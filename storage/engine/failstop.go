@@ -2,6 +2,7 @@ package engine
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -122,9 +123,15 @@ func (fs *failStop) Create(name string, category vfs.DiskWriteCategory) (vfs.Fil
 // Open implements FS.
 func (fs *failStop) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	f, err := fs.FS.Open(name, opts...)
+	if err == nil && fs.opening.Load() && (strings.HasSuffix(name, logSuffix) || strings.HasPrefix(fs.PathBase(name), manifestPrefix)) {
+		return &rereadFile{File: f, name: name}, nil
+	}
 	// Pebble passes no options for a table that it has yet to ingest, and handles its read errors correctly.
 	if err != nil || !strings.HasSuffix(name, tableSuffix) || len(opts) == 0 {
 		return f, err
+	}
+	if slices.Contains(opts, vfs.SequentialReadsOption) {
+		f = &scannedTable{File: f, dbFailed: &fs.failed}
 	}
 	return &failStopFile{f, fs, false}, nil
 }

@@ -1,0 +1,78 @@
+package engine_test
+
+import (
+	"errors"
+	"fmt"
+	"runtime"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// TestBadReadDuringOpen spoils each read of the manifest or the write-ahead log in turn. Open may fail, but must not
+// lose rows.
+func TestBadReadDuringOpen(t *testing.T) {
+	for _, files := range []string{"MANIFEST", ".log"} {
+		t.Run(files, func(t *testing.T) {
+			for read, spoiled := int64(1), true; spoiled; read++ {
+				mem := engine.NewCrashableMem()
+				fs := &badReadFS{FS: mem, files: files, corrupts: true}
+				cfg := config(fs, files == ".log")
+				db, err := engine.Open(cfg)
+				require.NoError(t, err)
+				set(t, db, 'a', 0, 10, "a")
+				if !cfg.Log {
+					require.NoError(t, db.Flush())
+				}
+				require.NoError(t, db.Close())
+
+				fs.countdown.Store(read)
+				if db, err = engine.Open(cfg); err == nil {
+					require.NoError(t, db.Close())
+				}
+				spoiled = fs.countdown.Load() <= 0
+				require.True(t, spoiled || read > 1 && err == nil)
+				require.False(t, engine.IsBroken(err))
+				require.Equal(t, map[string]int{"a": 10}, spanValues(t, open(t, mem, cfg.Log), 'a'), "read %d", read)
+			}
+		})
+	}
+}
+
+// TestBadReadDuringCompaction spoils each read of an LSM compaction in turn. The last row is an older version of a key,
+// so its value is in a block of its own.
+func TestBadReadDuringCompaction(t *testing.T) {
+	for _, corrupts := range []bool{false, true} {
+		t.Run(fmt.Sprintf("corrupts=%t", corrupts), func(t *testing.T) {
+			for read, spoiled := int64(1), true; spoiled; read++ {
+				mem := engine.NewCrashableMem()
+				fs := &badReadFS{FS: mem, files: ".sst", corrupts: corrupts}
+				fuse := engine.NewFuse(func(err error) error { return err })
+				cfg := config(fs, false)
+				cfg.CacheBytes, cfg.Fatal = 1, fuse.Fatal
+				db, err := engine.Open(cfg)
+				require.NoError(t, err)
+				for range 2 {
+					require.NoError(t, db.Set(engine.AppendVersion([]byte("a1"), 1, 0), []byte("a"), engine.NoSync))
+					require.NoError(t, db.Set(engine.AppendVersion([]byte("a2"), 2, 0), []byte("new"), engine.NoSync))
+					require.NoError(t, db.Set(engine.AppendVersion([]byte("a2"), 1, 0), []byte("old"), engine.NoSync))
+					require.NoError(t, db.Flush())
+				}
+				lower, upper := spanBounds('a')
+
+				fs.countdown.Store(read)
+				err = fuse.Do(func() error { return errors.Join(db.Compact(t.Context(), lower, upper, false), db.Close()) })
+				spoiled = fs.countdown.Load() <= 0
+				require.True(t, spoiled || read > 1 && err == nil)
+				// After a failure Do returns early. Give Pebble a chance to do harm.
+				for range 1000 {
+					runtime.Gosched()
+				}
+				rows := spanValues(t, open(t, mem.CrashClone(engine.CrashCloneCfg{}), false), 'a')
+				require.Equal(t, map[string]int{"a": 1, "new": 1, "old": 1}, rows, "read %d", read)
+			}
+		})
+	}
+}
