@@ -95,6 +95,9 @@ type Log struct {
 // empty one.
 func Open(cfg Config) (*Log, error) {
 	l, err := open(cfg)
+	if engine.IsBroken(err) && !errors.Is(err, engine.ErrStillOpen) {
+		l, err = open(cfg) // Try again, because one bad read also looks like damage.
+	}
 	if engine.IsBroken(err) {
 		cfg.Logger.Error("the audit log is damaged; deleting it and starting a new one", "dir", cfg.Dir, "error", err)
 		if errors.Is(err, engine.ErrStillOpen) {

@@ -322,3 +322,25 @@ func TestFollowAfterClockWasAhead(t *testing.T) {
 	}
 	require.InDelta(t, 2, testutil.ToFloat64(l.cfg.Metrics.stored), 0)
 }
+
+// TestTransientDamage checks that Open keeps a log that looks damaged only once.
+func TestTransientDamage(t *testing.T) {
+	cfg, now := testConfig()
+	l, err := open(cfg)
+	require.NoError(t, err)
+	l.Add(request(pod, "alice", now.Now(), 0))
+	l.writeQueue()
+	require.NoError(t, l.Close())
+	var failed atomic.Bool
+	cfg.FS = engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpOpen && strings.Contains(op.Path, "MANIFEST") && !failed.Swap(true) {
+			return os.ErrNotExist
+		}
+		return nil
+	}))
+	l, err = Open(cfg)
+	require.NoError(t, err)
+	require.True(t, failed.Load())
+	require.Equal(t, []string{"alice"}, usersAt(t, l, pod, now.Now()))
+	require.NoError(t, l.Close())
+}

@@ -4,9 +4,12 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -113,4 +116,21 @@ func TestRowInLastSlot(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 1, damaged)
 	require.Positive(t, v.Versions)
+}
+
+// TestTransientDamage checks that Open keeps a history that looks damaged only once.
+func TestTransientDamage(t *testing.T) {
+	m := newMember(t, newTimeline(3), nil)
+	m.close()
+	var failed atomic.Bool
+	m.cfg.FS = engine.WrapFaulty(m.fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpOpen && strings.Contains(op.Path, "MANIFEST") && !failed.Swap(true) {
+			return os.ErrNotExist
+		}
+		return nil
+	}))
+	m.open()
+	require.True(t, failed.Load())
+	_, err := m.fs.Stat(m.cfg.Dir + history.DamagedSuffix)
+	require.ErrorIs(t, err, os.ErrNotExist)
 }

@@ -102,6 +102,9 @@ const DamagedSuffix = ".damaged"
 func Open(cfg Config) (*Store, error) {
 	cfg.setDefaults()
 	st, err := open(cfg)
+	if engine.IsBroken(err) && !errors.Is(err, engine.ErrStillOpen) {
+		st, err = open(cfg) // Try again, because one bad read also looks like damage.
+	}
 	if !engine.IsBroken(err) && !errors.Is(err, errBadCoverage) {
 		return st, err
 	}
