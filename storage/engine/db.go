@@ -98,7 +98,8 @@ func (d *DB) Ingest(ctx context.Context, paths []string) error { return d.pebble
 func (d *DB) Excise(ctx context.Context, lower, upper []byte) error {
 	d.excises.Add(1)
 	defer d.excises.Add(-1)
-	return d.pebble.Excise(ctx, pebble.KeyRange{Start: lower, End: upper})
+	// Never cancel an excise. Pebble would treat a canceled read as the end of a table, and lose rows.
+	return d.pebble.Excise(context.WithoutCancel(ctx), pebble.KeyRange{Start: lower, End: upper})
 }
 
 // Flush makes all commits durable, even without a write-ahead log.

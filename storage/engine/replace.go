@@ -24,6 +24,7 @@ func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) e
 	err := db.replace(lower, upper, func() error {
 		db.excises.Add(1)
 		defer db.excises.Add(-1)
+		ctx := context.WithoutCancel(ctx) // See DB.Excise.
 		_, err := db.pebble.IngestAndExcise(ctx, paths, nil, nil, pebble.KeyRange{Start: lower, End: upper})
 		return err
 	})
