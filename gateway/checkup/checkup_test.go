@@ -284,3 +284,14 @@ func TestBackupsAfterClockWasAhead(t *testing.T) {
 	f.cfg.Clock = setBack{f.clock}
 	require.Contains(t, c.findings(t), "No member has served a backup or a snapshot for 3 days.")
 }
+
+// resumed is the clock of a host that was suspended for three days. Its monotonic clock stood still.
+type resumed struct{ *clock.Manual }
+
+func (c resumed) Now() time.Time { return c.Manual.Now().Add(72 * time.Hour) }
+
+func TestBackupsAfterSuspend(t *testing.T) {
+	f := newCluster()[1]
+	f.cfg.Clock = resumed{f.clock}
+	require.Equal(t, f.started, f.redate(f.started))
+}

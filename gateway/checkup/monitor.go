@@ -143,15 +143,15 @@ func (m *Monitor) measure(r *Report) {
 	}
 }
 
-// redate corrects t for changes of the system time since t was read. A Report needs this, because JSON drops the
+// redate corrects t if the system time was set back since t was read. A Report needs this, because JSON drops the
 // monotonic clock reading.
 func (m *Monitor) redate(t time.Time) time.Time {
 	if t.IsZero() {
 		return t
 	}
-	// Round the correction, so that equal times stay equal.
 	step := m.cfg.Clock.Now().Round(0).Sub(t) - m.cfg.Clock.Since(t)
-	return t.Round(0).Add(step.Round(time.Second))
+	// Ignore a step forward: the host may have been suspended. Round the step to remove measurement noise.
+	return t.Round(0).Add(min(step, 0).Round(time.Second))
 }
 
 // ReportJSON returns this member's Report as JSON, for use as member.Config.Report.
