@@ -254,7 +254,7 @@ ClientTLSInfo: {CRLFile: revoked.crl, TrustedCAFile: ca.crt}
 }
 
 func TestDurationWithoutUnit(t *testing.T) {
-	for value, warnings := range map[string]int{"300": 1, "0": 0, "300s": 0, "300000000000": 0} {
+	for value, warnings := range map[string]int{"300": 1, "0": 0, "300s": 0, "500us": 0, "300000000000": 0} {
 		require.Len(t, config(t, "corrupt-check-time: "+value).Warnings, warnings, value)
 	}
 }
