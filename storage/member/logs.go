@@ -76,7 +76,7 @@ func (be *backend) openLogs() (logStore, error) {
 	return logFiles{files}, nil
 }
 
-// removeLogRows removes the old log database. It keeps any files that an operator has put into log/.
+// removeLogRows removes the old log database. It deletes only the files in log/ that are named like Pebble's.
 func (be *backend) removeLogRows() error {
 	if be.cfg.FS.Remove(be.dir.LogDir()) == nil {
 		return nil // It was empty, or a symbolic link, whose target we leave alone.
