@@ -132,3 +132,21 @@ func TestResumeDuringRenewal(t *testing.T) {
 	clk.Advance(time.Second)
 	require.Equal(t, []int64{1}, le.Expired(1))
 }
+
+// A pending revocation is void after a new epoch, and after the lease's ID was reused.
+func TestIsRevoking(t *testing.T) {
+	for name, void := range map[string]func(*Lessor){
+		"new epoch": func(le *Lessor) { le.Demote(); le.Promote(0) },
+		"reused ID": func(le *Lessor) { le.Revoked(1); le.Granted(1, 10) },
+	} {
+		clk := clock.NewManual(time.Unix(0, 0))
+		le := New(Config{Clock: clk})
+		le.Promote(0)
+		le.Granted(1, 10)
+		clk.Advance(time.Minute)
+		require.Equal(t, []int64{1}, le.Expired(1))
+		require.True(t, le.IsRevoking(1))
+		void(le)
+		require.False(t, le.IsRevoking(1), name)
+	}
+}
