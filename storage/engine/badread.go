@@ -38,8 +38,8 @@ func (f *rereadFile) Read(p []byte) (int, error) {
 type scannedTable struct {
 	File
 	readErr error
-	// dbFailed points to failStop.failed, which is set after a wrong checksum.
-	dbFailed *atomic.Bool
+	// corrupt points to failStop.corrupt.
+	corrupt *atomic.Bool
 }
 
 // ReadAt implements File.
@@ -52,8 +52,8 @@ func (f *scannedTable) ReadAt(p []byte, offset int64) (int, error) {
 // Close implements File.
 func (f *scannedTable) Close() error {
 	err := cmp.Or(f.readErr, f.File.Close())
-	if err == nil && f.dbFailed.Load() {
-		return errors.New("engine: the database has failed")
+	if err == nil && f.corrupt.Load() {
+		return errors.New("engine: the database has a corrupt block")
 	}
 	return err
 }

@@ -123,6 +123,9 @@ func Open(cfg Config) (*DB, error) {
 	}
 	stop := newFailStop(cfg.Fatal)
 	cfg.Fatal = func(err error) {
+		if pebble.IsCorruptionError(err) {
+			stop.corrupt.Store(true)
+		}
 		if cfg.handleCorruption == nil || !pebble.IsCorruptionError(err) || !cfg.handleCorruption(err) {
 			stop.fail(err)
 			if stop.excises.Load() > 0 {

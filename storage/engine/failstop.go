@@ -40,6 +40,8 @@ type failStop struct {
 	failed atomic.Bool
 	// aborted is set after an error that Pebble treats as fatal. From then on, no files are deleted (see abort).
 	aborted atomic.Bool
+	// corrupt is set once Pebble has found a corrupt block.
+	corrupt atomic.Bool
 	// excises counts the running calls of DB.Excise and Replace.
 	excises atomic.Int32
 }
@@ -131,7 +133,7 @@ func (fs *failStop) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) 
 		return f, err
 	}
 	if slices.Contains(opts, vfs.SequentialReadsOption) {
-		f = &scannedTable{File: f, dbFailed: &fs.failed}
+		f = &scannedTable{File: f, corrupt: &fs.corrupt}
 	}
 	return &failStopFile{f, fs, false}, nil
 }
