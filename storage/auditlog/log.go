@@ -96,7 +96,11 @@ type Log struct {
 func Open(cfg Config) (*Log, error) {
 	l, err := open(cfg)
 	if engine.IsBroken(err) && !errors.Is(err, engine.ErrStillOpen) {
-		l, err = open(cfg) // Try again, because one bad read also looks like damage.
+		// Try again, because one bad read also looks like damage.
+		first := err
+		if l, err = open(cfg); err == nil {
+			cfg.Logger.Warn("opened the audit log at the second attempt; check the disk", "error", first)
+		}
 	}
 	if engine.IsBroken(err) {
 		cfg.Logger.Error("the audit log is damaged; deleting it and starting a new one", "dir", cfg.Dir, "error", err)

@@ -103,7 +103,11 @@ func Open(cfg Config) (*Store, error) {
 	cfg.setDefaults()
 	st, err := open(cfg)
 	if engine.IsBroken(err) && !errors.Is(err, engine.ErrStillOpen) {
-		st, err = open(cfg) // Try again, because one bad read also looks like damage.
+		// Try again, because one bad read also looks like damage.
+		first := err
+		if st, err = open(cfg); err == nil {
+			cfg.Logger.Warn("opened the history at the second attempt; check the disk", "error", first)
+		}
 	}
 	if !engine.IsBroken(err) && !errors.Is(err, errBadCoverage) {
 		return st, err
