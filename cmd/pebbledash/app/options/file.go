@@ -199,7 +199,7 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 	if err != nil {
 		r.complain(n, "%s: %w", path, err)
 	}
-	if d, err := r.fs.GetDuration(flag.Name); err == nil && d > 0 && d < time.Millisecond && !strings.HasSuffix(n.Value, "s") {
+	if d, err := r.fs.GetDuration(flag.Name); err == nil && d > 0 && d < time.Millisecond && !strings.HasSuffix(resolve(n).Value, "s") {
 		r.warnings = append(r.warnings, fmt.Sprintf("%s is only %v: a number without a unit means nanoseconds, as in etcd", path, d))
 	}
 }
