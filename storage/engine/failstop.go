@@ -132,10 +132,12 @@ func (fs *failStop) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) 
 	if err != nil || !strings.HasSuffix(name, tableSuffix) || len(opts) == 0 {
 		return f, err
 	}
+	f = &failStopFile{f, fs, false}
 	if slices.Contains(opts, vfs.SequentialReadsOption) {
+		// scannedTable must be the outer wrapper, so that the error from its Close method reaches Pebble.
 		f = &scannedTable{File: f, corrupt: &fs.corrupt}
 	}
-	return &failStopFile{f, fs, false}, nil
+	return f, nil
 }
 
 // Remove implements FS. It does nothing after abort.
