@@ -96,10 +96,17 @@ func (d *DB) Ingest(ctx context.Context, paths []string) error { return d.pebble
 //
 // REQUIRES: lower and upper are keys without a version suffix (see [AppendPrefix]).
 func (d *DB) Excise(ctx context.Context, lower, upper []byte) error {
+	return d.guardExcise(ctx, func(ctx context.Context) error {
+		return d.pebble.Excise(ctx, pebble.KeyRange{Start: lower, End: upper})
+	})
+}
+
+// guardExcise calls excise. During the call, any failed read of a table is fatal (see [failStop]).
+func (d *DB) guardExcise(ctx context.Context, excise func(context.Context) error) error {
 	d.excises.Add(1)
 	defer d.excises.Add(-1)
 	// Never cancel an excise. Pebble would treat a canceled read as the end of a table, and lose rows.
-	return d.pebble.Excise(context.WithoutCancel(ctx), pebble.KeyRange{Start: lower, End: upper})
+	return excise(context.WithoutCancel(ctx))
 }
 
 // Flush makes all commits durable, even without a write-ahead log.

@@ -22,11 +22,10 @@ func Replace(ctx context.Context, db *DB, lower, upper []byte, paths []string) e
 		return fmt.Errorf("engine: cannot flush the database before replacing a key range: %w", err)
 	}
 	err := db.replace(lower, upper, func() error {
-		db.excises.Add(1)
-		defer db.excises.Add(-1)
-		ctx := context.WithoutCancel(ctx) // See DB.Excise.
-		_, err := db.pebble.IngestAndExcise(ctx, paths, nil, nil, pebble.KeyRange{Start: lower, End: upper})
-		return err
+		return db.guardExcise(ctx, func(ctx context.Context) error {
+			_, err := db.pebble.IngestAndExcise(ctx, paths, nil, nil, pebble.KeyRange{Start: lower, End: upper})
+			return err
+		})
 	})
 	if err != nil {
 		return fmt.Errorf("engine: cannot replace a key range with new SSTables: %w", err)
