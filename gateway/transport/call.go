@@ -76,7 +76,7 @@ type Call struct {
 	budget *budget
 	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
 	budgetElem *list.Element
-	// charge is the number of bytes that the call's answer counts for in its memory budget.
+	// charge is the number of bytes that the call's answer takes from the memory budget.
 	charge int32
 	// lineElem is the call's element in conn.line, or nil.
 	lineElem *list.Element

@@ -19,8 +19,8 @@ import (
 // Step 2 loses no committed data. Raft restores a snapshot only if the log ends before the snapshot or conflicts with
 // it. So each dropped entry is either part of the snapshot, or was never committed.
 //
-// After a crash between the steps, finishRestore carries out step 2. It does so only if the applied index equals the
-// snapshot's index. So entries must not be applied between the steps, because that would advance the applied index.
+// After a crash between the steps, finishRestore carries out step 2. Do not apply entries between the steps:
+// finishRestore would then see a higher applied index, and skip step 2.
 
 // finishRestore completes a snapshot restore that a crash interrupted: it resets the log to begin after the snapshot.
 // It must be called before Log.start.

@@ -192,7 +192,7 @@ func (f *Files) eachRecord(s *segment, fn func([]item) error) (last, end int64, 
 			return 0, 0, err
 		}
 	}
-	// Include the incomplete record in the search, in case it was only misread.
+	// A torn record must be the last one in the file. Read it again too, because the first read may have been wrong.
 	more, err := hasRecord(file, s, end)
 	if err == nil && more {
 		err = fmt.Errorf("%s is damaged at byte %d", f.path(s), end)
