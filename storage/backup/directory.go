@@ -181,7 +181,12 @@ func (d *directory) Clean(context.Context) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+	ownNames := ownNamesPattern()
 	for _, name := range temps {
+		// Keep a user's files. A REPOSITORY file may belong to another repository in tmp/.
+		if name == labelName || !ownNames.MatchString(path.Join(tempName, name)) {
+			continue
+		}
 		temp := d.path(path.Join(tempName, name))
 		if strings.HasPrefix(name, segmentTemp) {
 			if info, err := d.fs.Stat(temp); err != nil || d.clock.Since(info.ModTime()).Abs() < segmentTempLife {

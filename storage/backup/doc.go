@@ -69,7 +69,8 @@
 //  4. Segments need no lock. If two processes store the same changes, a restore skips the duplicates.
 //  5. A clock jump cannot expire all backups. Backups age only when a new one is added, and by a limited amount. With
 //     hourly backups, for example, each new backup makes the others at most one hour older (nextSteadyTime).
-//  6. A repository cannot be created in a place that holds unrelated files, because they could be deleted as garbage.
+//  6. A repository cannot be created in a place that holds unrelated files. Such files are not deleted if they are
+//     added later (ownNamesPattern).
 //
 // A [Repository] is safe for concurrent use. A backup in progress ([Creation]) or a [Restore] is not.
 package backup

@@ -41,11 +41,12 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 	if err := c.checkPrunable(rule, unneeded); err != nil {
 		return p, fmt.Errorf("nothing was removed: %w", err)
 	}
-	maps.DeleteFunc(unneeded, func(name string, _ int64) bool { return c.isCurrent(name) })
+	ownNames := ownNamesPattern()
+	maps.DeleteFunc(unneeded, func(name string, _ int64) bool { return !ownNames.MatchString(name) || c.isCurrent(name) })
 	kept := rule.keeps(c)
 	var removed, manifests []string
 	for _, id := range c.IDs {
-		if _, ok := kept[id]; !ok {
+		if _, ok := kept[id]; !ok && ownNames.MatchString(manifestName(id)) {
 			removed, manifests = append(removed, id), append(manifests, manifestName(id))
 		}
 	}

@@ -2,6 +2,8 @@ package backup_test
 
 import (
 	"io/fs"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -101,4 +103,36 @@ func TestPruneWithIncompleteBackup(t *testing.T) {
 	p, err := prune(t.Context(), cfg, 1)
 	require.NoError(t, err)
 	require.Len(t, p.Removed, 2)
+}
+
+// Backups and prunes delete neither a user's files nor another repository inside the repository.
+func TestKeepsUnrelatedFiles(t *testing.T) {
+	backUpAndPrune := func(t *testing.T, cfg backup.Config) {
+		t.Helper()
+		_, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+		require.NoError(t, err)
+		_, err = prune(t.Context(), cfg, 1)
+		require.NoError(t, err)
+	}
+	for _, name := range []string{"files/photo.jpg", "tmp/export.csv", "backups/2025-notes.json"} {
+		t.Run(name, func(t *testing.T) {
+			cfg := backup.Config{Dir: t.TempDir()}
+			backUpAndPrune(t, cfg)
+			require.NoError(t, os.WriteFile(filepath.Join(cfg.Dir, name), nil, 0o600))
+			backUpAndPrune(t, cfg)
+			require.FileExists(t, filepath.Join(cfg.Dir, name))
+		})
+	}
+	for _, dir := range []string{"files", "files/other", "tmp", "tmp/other"} {
+		t.Run(dir, func(t *testing.T) {
+			mem := engine.NewMem()
+			outer, inner := backup.Config{Dir: "r", FS: mem}, backup.Config{Dir: "r/" + dir, FS: mem}
+			_, err := backup.OpenOrCreate(t.Context(), outer)
+			require.NoError(t, err)
+			m, err := create(t.Context(), inner, content{"x": "2"}, 5, epoch)
+			require.NoError(t, err)
+			backUpAndPrune(t, outer)
+			check(t, inner, m.ID, content{"x": "2"})
+		})
+	}
 }

@@ -179,8 +179,7 @@ func ownNamesPattern() *regexp.Regexp {
 // initialize creates the repository by writing its REPOSITORY file. It fails if the directory or bucket contains
 // unrelated files.
 func (r *Repository) initialize(ctx context.Context) error {
-	// Check that every existing file has a name that Pebbledash itself could have created. A user's own files must not
-	// end up inside a repository, because Clean and Prune could delete them as garbage.
+	// Check that every existing file has a name that Pebbledash itself could have created.
 	ownNames := ownNamesPattern()
 	hasLabel := false
 	err := r.store.List(ctx, "", func(name string, _ int64) error {

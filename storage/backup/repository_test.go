@@ -454,7 +454,7 @@ func TestLabelIsNeverReplaced(t *testing.T) {
 	check(t, cfg, m.ID, content{"x": "1"})
 }
 
-// A location that holds a user's file does not become a repository, because Clean or Prune would delete the file.
+// A location that holds a user's file does not become a repository.
 func TestRefusesUnrelatedFiles(t *testing.T) {
 	sum := strings.Repeat("ab", sha256.Size)
 	for _, name := range []string{
