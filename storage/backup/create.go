@@ -31,6 +31,9 @@ type Creation struct {
 	// generations maps the checksum of each file in the previous backup to its [File.Generation]. A stored file is
 	// named "<checksum>_<generation>", so both parts are needed to find and reuse the file.
 	generations map[Sum]string
+	// earliest is the first point at which the new backup sorts after Previous, and after the segments of Previous's
+	// line that existed when the backup began.
+	earliest Point
 	// next is the manifest of the backup that is being created.
 	next Manifest
 }
@@ -49,6 +52,9 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	if err == nil {
 		c.Previous, err = r.Newest(ctx)
 	}
+	if err == nil && c.Previous != nil && c.Previous.Line != "" {
+		c.earliest, err = r.pointAfter(ctx, c.Previous)
+	}
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())
 	}
@@ -58,6 +64,19 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 		}
 	}
 	return c, nil
+}
+
+// pointAfter returns the first point at which a new backup sorts after m, and after all segments of m's line.
+func (r *Repository) pointAfter(ctx context.Context, m *Manifest) (Point, error) {
+	// At equal points, a new backup sorts after other backups, but before segments.
+	p := m.Point()
+	segments, err := r.Segments(ctx, m.Line)
+	for _, s := range segments {
+		if after := (Point{s.To, s.Time.Add(time.Millisecond)}); after.Compare(p) > 0 {
+			p = after
+		}
+	}
+	return p, err
 }
 
 // generationOf returns the [File.Generation] under which to store f.
@@ -171,9 +190,9 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	now := c.clock.Now().UTC()
 	m.Time = now
 	m.SteadyTime, m.Interval = nextSteadyTime(c.Previous, now, c.Interval)
-	if p := c.Previous; p != nil && p.Line == m.Line && p.Revision == m.Revision && m.MemberTime.Before(p.MemberTime) {
-		// Backups of one revision are ordered by time. Keep m last, because it has the newer users and leases.
-		m.MemberTime = p.MemberTime.Add(time.Millisecond)
+	if p := c.Previous; p != nil && p.Line == m.Line && c.earliest.Revision == m.Revision && m.MemberTime.Before(c.earliest.Time) {
+		// Backups and segments of one revision are ordered by time. Keep m last: it has the newer users and leases.
+		m.MemberTime = c.earliest.Time
 	}
 	m.NewBytes, m.Files, m.Full, m.Increments = c.next.NewBytes, slices.Clone(c.next.Files), c.next.Full, c.next.Increments
 	m.Format = m.leastFormat()

@@ -339,3 +339,27 @@ func TestLatestOfOneRevision(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, list(t, cfg)[1], p.Backup.ID)
 }
+
+// A backup from a member with a slow clock sorts after the earlier segments of its revision, which have older users.
+// It sorts before a segment that is stored while the backup is running.
+func TestBackupAmongSegmentsOfOneRevision(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	latest := func() *backup.Plan {
+		p, err := catalog(t, cfg).Newest("")
+		require.NoError(t, err)
+		return p
+	}
+	addToLine(t, cfg, "x", 5, second(0))
+	addSegment(t, cfg, "x", 5, 10, second(300))
+	addToLine(t, cfg, "x", 10, second(60))
+	require.Empty(t, latest().Segments)
+
+	to := beginIncrement(t, cfg)
+	addSegment(t, cfg, "x", 10, 10, second(300).Add(time.Millisecond)) // See ChangesHead.OrderedAfter.
+	m := onLine(10)
+	m.MemberTime = second(61)
+	require.NoError(t, to.Finish(t.Context(), m))
+	require.NoError(t, to.Close())
+	require.Equal(t, m.ID, latest().Backup.ID)
+	require.Len(t, latest().Segments, 1)
+}
