@@ -103,6 +103,9 @@ type Restore struct {
 
 // Run brings the database checkpoint in rs.DB forward to the plan's target point in time.
 func (rs *Restore) Run(ctx context.Context, p *Plan) (err error) {
+	if rs.Bump > 0 && rs.Bump > mvcc.MaxImported-p.Revision {
+		return fmt.Errorf("--bump-revision is too large for a backup at revision %d", p.Revision)
+	}
 	if rs.routes, err = route.Decode(p.Backup.Routes); err != nil {
 		return err
 	}
