@@ -44,22 +44,18 @@ func addSkipExisting(cmd *cobra.Command) {
 			_ = flags.Set("wal-dir", "")
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.
-		info, err := os.Lstat(dir)
-		isLink := err == nil && info.Mode()&fs.ModeSymlink != 0
-		if isLink {
+		if info, statErr := os.Lstat(dir); statErr == nil && info.Mode()&fs.ModeSymlink != 0 {
 			if dir, err = filepath.EvalSymlinks(dir); err != nil {
 				return fmt.Errorf("--data-dir is a broken symbolic link: %w", err)
 			}
+			// Do not remove the target. An interrupted restore would leave a broken link, which every retry refuses.
+			err = replaceEmptyDir(dir)
+		} else {
+			err = os.Remove(dir)
 		}
-		if err := os.Remove(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("cannot restore into --data-dir: a directory without member data must be empty "+
 				"and must not be a mount point: %w", err)
-		}
-		if isLink {
-			// Put the target back. Otherwise a failed restore would leave a broken link, which every retry refuses.
-			if err := os.Mkdir(dir, 0o700); err != nil {
-				return err
-			}
 		}
 		// Restore into a staging directory, so that an interrupted restore is not mistaken for an existing member.
 		staging := dir + restoringSuffix
@@ -86,12 +82,24 @@ func addSkipExisting(cmd *cobra.Command) {
 	}
 }
 
+// replaceEmptyDir checks that a rename can replace dir, by renaming a new empty directory to it.
+func replaceEmptyDir(dir string) error {
+	empty, err := os.MkdirTemp(filepath.Dir(dir), filepath.Base(dir)+restoringSuffix)
+	if err != nil {
+		return err
+	}
+	if err := syscall.Rename(empty, dir); err != nil {
+		return errors.Join(fmt.Errorf("replace %s: %w", dir, err), os.Remove(empty))
+	}
+	return nil
+}
+
 // emptyAndLock creates or empties a staging directory. It fails if another restore is using the directory.
 func emptyAndLock(staging string) (unlock func(), err error) {
 	if err := os.MkdirAll(staging, 0o700); err != nil {
 		return nil, err
 	}
-	dir, err := os.Open(staging)
+	dir, err := os.OpenFile(staging, os.O_RDONLY|syscall.O_NOFOLLOW, 0) // Never empty the target of a link.
 	if err != nil {
 		return nil, err
 	}
