@@ -73,6 +73,9 @@ func (f *clientFlags) config(cmd *cobra.Command, environ []string) (dial.Config,
 	if err := clientFlagsFromEnv(cmd.Flags(), environ); err != nil {
 		return dial.Config{}, err
 	}
+	if f.dialTimeout <= 0 {
+		return dial.Config{}, usageError{errors.New("--dial-timeout must be positive")}
+	}
 	cfg := dial.Config{Endpoints: f.endpoints, DialTimeout: f.dialTimeout}
 	var err error
 	if cfg.TLS, err = f.tls(); err != nil {

@@ -28,7 +28,7 @@ func TestPasswordPrompt(t *testing.T) {
 	prompt := func(answer func()) (err error) {
 		done := make(chan error, 1)
 		go func() {
-			cfg, err := (&clientFlags{user: "root"}).config(cmd, nil)
+			cfg, err := (&clientFlags{user: "root", dialTimeout: time.Second}).config(cmd, nil)
 			password = cfg.Password
 			done <- err
 		}()
@@ -45,4 +45,11 @@ func TestPasswordPrompt(t *testing.T) {
 	require.NoError(t, prompt(func() { _, _ = keyboard.WriteString("secret\n") }))
 	require.Equal(t, "secret", password)
 	require.ErrorIs(t, prompt(interrupt), context.Canceled)
+}
+
+func TestDialTimeoutMustBePositive(t *testing.T) {
+	for _, timeout := range []time.Duration{0, -time.Second} {
+		_, err := (&clientFlags{dialTimeout: timeout}).config(&cobra.Command{}, nil)
+		require.ErrorAs(t, err, new(usageError))
+	}
 }
