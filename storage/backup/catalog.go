@@ -67,9 +67,12 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 	lines := map[string]*Line{}
 	for _, id := range ids {
 		switch m, err := r.Manifest(ctx, id); {
-		case errors.Is(err, fs.ErrNotExist): // The backup was probably pruned after it was listed.
+		case errors.Is(err, fs.ErrNotExist):
 			c.vanishedErr = err
-			continue
+			if id != ids[len(ids)-1] {
+				continue // The backup was probably pruned after it was listed.
+			}
+			c.Damaged[id] = err // A prune never removes the newest backup.
 		case isDamage(err):
 			c.Damaged[id] = err
 		case err != nil:

@@ -71,12 +71,7 @@ func TestPruneWithHiddenManifest(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: mem}
 	m, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
 	require.NoError(t, err)
-	hiding := engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if (op.Kind == errorfs.OpOpen || op.Kind == errorfs.OpStat) && strings.Contains(op.Path, m.ID) {
-			return fs.ErrNotExist
-		}
-		return nil
-	}))
+	hiding := hide(mem, m.ID)
 	_, err = prune(t.Context(), backup.Config{Dir: "r", FS: hiding}, 1)
 	require.ErrorContains(t, err, "nothing was removed")
 	check(t, cfg, m.ID, content{"x": "1"})
@@ -135,4 +130,29 @@ func TestKeepsUnrelatedFiles(t *testing.T) {
 			check(t, inner, m.ID, content{"x": "2"})
 		})
 	}
+}
+
+// A listed manifest cannot be found. An older one was probably just pruned, but a prune never removes the newest.
+func TestLatestWithHiddenManifest(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	older, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	require.NoError(t, err)
+	newest, err := create(t.Context(), cfg, content{"x": "2"}, 6, second(1))
+	require.NoError(t, err)
+
+	p, err := catalog(t, backup.Config{Dir: "r", FS: hide(cfg.FS, older.ID)}).Find(backup.Latest)
+	require.NoError(t, err)
+	require.Equal(t, newest.ID, p.Backup.ID)
+	_, err = catalog(t, backup.Config{Dir: "r", FS: hide(cfg.FS, newest.ID)}).Find(backup.Latest)
+	require.ErrorContains(t, err, newest.ID)
+}
+
+// hide returns a file system in which paths that contain name are listed, but cannot be found.
+func hide(base engine.FS, name string) engine.FS {
+	return engine.WrapFaulty(base, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if (op.Kind == errorfs.OpOpen || op.Kind == errorfs.OpStat) && strings.Contains(op.Path, name) {
+			return fs.ErrNotExist
+		}
+		return nil
+	}))
 }

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -443,12 +442,7 @@ func TestLabelIsNeverReplaced(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem(), Key: newKey(t)}
 	m, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
 	require.NoError(t, err)
-	hiding := engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if (op.Kind == errorfs.OpOpen || op.Kind == errorfs.OpStat) && op.Path == "r/REPOSITORY" {
-			return fs.ErrNotExist
-		}
-		return nil
-	}))
+	hiding := hide(cfg.FS, "r/REPOSITORY")
 	_, err = backup.OpenOrCreate(t.Context(), backup.Config{Dir: "r", FS: hiding})
 	require.ErrorContains(t, err, "cannot read repository")
 	check(t, cfg, m.ID, content{"x": "1"})
