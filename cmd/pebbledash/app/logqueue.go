@@ -80,7 +80,15 @@ func (q *logQueue) spend(now time.Time, waited time.Duration) time.Duration {
 // close calls closeOutputs after the queued writes. It gives up if the output stays blocked.
 func (q *logQueue) close(closeOutputs func() error) error {
 	var err error
-	if done, _ := q.push(0, func() { err = closeOutputs() }); !q.wait(done, maxLogCloseWait) {
+	closed := make(chan struct{})
+	q.push(0, func() {
+		q.warnOfDropped()
+		q.push(0, func() { // Close the outputs only after the warning is written.
+			err = closeOutputs()
+			close(closed)
+		})
+	})
+	if !q.wait(closed, maxLogCloseWait) {
 		return nil // Printing an error could block too.
 	}
 	return err
@@ -93,13 +101,20 @@ func (q *logQueue) push(size int, run func()) (done <-chan struct{}, idle bool) 
 	if idle = len(q.writes) == 0; idle {
 		go func() {
 			q.drain()
-			if n := q.unreported.Swap(0); n > 0 {
-				q.logger.Warn("dropped log lines because the log output was blocked", "lines", n)
+			if q.unreported.Load() > 0 {
+				q.push(0, q.warnOfDropped)
 			}
 		}()
 	}
 	q.writes, q.size = append(q.writes, w), q.size+size
 	return w.done, idle
+}
+
+// warnOfDropped logs the number of dropped lines. It must run from the queue, so that q.close cannot overtake it.
+func (q *logQueue) warnOfDropped() {
+	if n := q.unreported.Swap(0); n > 0 {
+		q.logger.Warn("dropped log lines because the log output was blocked", "lines", n)
+	}
 }
 
 // drain runs the queued writes in order, until none is left.

@@ -123,3 +123,20 @@ func TestSlowLogOutput(t *testing.T) {
 		}
 	})
 }
+
+// If the output recovers during the shutdown, it gets the warning about dropped lines before it is closed.
+func TestDroppedLinesAtShutdown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, w := io.Pipe()
+		queue := &logQueue{clock: clock.Real{}}
+		logger, _, err := newLogger(options.LogConfig{Outputs: []string{"stderr"}}, queue, nil, w)
+		require.NoError(t, err)
+		logger.Info(strings.Repeat("x", maxQueuedLogBytes))
+		logger.Info("dropped")
+		go func() { _ = queue.close(w.Close) }()
+		synctest.Wait()
+		out, err := io.ReadAll(r)
+		require.NoError(t, err)
+		require.Contains(t, string(out[maxQueuedLogBytes:]), "lines=1")
+	})
+}
