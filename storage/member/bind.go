@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"github.com/pebbledash/pebbledash/storage/group"
 )
 
 // bind opens the data directory and returns the member's identity. A new member gets its identity from the flags, or
@@ -55,13 +53,13 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 		Name: self.Name, ClusterID: initial.ID, MemberID: self.ID,
 		Routes: cfg.Routes.String(), Voters: initial.Members,
 	}
-	formats, began := group.FirstFormats, emptyOrigin()
+	began := emptyOrigin()
 	if cfg.Join {
 		var answer joinResponse
 		if id, answer, err = join(ctx, cfg, initial, self); err != nil {
 			return Identity{}, err
 		}
-		formats, began = answer.Formats, answer.Origin
+		dir.clusterFormats, began = answer.Formats, answer.Origin
 		if err := dir.rememberPeers(answer.othersThan(id.MemberID)); err != nil {
 			return Identity{}, fmt.Errorf("member: cannot write the peer URLs to data directory %s: %w", cfg.Dir, err)
 		}
@@ -74,7 +72,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	if _, _, err := dir.Bind(id, cfg.Version); err != nil {
 		return Identity{}, fmt.Errorf("member: %w", err)
 	}
-	if err := dir.RaiseFormats(formats); err != nil {
+	if err := dir.RaiseFormats(dir.clusterFormats); err != nil {
 		return Identity{}, fmt.Errorf("member: %w", err)
 	}
 	return id, nil

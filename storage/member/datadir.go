@@ -87,6 +87,8 @@ type DataDir struct {
 	logger *slog.Logger
 	// newest is the highest data format level that this process can read.
 	newest group.Formats
+	// clusterFormats is the format level of the cluster that a new member joins, or 0.
+	clusterFormats group.Formats
 	// version is the content of VERSION. It is nil in a new directory.
 	version *versionFile
 	// others lists any unrelated files that were in the directory before its initialization.
@@ -193,9 +195,8 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	}
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
 	// A member of a new cluster starts at the format level LogFileFormats. A joining member must not exceed its
-	// cluster's level, so that the member can be downgraded to the release that its peers run. It therefore starts at
-	// the lowest level, and adopts the cluster's level later.
-	if d.newest >= group.LogFileFormats && !want.Joined {
+	// cluster's level, so that the member can be downgraded to the release that its peers run.
+	if d.newest >= group.LogFileFormats && (!want.Joined || d.clusterFormats >= group.LogFileFormats) {
 		v.format = group.LogFileFormats
 	}
 	if err := d.create(v); err != nil {
@@ -356,13 +357,13 @@ func (d *DataDir) create(v *versionFile) error {
 	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
 		return fmt.Errorf("cannot write the %s file: a member name is not valid UTF-8, or the list of members is too long", versionName)
 	}
-	logDir, unusedLogDir := logName, logFilesName
-	if v.format >= group.LogFileFormats {
-		logDir, unusedLogDir = unusedLogDir, logDir
-	}
-	// Remove the log directory that this format does not use. An interrupted first start may have created it.
-	if err := d.checkRemoved(unusedLogDir, d.fs.Remove(d.path(unusedLogDir))); err != nil {
-		return err
+	logDir := logFilesName
+	if v.format < group.LogFileFormats {
+		logDir = logName
+		// An interrupted first start may have created raft/. Older releases delete log/ if raft/ exists.
+		if err := d.checkRemoved(logFilesName, d.fs.Remove(d.path(logFilesName))); err != nil {
+			return err
+		}
 	}
 	for _, name := range []string{logDir, stateName} {
 		if err := d.fs.MkdirAll(d.path(name), dirMode); err != nil {

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
+	"strings"
 
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -78,10 +80,15 @@ func (be *backend) openLogs() (logStore, error) {
 
 // removeLogRows removes the old log database. It deletes only the files in log/ that are named like Pebble's.
 func (be *backend) removeLogRows() error {
-	if be.cfg.FS.Remove(be.dir.LogDir()) == nil {
-		return nil // It was empty, or a symbolic link, whose target we leave alone.
-	}
 	names, err := be.dir.listLogDatabase()
+	// Files such as 20250101.log may be an operator's. A database has other files too.
+	if !slices.ContainsFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".log") }) {
+		return err
+	}
+	if be.cfg.FS.Remove(be.dir.LogDir()) == nil {
+		return nil // It was a symbolic link, whose target we leave alone.
+	}
+	slices.Sort(names) // Remove the numbered files first, so that the next start recognizes a half-removed database.
 	for _, name := range names {
 		err = errors.Join(err, be.cfg.FS.Remove(be.cfg.FS.PathJoin(be.dir.LogDir(), name)))
 	}

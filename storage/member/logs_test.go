@@ -3,6 +3,7 @@ package member_test
 import (
 	"fmt"
 	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -152,4 +153,43 @@ func TestOtherFilesInLogDir(t *testing.T) {
 	require.NoError(t, fs.RemoveAll("data/raft"))
 	_, err = member.OpenDataDir(member.DataDirConfig{Dir: "data", FS: fs})
 	require.ErrorContains(t, err, "is missing the subdirectory raft/")
+}
+
+// An operator's file in log/ may be named like Pebble's WAL.
+func TestDatedFileInLogDir(t *testing.T) {
+	fs := engine.NewMem()
+	require.NoError(t, start(t, fs, nil).Close())
+	require.NoError(t, fs.MkdirAll("data/log", 0o700))
+	f, err := fs.Create("data/log/20250101.log", "test")
+	require.NoError(t, err)
+	require.NoError(t, f.Close())
+	require.NoError(t, start(t, fs, nil).Close())
+	_, err = fs.Stat("data/log/20250101.log")
+	require.NoError(t, err)
+}
+
+// A new member keeps the symbolic links that an operator has prepared.
+func TestPreparedLinks(t *testing.T) {
+	for _, join := range []bool{false, true} {
+		t.Run(fmt.Sprint("join=", join), func(t *testing.T) {
+			dir, raft := t.TempDir(), t.TempDir()
+			require.NoError(t, os.Symlink(raft, dir+"/raft"))
+			require.NoError(t, os.Symlink(t.TempDir(), dir+"/log"))
+			c := newCluster(t, 1, func(cfg *member.Config) {
+				if cfg.Join == join {
+					cfg.FS, cfg.Dir = engine.OSFS(), dir
+				}
+			})
+			n := c.add(true)
+			_, _, err := c.nodes[0].MemberAdd(t.Context(), []string{n.url}, true)
+			require.NoError(t, err)
+			require.NoError(t, n.open())
+			n.ready()
+			files, err := os.ReadDir(raft)
+			require.NoError(t, err)
+			require.NotEmpty(t, files)
+			_, err = os.Readlink(dir + "/log")
+			require.NoError(t, err)
+		})
+	}
 }
