@@ -4,7 +4,14 @@ import (
 	"context"
 	"os"
 	"os/signal"
+	"time"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
+
+// duplicateSignalWindow is the time within which several signals count as one. Programs such as timeout and make can
+// deliver a signal twice: directly, and through the process group.
+const duplicateSignalWindow = 250 * time.Millisecond
 
 // StopOn returns a context that is canceled when one of the signals arrives. A second signal exits the process
 // immediately.
@@ -12,11 +19,17 @@ func StopOn(ctx context.Context, signals ...os.Signal) context.Context {
 	ctx, cancel := context.WithCancel(ctx)
 	c := make(chan os.Signal, 2)
 	signal.Notify(c, signals...)
-	go func() {
-		<-c
-		cancel()
-		<-c
-		os.Exit(exitFailed)
-	}()
+	go handleSignals(c, cancel, func() { os.Exit(exitFailed) })
 	return ctx
+}
+
+func handleSignals(c <-chan os.Signal, stop, exit func()) {
+	<-c
+	first := clock.Real{}.Now()
+	stop()
+	for range c {
+		if time.Since(first) >= duplicateSignalWindow {
+			exit()
+		}
+	}
 }

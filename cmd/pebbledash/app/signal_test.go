@@ -8,8 +8,11 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 const signalHelper = "PEBBLEDASH_TEST_SIGNAL_HELPER"
@@ -21,6 +24,7 @@ func TestSignals(t *testing.T) {
 		ctx := StopOn(context.Background(), os.Interrupt, syscall.SIGTERM)
 		fmt.Println("waiting")
 		<-ctx.Done()
+		<-clock.Real{}.After(duplicateSignalWindow)
 		fmt.Println("stopping")
 		select {} // Simulate a shutdown that hangs.
 	}
@@ -42,4 +46,17 @@ func TestSignals(t *testing.T) {
 			require.Equal(t, exitFailed, cmd.ProcessState.ExitCode())
 		})
 	}
+}
+
+// A signal that is delivered twice does not cut the shutdown short.
+func TestDuplicateSignal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := make(chan os.Signal, 2)
+		c <- syscall.SIGTERM
+		c <- syscall.SIGTERM
+		close(c)
+		stopped := false
+		handleSignals(c, func() { stopped = true }, func() { t.Error("the process exits") })
+		require.True(t, stopped)
+	})
 }
