@@ -1,54 +1,54 @@
 package member_test
 
 import (
-	"errors"
-	"strings"
+	"math/rand/v2"
+	"sync"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/pkg/ports"
 	"github.com/pebbledash/pebbledash/storage/engine"
+	"github.com/pebbledash/pebbledash/storage/group"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// halfRemoved is a file system that simulates a crash during the removal of the raft log database: only Pebble's
-// marker files remain.
-type halfRemoved struct{ engine.FS }
-
-func (h halfRemoved) RemoveAll(dir string) error {
-	if dir != "data/log" {
-		return h.FS.RemoveAll(dir)
-	}
-	names, err := h.List(dir)
-	for _, name := range names {
-		if !strings.HasPrefix(name, "marker.") {
-			err = errors.Join(err, h.Remove(h.PathJoin(dir, name)))
-		}
-	}
-	if len(names) > 0 {
-		err = errors.Join(err, errors.New("killed"))
-	}
-	return err
-}
-
-// TestJoinIsKilled: a joining member that is killed during its first start can start again.
+// TestJoinIsKilled kills a joining member before each sync of its first start. The next start succeeds.
 func TestJoinIsKilled(t *testing.T) {
-	killed := false
-	c := newCluster(t, 1, func(cfg *member.Config) {
-		if killed {
-			cfg.FS = halfRemoved{cfg.FS}
-		}
-	})
+	c := newCluster(t, 1, nil)
+	c.eventually(func() bool { return c.nodes[0].Formats() == group.NewestFormats }, "the level does not rise")
 	n := c.add(true)
 	_, _, err := c.nodes[0].MemberAdd(t.Context(), []string{n.url}, true)
 	require.NoError(t, err)
-	killed = true
-	if err := n.open(); err != nil {
-		require.ErrorContains(t, err, "killed")
-		_ = n.listener.Close()
-		n.Member, n.listener = nil, nil
-		killed = false
-		require.NoError(t, n.open())
+	require.NoError(t, n.listener.Close())
+
+	// The member listens at another address. Otherwise it would acknowledge entries that the next disk lacks.
+	startUnreachable := func(fs engine.FS) {
+		n.listener, err = ports.Listen()
+		require.NoError(t, err)
+		cfg := n.config()
+		cfg.FS = fs
+		n.Member, err = member.Open(t.Context(), cfg)
+		require.NoError(t, err)
+		n.close()
 	}
-	n.ready()
+	mem := engine.NewCrashableMem()
+	keepAll := engine.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 0))}
+	var mu sync.Mutex // guards disks and keepAll
+	var disks []*engine.MemFS
+	startUnreachable(engine.WrapFaulty(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpFileSync {
+			mu.Lock()
+			defer mu.Unlock()
+			disks = append(disks, mem.CrashClone(keepAll))
+		}
+		return nil
+	})))
+	require.Greater(t, len(disks), 10)
+	for _, disk := range disks {
+		startUnreachable(disk)
+	}
+	n.fs = disks[len(disks)/2]
+	c.open(n)
 }
