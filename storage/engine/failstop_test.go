@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"context"
 	"errors"
 	"testing"
 
@@ -18,4 +19,10 @@ func TestNothingIsRemovedAfterAbort(t *testing.T) {
 	left, err := fs.List("")
 	require.NoError(t, err)
 	require.Equal(t, []string{"needed"}, left)
+}
+
+func TestExciseIsNotCanceled(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	require.NoError(t, newDB(nil).guardExcise(ctx, context.Context.Err))
 }
