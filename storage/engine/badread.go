@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
 )
 
 // rereadFile reads a manifest or write-ahead log twice, and fails if the results differ. Pebble would take a misread
@@ -53,7 +55,8 @@ func (f *scannedTable) ReadAt(p []byte, offset int64) (int, error) {
 func (f *scannedTable) Close() error {
 	err := cmp.Or(f.readErr, f.File.Close())
 	if err == nil && f.corrupt.Load() {
-		return errors.New("engine: the database has a corrupt block")
+		// Any other kind of error would stop the database after some retries, and Fuse.Open could not close it.
+		return fmt.Errorf("engine: the database has a corrupt block: %w", pebble.ErrCorruption)
 	}
 	return err
 }

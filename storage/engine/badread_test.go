@@ -54,12 +54,7 @@ func TestBadReadDuringCompaction(t *testing.T) {
 				cfg.CacheBytes, cfg.Fatal = 1, fuse.Fatal
 				db, err := engine.Open(cfg)
 				require.NoError(t, err)
-				for range 2 {
-					require.NoError(t, db.Set(engine.AppendVersion([]byte("a1"), 1, 0), []byte("a"), engine.NoSync))
-					require.NoError(t, db.Set(engine.AppendVersion([]byte("a2"), 2, 0), []byte("new"), engine.NoSync))
-					require.NoError(t, db.Set(engine.AppendVersion([]byte("a2"), 1, 0), []byte("old"), engine.NoSync))
-					require.NoError(t, db.Flush())
-				}
+				flushVersions(t, db)
 				lower, upper := spanBounds('a')
 
 				fs.countdown.Store(read)
@@ -74,5 +69,45 @@ func TestBadReadDuringCompaction(t *testing.T) {
 				require.Equal(t, map[string]int{"a": 1, "new": 1, "old": 1}, rows, "read %d", read)
 			}
 		})
+	}
+}
+
+// TestBadReadDuringFuseOpen is like TestBadReadDuringCompaction, but runs during Fuse.Open, where a corrupt block does
+// not stop the database. Fuse.Open must close the database, however often the LSM compaction is retried.
+func TestBadReadDuringFuseOpen(t *testing.T) {
+	for read, spoiled := int64(1), true; spoiled; read++ {
+		mem := engine.NewMem()
+		fs := &badReadFS{FS: mem, files: ".sst", corrupts: true}
+		cfg := config(fs, false)
+		cfg.CacheBytes = 1
+		var db *engine.DB
+		err := engine.NewFuse(func(err error) error { return err }).Open(cfg, func(opened *engine.DB) (err error) {
+			db = opened
+			flushVersions(t, db)
+			lower, upper := spanBounds('a')
+			fs.countdown.Store(read)
+			for range 20 { // more than maxBackgroundErrors
+				err = db.Compact(t.Context(), lower, upper, false)
+			}
+			spoiled = fs.countdown.Swap(0) <= 0
+			return err
+		})
+		require.NotErrorIs(t, err, engine.ErrStillOpen, "read %d", read)
+		require.True(t, spoiled || read > 1 && err == nil)
+		if err == nil {
+			require.NoError(t, db.Close())
+		}
+		require.Equal(t, map[string]int{"a": 1, "new": 1, "old": 1}, spanValues(t, open(t, mem, false), 'a'), "read %d", read)
+	}
+}
+
+// flushVersions writes two overlapping tables, whose last row is an older version of a key.
+func flushVersions(t *testing.T, db *engine.DB) {
+	t.Helper()
+	for range 2 {
+		require.NoError(t, db.Set(engine.AppendVersion([]byte("a1"), 1, 0), []byte("a"), engine.NoSync))
+		require.NoError(t, db.Set(engine.AppendVersion([]byte("a2"), 2, 0), []byte("new"), engine.NoSync))
+		require.NoError(t, db.Set(engine.AppendVersion([]byte("a2"), 1, 0), []byte("old"), engine.NoSync))
+		require.NoError(t, db.Flush())
 	}
 }

@@ -95,7 +95,7 @@ func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
 		f.Fatal(err)
 		return !returned.Load()
 	}
-	closed := make(chan struct{})
+	loaded := make(chan error, 1)
 	err := f.Do(func() error {
 		db, err := Open(cfg)
 		if err != nil {
@@ -103,8 +103,8 @@ func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
 		}
 		if err = errors.Join(load(db), f.Err()); err != nil {
 			err = errors.Join(err, db.Close())
-			close(closed)
 		}
+		loaded <- err
 		return err
 	})
 	if err == nil || !IsBroken(f.Err()) {
@@ -114,7 +114,10 @@ func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
 	timer := cmp.Or[clock.Clock](cfg.Clock, clock.Real{}).NewTimer(closeTimeout)
 	defer timer.Stop()
 	select {
-	case <-closed:
+	case loadErr := <-loaded:
+		if loadErr == nil {
+			return nil // The database failed only after it had opened. The next Do reports that.
+		}
 		return err
 	case <-timer.C():
 		return errors.Join(err, ErrStillOpen)
