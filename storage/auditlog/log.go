@@ -94,14 +94,7 @@ type Log struct {
 // Open opens or creates a log, and starts its work in the background. It replaces a damaged log with an
 // empty one.
 func Open(cfg Config) (*Log, error) {
-	l, err := open(cfg)
-	if engine.IsBroken(err) && !errors.Is(err, engine.ErrStillOpen) {
-		// Try again, because one bad read also looks like damage.
-		first := err
-		if l, err = open(cfg); err == nil {
-			cfg.Logger.Warn("opened the audit log at the second attempt; check the disk", "error", first)
-		}
-	}
+	l, err := engine.RetryIfBroken(cfg.Logger, cfg.Dir, func() (*Log, error) { return open(cfg) })
 	if engine.IsBroken(err) {
 		cfg.Logger.Error("the audit log is damaged; deleting it and starting a new one", "dir", cfg.Dir, "error", err)
 		if errors.Is(err, engine.ErrStillOpen) {

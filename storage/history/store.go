@@ -101,14 +101,7 @@ const DamagedSuffix = ".damaged"
 // Open opens or creates a history. It renames a damaged history to <dir>.damaged and starts an empty one.
 func Open(cfg Config) (*Store, error) {
 	cfg.setDefaults()
-	st, err := open(cfg)
-	if engine.IsBroken(err) && !errors.Is(err, engine.ErrStillOpen) {
-		// Try again, because one bad read also looks like damage.
-		first := err
-		if st, err = open(cfg); err == nil {
-			cfg.Logger.Warn("opened the history at the second attempt; check the disk", "error", first)
-		}
-	}
+	st, err := engine.RetryIfBroken(cfg.Logger, cfg.Dir, func() (*Store, error) { return open(cfg) })
 	if !engine.IsBroken(err) && !errors.Is(err, errBadCoverage) {
 		return st, err
 	}
