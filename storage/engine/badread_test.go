@@ -1,6 +1,7 @@
 package engine_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"runtime"
@@ -109,5 +110,37 @@ func flushVersions(t *testing.T, db *engine.DB) {
 		require.NoError(t, db.Set(engine.AppendVersion([]byte("a2"), 2, 0), []byte("new"), engine.NoSync))
 		require.NoError(t, db.Set(engine.AppendVersion([]byte("a2"), 1, 0), []byte("old"), engine.NoSync))
 		require.NoError(t, db.Flush())
+	}
+}
+
+// TestDamagedManifest spoils each byte of a manifest in turn. Only damage to the last record may pass for a torn write.
+func TestDamagedManifest(t *testing.T) {
+	mem := engine.NewCrashableMem()
+	db := open(t, mem, true)
+	flushVersions(t, db)
+	_, synced := manifest(t, mem, "db")
+	set(t, db, 'b', 0, 1, "b")
+	require.NoError(t, db.Flush())
+	path, whole := manifest(t, mem, "db")
+	openWith := func(content []byte) error {
+		fs := mem.CrashClone(engine.CrashCloneCfg{})
+		f, err := fs.Create(path, "unspecified")
+		require.NoError(t, err)
+		_, err = f.Write(bytes.Clone(content))
+		require.NoError(t, errors.Join(err, f.Close()))
+		db, err := engine.Open(config(fs, true))
+		if err != nil {
+			return err
+		}
+		return db.Close()
+	}
+	for i := range whole {
+		content := bytes.Clone(whole)
+		content[i] ^= 0xff
+		if err := openWith(content); i < len(synced) {
+			require.True(t, engine.IsBroken(err), "byte %d: %v", i, err)
+		} else {
+			require.NoError(t, errors.Join(err, openWith(whole[:i])), "byte %d", i)
+		}
 	}
 }

@@ -1,12 +1,17 @@
 package engine
 
 import (
+	"bytes"
+	"encoding/binary"
 	"errors"
+	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/record"
 )
 
 // IsBroken reports whether an error from opening a database means that a file is corrupt, missing or of the wrong size.
@@ -27,4 +32,32 @@ func RetryIfBroken[T any](log *slog.Logger, dir string, open func() (T, error)) 
 		log.Warn("opened a database at the second attempt; check the disk", "dir", dir, "error", first)
 	}
 	return db, err
+}
+
+// checkManifest fails if a manifest has an invalid record, but ends with a valid one. Pebble would take the invalid
+// record for a torn write, and delete all newer tables. But each record is synced, so only the last one can be torn.
+func checkManifest(f File, name string, size int64) (err error) {
+	for records := record.NewReader(io.NewSectionReader(f, 0, size), 0); err == nil; {
+		_, err = records.Next()
+	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	if !record.IsInvalidRecord(err) {
+		return err
+	}
+	// A header holds a checksum (4 bytes), a length (2) and a type (1). A record of type fullType lies within one block.
+	const blockBytes, headerBytes, fullType = 32 << 10, 7, 1
+	tail := make([]byte, min(size, blockBytes))
+	if _, err := f.ReadAt(tail, size-int64(len(tail))); err != nil {
+		return err
+	}
+	for ; len(tail) > headerBytes; tail = tail[1:] {
+		if int(binary.LittleEndian.Uint16(tail[4:])) == len(tail)-headerBytes && tail[6] == fullType {
+			if _, err := record.NewReader(bytes.NewReader(tail), 0).Next(); err == nil {
+				return fmt.Errorf("%w: %s has an invalid record before its end", pebble.ErrCorruption, name)
+			}
+		}
+	}
+	return nil
 }

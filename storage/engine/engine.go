@@ -152,7 +152,7 @@ func Open(cfg Config) (*DB, error) {
 	// Turn on Pebble's detection of slow disk operations. It is off by default for a custom file system.
 	opts.WithFSDefaults()
 	stop.FS = &preallocFS{opts.FS}
-	manifests := &shortManifestFS{FS: &markerFS{&bufferedFS{stop}}, minBytes: cmp.Or(cfg.longManifest, longManifest)}
+	manifests := &shortManifestFS{FS: &markerFS{&bufferedFS{stop}}, minBytes: cmp.Or(cfg.longManifest, longManifest), hasLog: cfg.Log}
 	opts.FS = manifests
 	if cfg.Cache != nil {
 		opts.Cache = cfg.Cache.blocks

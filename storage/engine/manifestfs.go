@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"errors"
 	"strings"
 	"sync/atomic"
 
@@ -26,6 +27,9 @@ type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
+	// hasLog is set if the database has a write-ahead log, whose rows would outlive the lost tables of a damaged
+	// manifest. A database without one only returns to an earlier state, which its owner must detect.
+	hasLog bool
 	// opened is set once the database is open. Manifests are then no longer shortened, because Pebble's checkpoints
 	// must copy the original file.
 	opened atomic.Bool
@@ -38,6 +42,11 @@ func (fs *shortManifestFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, 
 		return f, err
 	}
 	info, err := f.Stat()
+	if err == nil && fs.hasLog {
+		if err := checkManifest(f, name, info.Size()); err != nil {
+			return nil, errors.Join(err, f.Close())
+		}
+	}
 	if err != nil || info.Size() < fs.minBytes {
 		return f, nil
 	}

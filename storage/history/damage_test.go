@@ -14,11 +14,12 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/history"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// checkReplaced damages every SSTable of a history. The next start must move the history's directory aside and create
-// an empty history.
-func checkReplaced(t *testing.T, damage func(path string) error) {
+// checkReplaced damages a history's files that match pattern. The next start must move the history's directory aside
+// and create an empty history.
+func checkReplaced(t *testing.T, pattern string, damage func(path string) error) {
 	t.Helper()
 	h, dir := newTimeline(3), filepath.Join(t.TempDir(), "history")
 	m := newMember(t, h, func(c *history.Config) { c.Dir, c.FS = dir, engine.OSFS() })
@@ -28,11 +29,15 @@ func checkReplaced(t *testing.T, damage func(path string) error) {
 	h.compact(h.rev)
 	m.apply()
 	m.scrub(5, nil)
+	h.write(time.Minute, "/registry/pods/a")
+	h.compact(h.rev)
+	m.apply()
+	m.scrub(5, nil)
 	require.NoError(t, m.history.Close())
-	tables, err := filepath.Glob(filepath.Join(dir, "*.sst"))
+	files, err := filepath.Glob(filepath.Join(dir, pattern))
 	require.NoError(t, err)
-	require.NotEmpty(t, tables)
-	for _, path := range tables {
+	require.NotEmpty(t, files)
+	for _, path := range files {
 		require.NoError(t, damage(path))
 	}
 
@@ -40,23 +45,35 @@ func checkReplaced(t *testing.T, damage func(path string) error) {
 	require.NoError(t, err)
 	m.history = replacement
 	require.Empty(t, m.read(all, time.Time{}, always, false))
+	require.Empty(t, replacement.Covered(mvcc.CoreGroup))
 	require.DirExists(t, dir+".damaged")
 }
 
-func TestMissingTable(t *testing.T) { checkReplaced(t, os.Remove) }
+func TestMissingTable(t *testing.T) { checkReplaced(t, "*.sst", os.Remove) }
 
 func TestTruncatedTable(t *testing.T) {
-	checkReplaced(t, func(path string) error { return os.Truncate(path, 10) })
+	checkReplaced(t, "*.sst", func(path string) error { return os.Truncate(path, 10) })
 }
 
 func TestCorruptBlock(t *testing.T) {
-	checkReplaced(t, func(path string) error {
+	checkReplaced(t, "*.sst", func(path string) error {
 		table, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
 		table[0] ^= 0xff
 		return os.WriteFile(path, table, 0o600)
+	})
+}
+
+func TestCorruptManifest(t *testing.T) {
+	checkReplaced(t, "MANIFEST-*", func(path string) error {
+		manifest, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		manifest[len(manifest)/2] ^= 0xff
+		return os.WriteFile(path, manifest, 0o600)
 	})
 }
 
