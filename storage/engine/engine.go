@@ -122,6 +122,7 @@ func Open(cfg Config) (*DB, error) {
 		return nil, errors.New("engine: Config.Fatal must be set")
 	}
 	stop := newFailStop(cfg.Fatal)
+	stop.guardLog = cfg.handleCorruption != nil // Only a Fuse needs the process to survive.
 	cfg.Fatal = func(err error) {
 		if pebble.IsCorruptionError(err) {
 			stop.corrupt.Store(true)

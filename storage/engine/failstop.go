@@ -18,6 +18,7 @@ const blobSuffix = ".blob"
 //
 //   - A failed write, sync or close of a blob file causes a nil dereference in sstable/blob.FileWriter.Close.
 //   - A failed sync of a directory causes a panic.
+//   - A failed switch to a new write-ahead log crashes the process, even if the caller recovers from panics.
 //   - A failed write during Open makes Pebble tear down state that its background jobs still use.
 //   - A failed read of a table during [DB.Excise] or [Replace] counts as "no more rows". Pebble then deletes the table's
 //     rows outside the given range too, and reports success (see TestBadReadDuringExcise).
@@ -30,6 +31,8 @@ type failStop struct {
 	vfs.FS
 	// fatal receives the failures that occur after Open has returned.
 	fatal func(error)
+	// guardLog makes every failure of a write-ahead log fatal.
+	guardLog bool
 	// openErr receives the first failure that occurs during Open.
 	openErr chan error
 	// opening is set while Open runs.
@@ -113,11 +116,23 @@ func (fs *failStop) Create(name string, category vfs.DiskWriteCategory) (vfs.Fil
 		select {}
 	}
 	f, err := fs.FS.Create(name, category)
-	if err := fs.check(err, false); err != nil {
+	return fs.wrapNew(f, name, err)
+}
+
+// ReuseForWrite implements FS.
+func (fs *failStop) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	f, err := fs.FS.ReuseForWrite(oldname, newname, category)
+	return fs.wrapNew(f, newname, err)
+}
+
+// wrapNew handles the result of opening a file for writing.
+func (fs *failStop) wrapNew(f vfs.File, name string, err error) (vfs.File, error) {
+	guardedLog := fs.guardLog && strings.HasSuffix(name, logSuffix)
+	if err := fs.check(err, guardedLog); err != nil {
 		return nil, err
 	}
-	if values := strings.HasSuffix(name, blobSuffix); values || fs.opening.Load() {
-		return &failStopFile{f, fs, values}, nil
+	if alwaysFatal := guardedLog || strings.HasSuffix(name, blobSuffix); alwaysFatal || fs.opening.Load() {
+		return &failStopFile{f, fs, alwaysFatal}, nil
 	}
 	return f, nil
 }

@@ -1,0 +1,36 @@
+package engine_test
+
+import (
+	"errors"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/pebbledash/pebbledash/storage/engine"
+)
+
+// TestFuseSurvivesFailedLog fails one operation on a write-ahead log, while flushes switch to new and reused logs.
+func TestFuseSurvivesFailedLog(t *testing.T) {
+	for _, kind := range []errorfs.OpKind{errorfs.OpCreate, errorfs.OpReuseForWrite, errorfs.OpFileWrite, errorfs.OpFileSyncData} {
+		var armed atomic.Bool
+		fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if op.Kind == kind && strings.HasSuffix(op.Path, ".log") && armed.Swap(false) {
+				return syscall.ENOSPC
+			}
+			return nil
+		}))
+		fuse := engine.NewFuse(func(err error) error { return err })
+		var db *engine.DB
+		require.NoError(t, fuse.Open(config(fs, true), func(opened *engine.DB) error {
+			db = opened
+			return nil
+		}))
+		armed.Store(true)
+		err := fuse.Do(func() error { return errors.Join(db.Flush(), db.Flush(), db.Flush()) })
+		require.ErrorIs(t, err, syscall.ENOSPC, "operation %d", kind)
+	}
+}
