@@ -107,11 +107,11 @@ func (o *DiscoveryOptions) Validate(hasInitialCluster, hasData bool) []error {
 	if (o.Token == "") != (len(o.Endpoints) == 0) {
 		errs = append(errs, errors.New("--discovery-token and --discovery-endpoints must be given together"))
 	}
-	if len(o.Endpoints) > 0 && !hasData && o.RequestTimeout <= 0 {
-		errs = append(errs, fmt.Errorf("--discovery-request-timeout must be more than 0, not %v", o.RequestTimeout))
+	if len(o.Endpoints) == 0 {
+		return errs // The flags below are unused.
 	}
-	if o.ServiceName != "" && o.SRV == "" {
-		errs = append(errs, errors.New("--discovery-srv-name needs --discovery-srv"))
+	if !hasData && o.RequestTimeout <= 0 {
+		errs = append(errs, fmt.Errorf("--discovery-request-timeout must be more than 0, not %v", o.RequestTimeout))
 	}
 	if (o.CertFile == "") != (o.KeyFile == "") {
 		errs = append(errs, errors.New("--discovery-cert and --discovery-key must be given together"))
@@ -124,6 +124,9 @@ func (o *DiscoveryOptions) Validate(hasInitialCluster, hasData bool) []error {
 }
 
 func (o *DiscoveryOptions) applyTo(c *CompletedConfig) {
+	if o.ServiceName != "" && o.SRV == "" {
+		c.Warnings = append(c.Warnings, "--discovery-srv-name has no effect without --discovery-srv")
+	}
 	c.Discovery = o.DiscoveryConfig
 	c.Discovery.Endpoints = slices.Clone(o.Endpoints)
 	c.Discovery.User = o.user

@@ -2,8 +2,6 @@ package options
 
 import (
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -17,8 +15,6 @@ type noopFlag struct {
 	etcdDefault any
 	// reason explains why the flag has no effect. In messages, this text follows a colon.
 	reason string
-	// values lists the values that etcd 3.4 to 3.7 accept. If it is nil, any value is accepted.
-	values []string
 }
 
 const (
@@ -35,7 +31,7 @@ var noopFlags = []noopFlag{
 	{name: "compaction-batch-limit", etcdDefault: 1000, reason: "a compaction deletes in the background, and chooses its own batch size"},
 	{name: "compaction-sleep-interval", etcdDefault: 10 * time.Millisecond, reason: "compaction runs in the background " +
 		"and gives priority to requests"},
-	{name: "discovery-fallback", etcdDefault: "exit", reason: "it applies only to --discovery, which is not supported", values: []string{"exit", "proxy"}},
+	{name: "discovery-fallback", etcdDefault: "exit", reason: "it applies only to --discovery, which is not supported"},
 	{name: "discovery-proxy", etcdDefault: "", reason: "it applies only to --discovery, which is not supported"},
 	{name: "downgrade-check-time", etcdDefault: 5 * time.Second, reason: "the store is not downgraded in place"},
 	{name: "max-snapshots", etcdDefault: uint(5), reason: "there are no snapshot files"},
@@ -46,10 +42,7 @@ var noopFlags = []noopFlag{
 	{name: "socket-reuse-address", etcdDefault: false, reason: "Go sets this option on every listener"},
 	{name: "socket-reuse-port", etcdDefault: false, reason: "a second process cannot open the data directory"},
 	{name: "unsafe-no-fsync", etcdDefault: false, reason: "acknowledged writes are always durable"},
-	{
-		name: "v2-deprecation", etcdDefault: "write-only", reason: "there is no v2 store",
-		values: []string{"not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"},
-	},
+	{name: "v2-deprecation", etcdDefault: "write-only", reason: "there is no v2 store"},
 	{name: "wal-dir", etcdDefault: "", reason: "the raft log is always stored in --data-dir; put --data-dir on the faster disk"},
 	{name: "warning-apply-duration", etcdDefault: 100 * time.Millisecond, reason: "use " +
 		"--warning-unary-request-duration to log slow requests"},
@@ -81,20 +74,6 @@ func (o *NoopOptions) AddFlags(fs *pflag.FlagSet) {
 			panic(fmt.Sprintf("options: the default of --%s has unsupported type %T", f.name, standard))
 		}
 	}
-}
-
-// Validate returns an error for each value that etcd refuses.
-func (o *NoopOptions) Validate() []error {
-	if o.fs == nil {
-		return nil
-	}
-	var errs []error
-	for _, f := range noopFlags {
-		if value := o.fs.Lookup(f.name).Value.String(); f.values != nil && value != "" && !slices.Contains(f.values, value) {
-			errs = append(errs, fmt.Errorf("--%s must be one of %s, not %q", f.name, strings.Join(f.values, ", "), value))
-		}
-	}
-	return errs
 }
 
 func (o *NoopOptions) applyTo(c *CompletedConfig) {

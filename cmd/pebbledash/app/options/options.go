@@ -150,7 +150,6 @@ func (c CompletedOptions) Validate() []error {
 		c.o.Tracing.Validate(),
 		c.o.Logging.Validate(),
 		c.o.Checks.Validate(),
-		c.o.Noop.Validate(),
 		c.validateListeners(),
 		c.validateAuditWebhook(),
 	)
