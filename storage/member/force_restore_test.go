@@ -120,6 +120,46 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 	}
 }
 
+// A lagging group recovers the last multi-group change from core, but lacks the writes before it. That damages its lease
+// index, and makes a bulk delete use a sub-revision twice. The repair in docs/operations/lost-quorum.md must work.
+func TestForceNewClusterRepairsLastChange(t *testing.T) {
+	const key, many = "/registry/pods/leased", "/registry/pods/many/"
+	n := halfRestored(t, "pods", "core", restoreSteps{
+		setup: func(c *cluster) {
+			puts := []evaluate.Op{&evaluate.Put{Key: []byte(key), Lease: 7}, &evaluate.Put{Key: []byte("z")}}
+			for i := range 3000 {
+				puts = append(puts, &evaluate.Put{Key: fmt.Append(nil, many, i)})
+			}
+			c.nodes[0].do(&evaluate.LeaseGrant{ID: 7, TTL: 600})
+			c.nodes[0].do(&evaluate.Txn{Success: puts})
+		},
+		afterRestore: func(c *cluster) {
+			c.nodes[0].put(key, "without a lease")
+			c.nodes[0].do(&evaluate.DeleteRange{Key: []byte(many + "5")})
+			c.nodes[0].do(&evaluate.Txn{Success: []evaluate.Op{
+				&evaluate.Put{Key: []byte(key), Value: []byte("last")},
+				&evaluate.DeleteRange{Key: []byte(many), End: []byte("zz")},
+			}})
+			want := c.leader().Groups()[0].Applied
+			c.eventually(func() bool { return c.nodes[2].Groups()[0].Applied >= want }, "core lags")
+		},
+	})
+	n.c.open(n)
+	defer n.close()
+	require.Equal(t, "last", n.get(key))
+
+	rev := n.put("any", "v")
+	n.do(&evaluate.Compact{Revision: rev})
+	require.NoError(t, n.CompactWait(t.Context(), rev))
+	fs := engine.NewMem()
+	_, err := member.Restore(t.Context(), restoreConfig(t, save(t, n.Member), fs, n.c.routes))
+	require.NoError(t, err)
+	m := start(t, fs, n.c.routes)
+	defer m.Close()
+	do(t, m, &evaluate.LeaseRevoke{ID: 7})
+	require.Contains(t, strings.Join(allKeys(t, m), "\n"), key)
+}
+
 // A sequencer logs writes that never reach a quorum, and its successor reuses their revisions. When the old sequencer
 // restarts with --force-new-cluster, it must discard those writes.
 func TestForceNewClusterDiscardsAbandonedWrites(t *testing.T) {
