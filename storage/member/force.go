@@ -127,6 +127,11 @@ func (m *Member) warnIfGroupLagged() error {
 	if !m.cfg.ForceNewCluster {
 		return nil
 	}
+	if m.seq.local.HasRecovered() {
+		// The change was computed from the group's latest state, which this member might not have reached.
+		m.cfg.Logger.Warn("a raft group on this member lacked the last multi-group change, and might lack earlier " +
+			"changes; stop the member and run pebbledash verify")
+	}
 	// Look for two signs that a group has missed changes. First, core has compacted at a revision that no group has
 	// reached. Second, a group has keys that should have been deleted with their lease.
 	lagged := m.compactions.decided.Load() > m.backend.line.Present()

@@ -147,6 +147,8 @@ func TestForceNewClusterRepairsLastChange(t *testing.T) {
 	n.c.open(n)
 	defer n.close()
 	require.Equal(t, "last", n.get(key))
+	require.Equal(t, 1, n.log.count("a raft group on this member lacked the last multi-group change, and might lack "+
+		"earlier changes; stop the member and run pebbledash verify"))
 
 	rev := n.put("any", "v")
 	n.do(&evaluate.Compact{Revision: rev})

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -69,7 +70,8 @@ type Sequencer struct {
 	// epoch that started it.
 	evaluating bool
 
-	counts counts
+	hasRecovered atomic.Bool
+	counts       counts
 }
 
 // New returns a Sequencer. The caller must call [Sequencer.Start] before any other method.
@@ -167,6 +169,7 @@ func (s *Sequencer) proposeMissingLocked(id uint64, effects []evaluate.GroupEffe
 			continue
 		}
 		s.pendingCompletions++
+		s.hasRecovered.Store(true)
 		s.groups[i].Submit(epoch, group.KindCompletion, id, p.Effects, nil, func(uint64) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -179,6 +182,9 @@ func (s *Sequencer) proposeMissingLocked(id uint64, effects []evaluate.GroupEffe
 	s.completionsProposed = true
 	s.maybeBeginLocked()
 }
+
+// HasRecovered reports whether s has ever had to finish a multi-group change of an earlier epoch.
+func (s *Sequencer) HasRecovered() bool { return s.hasRecovered.Load() }
 
 func (s *Sequencer) groupIndex(id mvcc.GroupID) int {
 	return slices.IndexFunc(s.groups, func(g *group.Group) bool { return g.ID() == id })
