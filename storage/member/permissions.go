@@ -22,10 +22,14 @@ func MakePrivate(dir string) error {
 			first = cmp.Or(first, err)
 		}
 	}
+	logManifests, _ := fs.Glob(os.DirFS(dir), logName+"/MANIFEST-*")
 	for _, name := range []string{
 		historyName, historyName + ".damaged", checkpointsName, stateName, logName, logFilesName, tempLogFilesName,
 		versionName, tempName, lockName, holderName, peersName, originName, startedName, etcdName,
 	} {
+		if name == logName && len(logManifests) == 0 {
+			continue // Without a database in it, log/ is the operator's.
+		}
 		root, err := filepath.EvalSymlinks(filepath.Join(dir, name)) // The path may be a symbolic link to another disk.
 		if err == nil {
 			err = filepath.Walk(root, func(path string, info fs.FileInfo, err error) error {
