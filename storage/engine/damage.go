@@ -36,6 +36,8 @@ func RetryIfBroken[T any](log *slog.Logger, dir string, open func() (T, error)) 
 
 // checkManifest fails if a manifest has an invalid record, but ends with a valid one. Pebble would take the invalid
 // record for a torn write, and delete all newer tables. But each record is synced, so only the last one can be torn.
+//
+// NB: damage goes unnoticed if the last record spans two blocks.
 func checkManifest(f File, name string, size int64) (err error) {
 	for records := record.NewReader(io.NewSectionReader(f, 0, size), 0); err == nil; {
 		_, err = records.Next()

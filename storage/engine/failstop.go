@@ -180,8 +180,8 @@ func (fs *failStop) OpenDir(name string) (vfs.File, error) {
 type failStopFile struct {
 	vfs.File
 	fs *failStop
-	// alwaysFatal makes every failed write, sync or close of this file fatal. If it is false, errors are fatal only
-	// while the database is being opened.
+	// alwaysFatal makes every failed write, sync, stat or close of this file fatal. If it is false, errors are fatal
+	// only while the database is being opened.
 	alwaysFatal bool
 }
 
@@ -198,6 +198,15 @@ func (f *failStopFile) ReadAt(p []byte, offset int64) (int, error) {
 func (f *failStopFile) Write(p []byte) (int, error) {
 	n, err := f.File.Write(p)
 	return n, f.fs.check(err, f.alwaysFatal)
+}
+
+// Stat implements File.
+func (f *failStopFile) Stat() (vfs.FileInfo, error) {
+	info, err := f.File.Stat()
+	if f.alwaysFatal {
+		err = f.fs.check(err, true)
+	}
+	return info, err
 }
 
 // Sync implements File.

@@ -7,15 +7,30 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
+// reopeningFS lets errorfs inject faults into reused files too.
+type reopeningFS struct{ vfs.FS }
+
+func (fs reopeningFS) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	f, err := fs.FS.ReuseForWrite(from, to, category)
+	if err != nil {
+		return nil, err
+	}
+	_ = f.Close()
+	return fs.OpenReadWrite(to, category)
+}
+
 // TestFuseSurvivesFailedLog fails one operation on a write-ahead log, while flushes switch to new and reused logs.
 func TestFuseSurvivesFailedLog(t *testing.T) {
-	for _, kind := range []errorfs.OpKind{errorfs.OpCreate, errorfs.OpReuseForWrite, errorfs.OpFileWrite, errorfs.OpFileSyncData} {
+	for _, kind := range []errorfs.OpKind{
+		errorfs.OpCreate, errorfs.OpReuseForWrite, errorfs.OpFileStat, errorfs.OpFileWrite, errorfs.OpFileSyncData,
+	} {
 		var armed atomic.Bool
 		fs := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind == kind && strings.HasSuffix(op.Path, ".log") && armed.Swap(false) {
@@ -25,7 +40,7 @@ func TestFuseSurvivesFailedLog(t *testing.T) {
 		}))
 		fuse := engine.NewFuse(func(err error) error { return err })
 		var db *engine.DB
-		require.NoError(t, fuse.Open(config(fs, true), func(opened *engine.DB) error {
+		require.NoError(t, fuse.Open(config(reopeningFS{fs}, true), func(opened *engine.DB) error {
 			db = opened
 			return nil
 		}))

@@ -19,6 +19,8 @@ type ReadConfig struct {
 	Dir string
 	// FS defaults to the operating system's file system. It is not written to.
 	FS FS
+	// Log is set if the database has a write-ahead log. A damaged manifest is then an error, as it is for [Open].
+	Log bool
 	// CacheBytes bounds the block cache.
 	CacheBytes int64
 	// Fatal must be set. It is called on an unrecoverable error, and the calling goroutine then exits.
@@ -37,7 +39,7 @@ func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 		cfg.FS = vfs.Default
 	}
 	opts := &pebble.Options{
-		FS:                 &shortManifestFS{FS: ReadOnlyFS(cfg.FS), minBytes: cmp.Or(cfg.longManifest, longManifest)},
+		FS:                 &shortManifestFS{FS: ReadOnlyFS(cfg.FS), minBytes: cmp.Or(cfg.longManifest, longManifest), hasLog: cfg.Log},
 		ReadOnly:           true,
 		FormatMajorVersion: formatVersion,
 		CacheSize:          cfg.CacheBytes,

@@ -73,7 +73,10 @@ func TestCorruptManifest(t *testing.T) {
 			return err
 		}
 		manifest[len(manifest)/2] ^= 0xff
-		return os.WriteFile(path, manifest, 0o600)
+		require.NoError(t, os.WriteFile(path, manifest, 0o600))
+		_, err = history.OpenReadOnly(history.Config{Dir: filepath.Dir(path), FS: engine.OSFS()})
+		require.ErrorContains(t, err, "invalid record before its end")
+		return nil
 	})
 }
 

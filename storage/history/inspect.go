@@ -17,7 +17,7 @@ func OpenReadOnly(cfg Config) (*Store, error) {
 	}
 	st := newStore(cfg)
 	err := st.do(func() (err error) {
-		st.db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: cfg.Dir, FS: cfg.FS, CacheBytes: cacheBytes, Fatal: st.fuse.Fatal})
+		st.db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: cfg.Dir, FS: cfg.FS, Log: true, CacheBytes: cacheBytes, Fatal: st.fuse.Fatal})
 		return err
 	})
 	if err != nil {
