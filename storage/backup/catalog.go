@@ -72,7 +72,7 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 			if id != ids[len(ids)-1] {
 				continue // The backup was probably pruned after it was listed.
 			}
-			c.Damaged[id] = err // A prune never removes the newest backup.
+			c.Damaged[id] = err // Otherwise Latest would silently select an older backup.
 		case isDamage(err):
 			c.Damaged[id] = err
 		case err != nil:

@@ -132,7 +132,7 @@ func TestKeepsUnrelatedFiles(t *testing.T) {
 	}
 }
 
-// A listed manifest cannot be found. An older one was probably just pruned, but a prune never removes the newest.
+// A listed manifest cannot be found. Latest may ignore an older backup, but must not skip the newest.
 func TestLatestWithHiddenManifest(t *testing.T) {
 	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
 	older, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)

@@ -131,7 +131,7 @@ func TestDroppedLinesAtShutdown(t *testing.T) {
 		queue := &logQueue{clock: clock.Real{}}
 		logger, _, err := newLogger(options.LogConfig{Outputs: []string{"stderr"}}, queue, nil, w)
 		require.NoError(t, err)
-		logger.Info(strings.Repeat("x", maxQueuedLogBytes))
+		logger.Info("long", "text", strings.Repeat("x", maxQueuedLogBytes))
 		logger.Info("dropped")
 		go func() { _ = queue.close(w.Close) }()
 		synctest.Wait()

@@ -13,8 +13,8 @@ import (
 // deliver a signal twice: directly, and through the process group.
 const duplicateSignalWindow = 250 * time.Millisecond
 
-// StopOn returns a context that is canceled when one of the signals arrives. A second signal exits the process
-// immediately.
+// StopOn returns a context that is canceled when one of the signals arrives. A second signal, at least
+// duplicateSignalWindow later, exits the process.
 func StopOn(ctx context.Context, signals ...os.Signal) context.Context {
 	ctx, cancel := context.WithCancel(ctx)
 	c := make(chan os.Signal, 2)
