@@ -66,7 +66,7 @@ func (o *output) add(p piece, forceCopy bool) {
 	o.referenced += len(p.data)
 }
 
-// parts appends the slices that make up the output to dst, in write order.
+// parts appends o's byte slices to dst, in write order.
 func (o *output) parts(dst [][]byte) [][]byte {
 	from := 0
 	for i := range o.references {

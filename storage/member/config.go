@@ -124,7 +124,8 @@ const (
 	defaultElectionTicks = 10
 	defaultSnapshotCount = 10_000
 	defaultCatchUp       = 5000
-	// logCacheBytes sizes the block cache for raft logs in Pebble. It is small, because the logs are rarely read.
+	// logCacheBytes sizes the block cache of the old raft log format, which is a Pebble database. The cache is small,
+	// because the logs are rarely read.
 	logCacheBytes = 8 << 20
 	// logMemTables is the size of the raft logs' memtable, as a multiple of the state's. Log entries can be deleted
 	// only after the state has been flushed. The larger memtable keeps most entries in memory until then, so Pebble
