@@ -239,14 +239,15 @@ func (n *node) config() member.Config {
 	for _, m := range n.c.nodes {
 		initial = append(initial, m.name+"="+m.url)
 	}
-	n.sink, n.log, n.failed = &sink{t: n.c.t}, newLog(n.c.t), make(chan error, 1)
+	failed := make(chan error, 1) // A killed member may still fail after the node has restarted.
+	n.sink, n.log, n.failed = &sink{t: n.c.t}, newLog(n.c.t), failed
 	cfg := member.Config{
 		Dir: "data", FS: n.fs, Name: n.name, PeerURLs: []string{n.url}, ClientURLs: []string{"http://client-of-" + n.name + ":1"},
 		InitialCluster: strings.Join(initial, ","), Join: n.join, Routes: n.c.routes,
 		PeerListeners: []net.Listener{n.listener}, LaxReconfig: true, MaxLearners: 1,
 		TickInterval: 30 * time.Millisecond, ElectionTicks: 10,
 		CacheBytes: 1 << 20, Logger: slog.New(n.log), Events: n.sink,
-		Fatal: func(err error) { n.failed <- err },
+		Fatal: func(err error) { failed <- err },
 	}
 	if n.c.configure != nil {
 		n.c.configureMu.Lock()
