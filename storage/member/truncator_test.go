@@ -102,6 +102,15 @@ func newLagging(t *testing.T, wrapFS func(engine.FS) engine.FS, configure func(*
 		cfg.Registerer = l.registries[cfg.Name]
 	})
 	l.lags = l.nodes[2]
+	// Stop the member only as a follower. Elections add entries to the other groups, which could then need snapshots too.
+	l.eventually(func() bool {
+		leader := l.leader()
+		if leader == l.lags {
+			_ = leader.MoveLeader(t.Context(), l.nodes[0].id())
+			return false
+		}
+		return leader.LeadsAreSettled()
+	}, "the leads do not leave the third member")
 	l.same()
 	applied := l.metric(l.lags, "pebbledash_group_applied_index")
 	l.lags.close()
