@@ -1,12 +1,20 @@
 package evaluate
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"math"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
-// ErrAnswerTooLong means that the answer would exceed the limit set by [WithMaxAnswer]. The request had no effect.
+// ErrAnswerTooLong means that the answer would exceed its size limit. The request had no effect.
 var ErrAnswerTooLong = errors.New("evaluate: the response exceeds the size limit")
+
+// defaultMaxAnswer limits the answers of transactions and deletes if [WithMaxAnswer] is not used. It is the size of the
+// largest protobuf message.
+const defaultMaxAnswer = math.MaxInt32
 
 type maxAnswerKey struct{}
 
@@ -23,27 +31,52 @@ func MaxAnswer(ctx context.Context) int {
 	return limit
 }
 
-// answerFits reports whether res is within the size limit set by WithMaxAnswer.
-func (r *request) answerFits(res *Result) bool {
-	if !r.multiOp && len(res.PrevKVs) < 2 {
-		return true // A single key and its value are exempt from the limit.
+// answerSize is the size of an answer that is being built. A small transaction can read one large value thousands of
+// times, so the limit must be checked before the answer is complete.
+type answerSize int
+
+// grow adds bytes to the size. It returns ErrAnswerTooLong if the size exceeds the limit.
+func (n *answerSize) grow(ctx context.Context, bytes int) error {
+	if *n += answerSize(bytes); int(*n) > cmp.Or(MaxAnswer(ctx), defaultMaxAnswer) {
+		return ErrAnswerTooLong
 	}
-	limit := MaxAnswer(r.ctx)
-	return limit == 0 || res.Bytes() <= limit
+	return nil
 }
+
+// fixedBytes is an upper bound on the encoded size of a result or a KeyValue, not counting keys and values.
+const fixedBytes = 64
 
 // Bytes returns the approximate encoded size of the result.
 func (r *Result) Bytes() int {
-	const fixed = 64
-	n := fixed
-	for _, kv := range r.KVs {
-		n += fixed + len(kv.Key) + len(kv.Value)
-	}
-	for _, kv := range r.PrevKVs {
-		n += fixed + len(kv.Key) + len(kv.Value)
-	}
+	n := r.ownBytes()
 	for i := range r.Responses {
 		n += r.Responses[i].Bytes()
 	}
 	return n
+}
+
+// ownBytes is like Bytes, but leaves out nested results.
+func (r *Result) ownBytes() int {
+	n := fixedBytes
+	for _, kv := range r.KVs {
+		n += kvBytes(kv)
+	}
+	for _, kv := range r.PrevKVs {
+		n += kvBytes(kv)
+	}
+	return n
+}
+
+func kvBytes(kv *mvccpb.KeyValue) int { return fixedBytes + len(kv.Key) + len(kv.Value) }
+
+// largeValue is the size from which [checkAfter] checks the context.
+const largeValue = 32 << 10
+
+// checkAfter returns ctx.Err() if kv has a large value. Scans check their context only every thousand keys, which is too
+// rarely for large values. In a write, the check also lets raft run (see request.scanContext).
+func checkAfter(ctx context.Context, kv *mvccpb.KeyValue) error {
+	if len(kv.GetValue()) < largeValue {
+		return nil
+	}
+	return ctx.Err()
 }

@@ -181,7 +181,7 @@ func Yield(n int) {
 // runRange answers r from src, ignoring r.Revision.
 func runRange(ctx context.Context, src source, r *Range) (Result, error) {
 	if len(r.End) == 0 {
-		return runGet(src, r)
+		return runGet(ctx, src, r)
 	}
 	span := mvcc.SpanOf(r.Key, r.End)
 	if r.CountOnly {
@@ -192,13 +192,16 @@ func runRange(ctx context.Context, src source, r *Range) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	res, err := collect(src, cur, span, r, MaxAnswer(ctx))
+	res, err := collect(ctx, src, cur, span, r)
 	return res, cmp.Or(err, cur.Close())
 }
 
-func runGet(src source, r *Range) (Result, error) {
+func runGet(ctx context.Context, src source, r *Range) (Result, error) {
 	kv, err := src.get(r.Key)
 	if err != nil || kv == nil {
+		return Result{}, err
+	}
+	if err := checkAfter(ctx, kv); err != nil {
 		return Result{}, err
 	}
 	res := Result{Count: 1}
@@ -212,53 +215,67 @@ func runGet(src source, r *Range) (Result, error) {
 	return res, nil
 }
 
-// collect reads the keys of a range. maxBytes is the size limit of the answer (see [WithMaxAnswer]), or 0 for no limit.
-func collect(src source, cur mvcc.Cursor, span mvcc.Span, r *Range, maxBytes int) (Result, error) {
+// readKV returns the cursor's current key, and its value unless keysOnly is set.
+func readKV(ctx context.Context, cur mvcc.Cursor, keysOnly bool) (*mvccpb.KeyValue, error) {
+	kv, err := cur.KV(keysOnly)
+	if err != nil {
+		return nil, err
+	}
+	return kv, checkAfter(ctx, kv)
+}
+
+// collect reads the keys of a range.
+func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r *Range) (Result, error) {
 	// If the sort target is not the key, etcd sorts even if no order is given.
 	sorted := r.SortTarget != SortByKey || r.SortOrder == SortDescend
 	filtered := r.MinMod != 0 || r.MaxMod != 0 || r.MinCreate != 0 || r.MaxCreate != 0
-	limit := r.Limit
+	limit, maxBytes := r.Limit, MaxAnswer(ctx)
 	if sorted || filtered {
-		// As in etcd, read all keys, and apply r.Limit afterwards.
-		limit = 0
+		// Read all keys. As in etcd, r.Limit applies after the filters and the sort.
+		limit, maxBytes = 0, 0
 	}
 	keysOnly := r.KeysOnly && r.SortTarget != SortByValue
 
 	var res Result
+	sortAndLimit := func() {
+		if sorted {
+			sortKVs(res.KVs, r)
+		}
+		if r.Limit > 0 && int64(len(res.KVs)) > r.Limit {
+			clear(res.KVs[r.Limit:]) // Let the garbage collector free the values.
+			res.KVs, res.More = res.KVs[:r.Limit], true
+		}
+	}
+	var n int64
+	var last []byte
 	size := 0
-	for (limit <= 0 || int64(len(res.KVs)) < limit) && cur.Next() {
-		Yield(len(res.KVs))
-		kv, err := cur.KV(keysOnly)
+	for (limit <= 0 || n < limit) && cur.Next() {
+		Yield(int(n))
+		kv, err := readKV(ctx, cur, keysOnly)
 		if err != nil {
 			return Result{}, err
 		}
+		n, last = n+1, kv.Key
+		if filtered && !matchesFilters(r, kv) {
+			continue
+		}
 		res.KVs = append(res.KVs, kv)
-		if size += len(kv.Key) + len(kv.Value); maxBytes > 0 && size > maxBytes && !sorted && !filtered {
+		if size += len(kv.Key) + len(kv.Value); maxBytes > 0 && size > maxBytes {
 			return Result{}, ErrAnswerTooLong
+		}
+		if r.Limit > 0 && int64(len(res.KVs))/2 > r.Limit {
+			sortAndLimit() // Drop the surplus early, so that memory depends on r.Limit and not on the range.
 		}
 	}
 	if err := cur.Err(); err != nil {
 		return Result{}, err
 	}
-	n := int64(len(res.KVs))
-	var last []byte
-	if n > 0 {
-		last = res.KVs[n-1].Key
-	}
 	var err error
 	if res.Count, err = countFrom(src, cur, span, n, last); err != nil {
 		return Result{}, err
 	}
-	res.More = res.Count > n
-	if filtered {
-		res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !matchesFilters(r, kv) })
-	}
-	if sorted {
-		sortKVs(res.KVs, r)
-	}
-	if (sorted || filtered) && r.Limit > 0 && int64(len(res.KVs)) > r.Limit {
-		res.KVs, res.More = res.KVs[:r.Limit], true
-	}
+	sortAndLimit()
+	res.More = res.More || res.Count > n
 	if r.KeysOnly && !keysOnly {
 		for i, kv := range res.KVs {
 			res.KVs[i] = mvcc.WithoutValue(kv)

@@ -32,6 +32,8 @@ type request struct {
 	changes []change
 	// size is the approximate encoded size of the changes.
 	size int
+	// answer is the size of the results of a transaction's finished ops.
+	answer answerSize
 	// multiOp is set if the request has several ops, which see each other's changes.
 	multiOp bool
 	// deferredFilters holds the range reads whose results have yet to be filtered by revision (MinMod and so on). They
@@ -178,9 +180,6 @@ func (r *request) evaluate(op Op) (res Result, err error) {
 	err = r.run(op, &res)
 	if limits := &r.s.limits; err == nil && r.size > limits.Bytes {
 		err = limits.TooLarge
-	}
-	if err == nil && !r.answerFits(&res) {
-		err = ErrAnswerTooLong
 	}
 	return res, err
 }

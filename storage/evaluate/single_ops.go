@@ -63,12 +63,11 @@ func (r *request) checkPut(p *Put) error {
 }
 
 func (r *request) put(p *Put, res *Result) error {
-	w := &r.s.w
 	var before mvcc.Head
 	var ok bool
 	value := p.Value
 	if p.PrevKV || p.IgnoreValue {
-		kv, err := w.get(p.Key)
+		kv, err := r.previous(p.Key)
 		if err != nil {
 			return err
 		}
@@ -83,7 +82,7 @@ func (r *request) put(p *Put, res *Result) error {
 		}
 	} else {
 		var err error
-		if before, ok, err = w.head(p.Key); err != nil {
+		if before, ok, err = r.s.w.head(p.Key); err != nil {
 			return err
 		}
 	}
@@ -97,6 +96,15 @@ func (r *request) put(p *Put, res *Result) error {
 	r.change(p.Key, v, before.Lease)
 	res.Revision = r.main
 	return nil
+}
+
+// previous returns the version of key that a put or a delete replaces, or nil.
+func (r *request) previous(key []byte) (*mvccpb.KeyValue, error) {
+	kv, err := r.s.w.get(key)
+	if err != nil {
+		return nil, err
+	}
+	return kv, checkAfter(r.scanContext(), kv)
 }
 
 func (r *request) deleteRange(d *DeleteRange, res *Result) error {
@@ -144,12 +152,12 @@ func (r *request) listSome(ctx context.Context, d *DeleteRange, span mvcc.Span, 
 		return nil, err
 	}
 	defer func() { _ = cur.Close() }()
-	size := r.size
+	size, answer := r.size, r.answer
 	for cur.Next() {
 		if len(kvs) == most {
 			return nil, errMany
 		}
-		kv, err := cur.KV(!d.PrevKV)
+		kv, err := readKV(ctx, cur, !d.PrevKV)
 		if err != nil {
 			return nil, err
 		}
@@ -158,14 +166,17 @@ func (r *request) listSome(ctx context.Context, d *DeleteRange, span mvcc.Span, 
 		if size += changeBytes(kv.Key, nil); size > r.s.limits.Bytes {
 			return nil, r.s.limits.TooLarge
 		}
+		// A single previous value is exempt from the answer's limit, as it is in a put.
+		if d.PrevKV && answer.grow(r.ctx, kvBytes(kv)) != nil && len(kvs) > 1 {
+			return nil, ErrAnswerTooLong
+		}
 	}
 	return kvs, cur.Err()
 }
 
 func (r *request) deleteKey(d *DeleteRange, res *Result) error {
-	w := &r.s.w
 	if d.PrevKV {
-		kv, err := w.get(d.Key)
+		kv, err := r.previous(d.Key)
 		if err != nil {
 			return err
 		}
@@ -173,7 +184,7 @@ func (r *request) deleteKey(d *DeleteRange, res *Result) error {
 			r.delete(kv, true, res)
 		}
 	} else {
-		h, ok, err := w.head(d.Key)
+		h, ok, err := r.s.w.head(d.Key)
 		if err != nil {
 			return err
 		}

@@ -138,6 +138,9 @@ func (r *request) runTxn(t *Txn, b *branches, res *Result) error {
 		if err != nil {
 			return err
 		}
+		if err := r.answer.grow(r.ctx, res.Responses[i].ownBytes()); err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -149,7 +152,7 @@ func holds(ctx context.Context, src source, c *Compare) (bool, error) {
 		if err != nil || kv == nil {
 			return err == nil && holdsIfMissing(c), err
 		}
-		return relation(compareKV(kv, c), c.Result), nil
+		return relation(compareKV(kv, c), c.Result), checkAfter(ctx, kv)
 	}
 	cur, err := src.scan(ctx, mvcc.SpanOf(c.Key, c.End))
 	if err != nil {
@@ -159,7 +162,7 @@ func holds(ctx context.Context, src source, c *Compare) (bool, error) {
 	found := false
 	for cur.Next() {
 		found = true
-		kv, err := cur.KV(c.Target != CompareValue)
+		kv, err := readKV(ctx, cur, c.Target != CompareValue)
 		if err != nil {
 			return false, err
 		}
@@ -224,13 +227,13 @@ func ReadTxn(ctx context.Context, state Reader, head int64, t *Txn) (Result, err
 		return Result{}, err
 	}
 	var res Result
-	if err := readTxn(ctx, state, head, t, &b, &res); err != nil {
+	if err := readTxn(ctx, state, head, t, &b, &res, new(answerSize)); err != nil {
 		return Result{}, err
 	}
 	return res, nil
 }
 
-func readTxn(ctx context.Context, state Reader, head int64, t *Txn, b *branches, res *Result) error {
+func readTxn(ctx context.Context, state Reader, head int64, t *Txn, b *branches, res *Result, size *answerSize) error {
 	ops, nested := b.ops(t), b.nested
 	*res = Result{Revision: head, Succeeded: b.succeeded, Responses: make([]Result, len(ops))}
 	for i, op := range ops {
@@ -242,10 +245,13 @@ func readTxn(ctx context.Context, state Reader, head int64, t *Txn, b *branches,
 			}
 			res.Responses[i], err = Read(ctx, state, head, op)
 		case *Txn:
-			err = readTxn(ctx, state, head, op, &nested[0], &res.Responses[i])
+			err = readTxn(ctx, state, head, op, &nested[0], &res.Responses[i], size)
 			nested = nested[1:]
 		}
 		if err != nil {
+			return err
+		}
+		if err := size.grow(ctx, res.Responses[i].ownBytes()); err != nil {
 			return err
 		}
 	}

@@ -12,9 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// hookContext is a context that calls fn whenever its Value method is called. The evaluator calls Value right
-// after a transaction's last step, to look up the size limit of the answer. So a test can use fn to run code at
-// that point.
+// hookContext is a context that calls fn whenever its Value method is called. The evaluator calls Value after
+// each step of a transaction, to look up the size limit of the answer. So a test can use fn to run code there.
 type hookContext struct {
 	context.Context
 	fn func()
