@@ -13,7 +13,6 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 	"github.com/pebbledash/pebbledash/storage/group"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // An asyncCall is a write or a single-key read that is served without a goroutine of its own. Waking a goroutine for
@@ -29,8 +28,6 @@ type asyncCall struct {
 	// proposal holds the operation of a write, and later its outcome. Its Op is nil for a read.
 	proposal group.Proposal
 	call     *transport.Call
-	// authVersion is the version of the auth table that authorized the write.
-	authVersion member.TableVersion
 	// visit holds the call's seat, once the call has been admitted.
 	visit admission.Visit
 	// ticket holds the call's place in the queue.
@@ -72,7 +69,7 @@ func (c *asyncCall) prepare() (ok bool) {
 		if err != nil || s.users.CheckRequest(c.ctx, by, c.req) != nil {
 			return false
 		}
-		c.proposal.Caller, c.proposal.Op, c.authVersion = c, op, by.TableVersion()
+		c.proposal.Caller, c.proposal.Op, c.proposal.Checked = c, op, by.TableVersion()
 	}
 	if s.cfg.Admission != nil {
 		c.visit = s.cfg.Admission.Arrive(c.call.Method(), c.req)

@@ -100,7 +100,7 @@ func (b *callBatch) addWrite(c *asyncCall) (ok bool) {
 	p := &c.proposal
 	p.Set(c.ctx, p.Op, b.server.writer)
 	_, err := b.server.writer.refusal(p.Op)
-	return err == nil && b.writes.Add(p, c.authVersion)
+	return err == nil && b.writes.Add(p)
 }
 
 // start starts the calls of the batch.

@@ -16,6 +16,9 @@ type Config struct {
 	Compacted func() int64
 	// Mirroring reports whether the applied state shows a running migration. If so, ordinary writes are refused.
 	Mirroring func() bool
+	// CheckVersion returns ErrRecordsChanged if the applied table is newer than the given version. It is needed only if
+	// requests have a [TableVersion].
+	CheckVersion func(TableVersion) error
 	// Limits returns the current limits on how much one request may change. It is called once per batch of requests.
 	Limits func() Limits
 	// Panicked is called when the evaluation of a request panics.

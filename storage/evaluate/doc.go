@@ -38,6 +38,7 @@
 //	evaluator.go      the Evaluator, which builds one group's entries
 //	multigroup.go     the MultiGroup, which builds effects for several groups
 //	stage.go          the steps that Evaluator and MultiGroup share: Do, and pauses for raft
+//	tableversion.go   the refusal of requests whose permissions may have changed
 //	request.go        one request's changes, from its provisional revision to its effects
 //
 //	single_ops.go     single operations: puts, deletes, reads within writes, compactions, leases, records

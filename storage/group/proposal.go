@@ -17,6 +17,8 @@ type Proposal struct {
 	Executor Executor
 	// Op is the request.
 	Op evaluate.Op
+	// Checked is the version of the users and roles that authorized the request.
+	Checked evaluate.TableVersion
 
 	ctx  context.Context
 	size int
@@ -44,7 +46,10 @@ type Listener interface {
 // Set prepares p for submission. The listener must be comparable. If it is nil, the caller gets the
 // outcome from Wait.
 func (p *Proposal) Set(ctx context.Context, op evaluate.Op, listener Listener) {
-	*p = Proposal{Caller: p.Caller, Executor: p.Executor, Op: op, ctx: ctx, size: evaluate.Size(op), listener: listener}
+	*p = Proposal{
+		Caller: p.Caller, Executor: p.Executor, Op: op, Checked: p.Checked,
+		ctx: ctx, size: evaluate.Size(op), listener: listener,
+	}
 	if listener == nil {
 		p.done = make(chan struct{})
 	}

@@ -203,7 +203,7 @@ func (g *Group) evaluateEntry() {
 			continue
 		}
 		p.trace.Mark(tracing.Evaluating)
-		res, err := g.eval.Do(p.ctx, p.Op)
+		res, err := g.eval.DoIfCurrent(p.ctx, p.Op, p.Checked)
 		p.trace.Mark(tracing.Evaluated)
 		if errors.Is(err, evaluate.ErrDrain) {
 			g.seq.drain = true

@@ -119,7 +119,7 @@ func (m *member) cross(ctx context.Context, t *task, op evaluate.Op, done func(e
 	var err error
 	var over atomic.Bool
 	go func() {
-		res, err = m.sequencer.Do(ctx, op)
+		res, err = m.sequencer.Do(ctx, op, evaluate.TableVersion{})
 		over.Store(true)
 	}()
 	m.c.waitIdle()

@@ -172,7 +172,7 @@ func (w *benchWriter) put(ps []*group.Proposal) {
 		resource := [...]string{"configmaps", "events", "leases", "pods"}[n%4]
 		key := fmt.Appendf(nil, "/registry/%s/%06d", resource, n*7919%10_000)
 		p.Set(context.Background(), &evaluate.Put{Key: key, Value: w.value}, w)
-		if !all.Add(p, member.TableVersion{}) {
+		if !all.Add(p) {
 			w.failed("WriteBatch.Add refused a put")
 		}
 	}

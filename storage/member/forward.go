@@ -29,7 +29,6 @@ type forwarded struct {
 	peer.AsyncCall
 	pending  *pendingAnswers
 	proposal *group.Proposal
-	checked  TableVersion
 	// revision is the answer's revision. The answer is held back until this member has applied that revision.
 	revision int64
 	// abandoned is set when the caller stops waiting. pending.mu guards it.
@@ -47,7 +46,7 @@ func appendWrite(dst []byte, op evaluate.Op, checked TableVersion) (method byte,
 	if checked.Table == "" {
 		return methodDo, codec.AppendOp(dst, op)
 	}
-	return methodDoChecked, codec.AppendOp(checked.append(dst), op)
+	return methodDoChecked, codec.AppendOp(appendTableVersion(dst, checked), op)
 }
 
 // decodeWrite reverses appendWrite.
@@ -76,7 +75,7 @@ func (wp *writePath) forward(fs []*forwarded) {
 		err := f.proposal.Context().Err()
 		if err == nil {
 			start := len(buf)
-			f.Method, buf = appendWrite(buf, f.proposal.Op, f.checked)
+			f.Method, buf = appendWrite(buf, f.proposal.Op, f.proposal.Checked)
 			f.Payload = buf[start:len(buf):len(buf)]
 		}
 		if len(f.Payload) > peer.MaxPayloadBytes {

@@ -32,14 +32,14 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 		return false
 	}
 	op, checked, err := decodeWrite(c.Method(), c.Payload())
-	if err != nil || !isShort(op) || !wp.records.isCurrentInCache(checked) {
+	if err != nil || !isShort(op) {
 		return false
 	}
 	ctx := c.Context()
 	if _, ok := op.(*evaluate.Put); !ok { // A put needs no limit: its answer has at most one key and value.
 		ctx = evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes)
 	}
-	p := &group.Proposal{Caller: c}
+	p := &group.Proposal{Caller: c, Checked: checked}
 	p.Set(ctx, op, peerReplier{})
 	return b.addLocal(p)
 }

@@ -46,7 +46,7 @@ func (n *node) together(ctx context.Context, c *crowd, ops ...evaluate.Op) []*gr
 		p.Set(ctx, op, c)
 		// Retry, because the sequencer briefly refuses batches after its process has stalled, as can happen on a busy
 		// machine.
-		if add := func() bool { return all.Add(p, member.TableVersion{}) }; !add() {
+		if add := func() bool { return all.Add(p) }; !add() {
 			n.c.eventually(add, "the batch does not accept the request")
 		}
 		ps[i] = p

@@ -177,7 +177,7 @@ func (m *Member) evaluateConfig() evaluate.Config {
 	return evaluate.Config{
 		Leases: m.leases, MinTTL: lease.MinTTL(m.cfg.TickInterval, m.cfg.ElectionTicks),
 		Present: m.backend.line.Present, Compacted: m.compactions.decided.Load,
-		Mirroring: m.mirroring.Load, Limits: m.formats.limits, Panicked: m.panicked,
+		Mirroring: m.mirroring.Load, CheckVersion: m.records.checkVersion, Limits: m.formats.limits, Panicked: m.panicked,
 		Time: func() int64 { return group.Time(m.Formats(), m.cfg.Clock) },
 	}
 }

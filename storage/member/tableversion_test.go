@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
@@ -84,4 +85,43 @@ func TestReadWaitsForFirstRecords(t *testing.T) {
 	resume()
 	_, err = behind.Read(t.Context(), pod, false, checked)
 	require.ErrorIs(t, err, evaluate.ErrRecordsChanged)
+}
+
+// TestQueuedWriteSeesNewTableVersion changes a table while writes wait for a busy group. The writes were checked against
+// the old version, so they must fail.
+func TestQueuedWriteSeesNewTableVersion(t *testing.T) {
+	reg := prometheus.NewRegistry()
+	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Registerer = reg })
+	leader := c.leader()
+	event := &evaluate.Put{Key: []byte("/registry/events/e")}
+	busy, release := make(chan struct{}), make(chan struct{})
+	resume := sync.OnceFunc(func() { close(release) })
+	t.Cleanup(resume) // must run before the member is closed
+	block := hookContext{t.Context(), sync.OnceFunc(func() {
+		close(busy)
+		<-release
+	})}
+	var blocker crowd
+	leader.together(block, &blocker, &evaluate.Txn{Success: []evaluate.Op{event}})
+	<-busy
+
+	checked := member.TableVersion{Table: "of-test"}
+	errs := make(chan error, 2)
+	queue := func(op evaluate.Op, metric string) {
+		before := metricOf(t, reg, metric, "")
+		go func() {
+			_, err := leader.Do(t.Context(), op, checked)
+			errs <- err
+		}()
+		c.eventually(func() bool { return metricOf(t, reg, metric, "") > before }, "the write is not queued")
+	}
+	queue(event, "pebbledash_group_proposals_pending")
+	queue(&evaluate.Txn{Success: []evaluate.Op{event, &evaluate.Range{Key: []byte("secret")}}}, "pebbledash_reign_pending_crossings")
+
+	_, err := leader.WriteRecords(t.Context(), checked.Table, checked.Version, nil)
+	require.NoError(t, err)
+	resume()
+	require.ErrorIs(t, <-errs, evaluate.ErrRecordsChanged)
+	require.ErrorIs(t, <-errs, evaluate.ErrRecordsChanged)
+	blocker.Wait()
 }

@@ -35,8 +35,7 @@ type writePath struct {
 // package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
 //
 // checkedVersion is the version of the auth data with which the caller checked permissions. Do fails with
-// [evaluate.ErrRecordsChanged] if that version is already outdated. If the auth data changes during the call, the
-// request may succeed, as if it had run just before that change.
+// [evaluate.ErrRecordsChanged] if that version is outdated when the sequencer evaluates the request.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checkedVersion)
 }
@@ -74,9 +73,9 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 	if ctx.Err() != nil {
 		return evaluate.Result{}, wp.cause(ctx) // Do not send a request whose caller has given up.
 	}
-	b, p := wp.newBatch(), new(group.Proposal)
+	b, p := wp.newBatch(), &group.Proposal{Checked: checked}
 	p.Set(ctx, op, nil)
-	if !b.addRemote(p, checked) {
+	if !b.addRemote(p) {
 		return evaluate.Result{}, group.ErrNotSequencer
 	}
 	b.Submit()
@@ -93,16 +92,11 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 // doLocal runs a request on this member, which must be the sequencer.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
 	for {
-		// Fail if users or roles have changed since the request's permissions were checked. A local check is enough,
-		// because this member is the sequencer. Check on every attempt, because attempts can be far apart.
-		if err := wp.records.checkVersion(checked); err != nil {
-			return evaluate.Result{}, err
-		}
 		// The gateway checks the alarm too, but a forwarding member might not have applied it yet.
 		if wp.corruptAlarm.Load() && !runsDuringCorruptAlarm(op) {
 			return evaluate.Result{}, ErrCorruptAlarm
 		}
-		res, err := wp.tryLocal(ctx, op)
+		res, err := wp.tryLocal(ctx, op, checked)
 		uncounted, ok := errors.AsType[*evaluate.UncountedError](err)
 		if !ok {
 			return res, err
@@ -128,8 +122,8 @@ func runsDuringCorruptAlarm(op evaluate.Op) bool {
 
 // tryLocal makes one attempt to run a request on this member. A large delete needs its keys counted in advance. If the
 // count is missing, tryLocal returns an *evaluate.UncountedError.
-func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate.Result, err error) {
-	b, p := wp.newBatch(), new(group.Proposal)
+func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (res evaluate.Result, err error) {
+	b, p := wp.newBatch(), &group.Proposal{Checked: checked}
 	p.Set(ctx, op, nil)
 	err = evaluate.ErrMultiGroup
 	if b.addLocal(p) {
@@ -137,7 +131,7 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op) (res evaluate
 		res, err = p.Wait()
 	}
 	if errors.Is(err, evaluate.ErrMultiGroup) {
-		res, err = wp.seq.local.Do(ctx, op)
+		res, err = wp.seq.local.Do(ctx, op, checked)
 	}
 	if rev := compactionRevision(op); rev > 0 && err == nil {
 		err = wp.compactions.wait(ctx, rev)

@@ -24,18 +24,18 @@ func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
 func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
 // Add tries to add a request to the batch. If it returns false, as it does for a range delete, the caller must use
-// [Member.Do] instead. The second argument is the version of the auth data that authorized the request.
+// [Member.Do] instead.
 //
 // When an added request finishes, the caller must check the outcome with [MustRetry]. It must also report each added
 // request to [Member.ObserveWrite] or [Member.ObserveAbandonedWrite].
-func (b *WriteBatch) Add(p *group.Proposal, checked TableVersion) (ok bool) {
+func (b *WriteBatch) Add(p *group.Proposal) (ok bool) {
 	wp := b.writes
 	switch {
 	case wp == nil, !isShort(p.Op):
 	case !wp.seq.isLocal.Load():
-		ok = b.addRemote(p, checked)
+		ok = b.addRemote(p)
 	default:
-		ok = !wp.pauses.mayBeDeposed() && wp.records.isCurrentInCache(checked) && b.addLocal(p)
+		ok = !wp.pauses.mayBeDeposed() && b.addLocal(p)
 	}
 	if ok {
 		wp.metrics.pendingWrites.Add(1)
@@ -76,12 +76,12 @@ func (b *WriteBatch) addLocal(p *group.Proposal) bool {
 }
 
 // addRemote queues a request for the sequencer. It returns false if this member has no peer transport.
-func (b *WriteBatch) addRemote(p *group.Proposal, checked TableVersion) bool {
+func (b *WriteBatch) addRemote(p *group.Proposal) bool {
 	wp := b.writes
 	if wp.network.peers == nil {
 		return false
 	}
-	f := &forwarded{pending: &wp.pending, proposal: p, checked: checked}
+	f := &forwarded{pending: &wp.pending, proposal: p}
 	f.Caller, p.Executor = f, f
 	b.remote = append(b.remote, f)
 	return true

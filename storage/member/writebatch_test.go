@@ -12,7 +12,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
-	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -22,7 +21,7 @@ func TestWriteBatchDeletesNoRanges(t *testing.T) {
 	add := func(op evaluate.Op) bool {
 		l, all := &group.Proposal{}, leader.NewWriteBatch()
 		l.Set(t.Context(), op, nil)
-		return all.Add(l, member.TableVersion{})
+		return all.Add(l)
 	}
 	one, many := &evaluate.DeleteRange{Key: []byte("a")}, &evaluate.DeleteRange{Key: []byte("a"), End: []byte("b")}
 	require.True(t, add(one))
@@ -62,7 +61,7 @@ func TestEachWriteFinishesOnce(t *testing.T) {
 				for i := range 16 * len(groupKeys) {
 					p := &group.Proposal{Caller: new(atomic.Int32)}
 					p.Set(t.Context(), &evaluate.Put{Key: fmt.Append([]byte(groupKeys[i%4]), c, i)}, &all)
-					if batch.Add(p, member.TableVersion{}) {
+					if batch.Add(p) {
 						told[c] = append(told[c], p.Caller.(*atomic.Int32))
 					}
 				}

@@ -378,7 +378,7 @@ func (r *rig) do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 			return res, err
 		}
 	}
-	return r.Do(ctx, op)
+	return r.Do(ctx, op, evaluate.TableVersion{})
 }
 
 // must is like do, but fails the test on an error.

@@ -24,9 +24,10 @@ const (
 
 // call is one request that concerns several groups.
 type call struct {
-	ctx  context.Context
-	op   evaluate.Op
-	size int
+	ctx     context.Context
+	op      evaluate.Op
+	checked evaluate.TableVersion
+	size    int
 	// done is closed when res and err are set.
 	done chan struct{}
 	res  evaluate.Result
@@ -83,8 +84,8 @@ func (rd *round) answer() {
 
 // Do runs a multi-group request that may write. It returns once all the groups involved have applied the request on
 // this member. Its errors are those of group.Group.Do.
-func (s *Sequencer) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
-	c, err := s.enqueue(ctx, op)
+func (s *Sequencer) Do(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (evaluate.Result, error) {
+	c, err := s.enqueue(ctx, op, checked)
 	if err != nil {
 		return evaluate.Result{}, err
 	}
@@ -96,8 +97,8 @@ func (s *Sequencer) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, er
 	}
 }
 
-func (s *Sequencer) enqueue(ctx context.Context, op evaluate.Op) (*call, error) {
-	c := &call{ctx: ctx, op: op, size: evaluate.Size(op), done: make(chan struct{})}
+func (s *Sequencer) enqueue(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (*call, error) {
+	c := &call{ctx: ctx, op: op, checked: checked, size: evaluate.Size(op), done: make(chan struct{})}
 	if s.cfg.Traced {
 		c.trace = tracing.From(ctx)
 		c.trace.Mark(tracing.Submitted)
@@ -258,7 +259,7 @@ func (s *Sequencer) evaluateCall(rd *round, c *call) (o outcome) {
 	defer context.AfterFunc(rd.evalCtx, cancel)()
 	if o.err = ctx.Err(); o.err == nil {
 		c.trace.Mark(tracing.Evaluating)
-		o.res, o.err = s.cfg.MultiGroup.Do(ctx, c.op)
+		o.res, o.err = s.cfg.MultiGroup.DoIfCurrent(ctx, c.op, c.checked)
 		c.trace.Mark(tracing.Evaluated)
 	}
 	return o

@@ -166,7 +166,7 @@ func TestRounds(t *testing.T) {
 	r.gate.closed.Store(true)
 	var calls []*call
 	queue := func(ctx context.Context, op evaluate.Op) {
-		c, err := r.enqueue(ctx, op)
+		c, err := r.enqueue(ctx, op, evaluate.TableVersion{})
 		require.NoError(t, err)
 		calls = append(calls, c)
 	}
@@ -398,11 +398,11 @@ func TestQueueIsBounded(t *testing.T) {
 	r.await(r.inRound)
 	answers := make(chan error, maxQueued)
 	for range maxQueued {
-		c, err := r.enqueue(t.Context(), everywhere("y"))
+		c, err := r.enqueue(t.Context(), everywhere("y"), evaluate.TableVersion{})
 		require.NoError(t, err)
 		go func() { <-c.done; answers <- c.err }()
 	}
-	_, err := r.Do(t.Context(), everywhere("z"))
+	_, err := r.Do(t.Context(), everywhere("z"), evaluate.TableVersion{})
 	require.ErrorIs(t, err, group.ErrTooManyRequests)
 	r.SetLeaderTerm(0)
 	for range maxQueued {
@@ -426,7 +426,7 @@ func TestRoundIsBounded(t *testing.T) {
 		for range n {
 			txn := everywhere("y")
 			txn.Failure = []evaluate.Op{put(keys[0], strings.Repeat("y", size))} // This counts towards the size, but is not run.
-			c, err := r.enqueue(t.Context(), txn)
+			c, err := r.enqueue(t.Context(), txn, evaluate.TableVersion{})
 			require.NoError(t, err)
 			answers = append(answers, c)
 		}
@@ -551,7 +551,7 @@ func TestEndBeforeItBegins(t *testing.T) {
 	// End an epoch while the sequencer is still fencing the groups.
 	r.lead()
 	r.settle(func() bool { return false })
-	_, err := r.Do(t.Context(), everywhere("z"))
+	_, err := r.Do(t.Context(), everywhere("z"), evaluate.TableVersion{})
 	require.ErrorIs(t, err, group.ErrNotSequencer)
 	r.SetLeaderTerm(0)
 	// End an epoch while the sequencer is completing the transaction that was decided above.
@@ -561,7 +561,7 @@ func TestEndBeforeItBegins(t *testing.T) {
 		defer r.mu.Unlock()
 		return r.pendingCompletions > 0
 	})
-	_, err = r.Do(t.Context(), everywhere("z"))
+	_, err = r.Do(t.Context(), everywhere("z"), evaluate.TableVersion{})
 	require.ErrorIs(t, err, group.ErrNotSequencer)
 	for range 2 {
 		r.SetLeaderTerm(0)
