@@ -72,6 +72,9 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 			if id != ids[len(ids)-1] {
 				continue // The backup was probably pruned after it was listed.
 			}
+			if now, err := r.IDs(ctx); err == nil && len(now) > 0 && now[len(now)-1] > id {
+				return r.Catalog(ctx) // A newer backup was added meanwhile, so this one may have been pruned too.
+			}
 			c.Damaged[id] = err // Otherwise Latest would silently select an older backup.
 		case isDamage(err):
 			c.Damaged[id] = err

@@ -147,6 +147,25 @@ func TestLatestWithHiddenManifest(t *testing.T) {
 	require.ErrorContains(t, err, newest.ID)
 }
 
+// TestCatalogDuringPrune adds a backup and prunes the only older one, while a reader is about to open its manifest.
+func TestCatalogDuringPrune(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	older, err := create(t.Context(), cfg, content{"x": "1"}, 5, epoch)
+	require.NoError(t, err)
+	var newest *backup.Manifest
+	overtaken := engine.WrapFaulty(cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) (err error) {
+		if newest == nil && strings.Contains(op.Path, older.ID) {
+			if newest, err = create(t.Context(), cfg, content{"x": "2"}, 6, second(1)); err == nil {
+				_, err = prune(t.Context(), cfg, 1)
+			}
+		}
+		return err
+	}))
+	c := catalog(t, backup.Config{Dir: "r", FS: overtaken})
+	require.Empty(t, c.Damaged)
+	require.Equal(t, []string{newest.ID}, c.IDs)
+}
+
 // hide returns a file system in which paths that contain name are listed, but cannot be found.
 func hide(base engine.FS, name string) engine.FS {
 	return engine.WrapFaulty(base, errorfs.InjectorFunc(func(op errorfs.Op) error {
