@@ -61,7 +61,7 @@ func Open(cfg Config) (*Dir, error) {
 	}
 	err = d.guard(func() (err error) {
 		d.logsErr = d.openLogs(cfg.FS)
-		d.state, err = d.open(cfg.FS, dir.StateDir())
+		d.state, err = d.open(engine.ReadConfig{Dir: dir.StateDir(), FS: cfg.FS})
 		return err
 	})
 	if err != nil {
@@ -76,10 +76,9 @@ func Open(cfg Config) (*Dir, error) {
 	return d, nil
 }
 
-func (d *Dir) open(from engine.FS, path string) (*engine.DB, error) {
-	return engine.OpenReadOnly(engine.ReadConfig{
-		Dir: path, FS: from, CacheBytes: cacheBytes, Fatal: d.guarded.Fatal,
-	})
+func (d *Dir) open(cfg engine.ReadConfig) (*engine.DB, error) {
+	cfg.CacheBytes, cfg.Fatal = cacheBytes, d.guarded.Fatal
+	return engine.OpenReadOnly(cfg)
 }
 
 // guard calls fn. If Pebble panics because data is damaged, guard returns an error instead.

@@ -573,6 +573,22 @@ func TestDamagedLogFile(t *testing.T) {
 	require.ErrorContains(t, err, path+" is damaged at byte ")
 }
 
+// TestDamagedLogManifest checks that Verify finds a changed byte in the manifest of the old log database, as a start does.
+func TestDamagedLogManifest(t *testing.T) {
+	fs := filledFS(t, group.LogFileFormats-1)
+	require.NoError(t, openOlder(t, fs, "data", group.LogFileFormats-1).Close()) // A restart adds records to the manifest.
+	names, err := fs.List("data/log")
+	require.NoError(t, err)
+	names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasPrefix(name, "MANIFEST-") })
+	f, err := fs.OpenReadWrite("data/log/"+slices.Max(names), "test")
+	require.NoError(t, err)
+	_, err = f.WriteAt([]byte{0xff}, 7) // This is the first byte after the first record's header.
+	require.NoError(t, err)
+	require.NoError(t, f.Close())
+	damage, _ := verify(t, look(t, fs, "data"))
+	require.Contains(t, strings.Join(damage, "\n"), "has an invalid record before its end")
+}
+
 // files returns the content of all files below dir.
 func files(t *testing.T, dir string) map[string]string {
 	t.Helper()
