@@ -1,10 +1,12 @@
 // Package operators serves a Kubernetes-style API, so that operators can inspect Pebbledash with kubectl. The API shows
-// the cluster's members, its raft groups, the stored resources, and past versions of objects. It is built on
-// k8s.io/apiserver.
+// the cluster's members, its raft groups, the stored resources, and past versions of objects. It is built from
+// the handlers and filters of k8s.io/apiserver.
 //
 // # Files
 //
 //	server.go             the server, its configuration, start and stop
+//	routes.go             the paths: resources, discovery, OpenAPI and probes
+//	filters.go            the filters that each request passes; limits on concurrency and time
 //	access.go             authentication and authorization of direct callers
 //	delegation.go         authentication and authorization through kube-apiserver
 //	recheck.go            the gate, which repeats the access checks during a watch

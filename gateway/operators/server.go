@@ -9,20 +9,11 @@ import (
 	"net/http"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/apimachinery/pkg/runtime/schema"
-	"k8s.io/apimachinery/pkg/runtime/serializer"
 	"k8s.io/apiserver/pkg/authentication/request/union"
-	"k8s.io/apiserver/pkg/endpoints/openapi"
 	"k8s.io/apiserver/pkg/registry/rest"
-	genericapiserver "k8s.io/apiserver/pkg/server"
-	"k8s.io/apiserver/pkg/util/compatibility"
-	restclient "k8s.io/client-go/rest"
 
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
-	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/pkg/entrance"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -70,7 +61,7 @@ type Server struct {
 	direct      directAuthenticator
 	connections *entrance.HTTPLimiter
 	http        *http.Server
-	api         *genericapiserver.GenericAPIServer
+	api         http.Handler
 	pages       *http.ServeMux
 	counter     *counter
 	// ctx is canceled by Stop.
@@ -79,13 +70,9 @@ type Server struct {
 }
 
 const (
-	// maxRequests bounds the concurrent requests, not counting watches.
-	maxRequests = 100
-	// requestTimeout limits each request. It must be long enough to count all keys of a large store.
-	requestTimeout = time.Minute
-	headerTimeout  = 10 * time.Second
-	idleTimeout    = 2 * time.Minute
-	headerBytes    = 64 << 10
+	headerTimeout = 10 * time.Second
+	idleTimeout   = 2 * time.Minute
+	headerBytes   = 64 << 10
 )
 
 // New returns a Server. The caller must call Stop, even if it never calls Serve.
@@ -97,7 +84,7 @@ func New(cfg Config) (*Server, error) {
 		return nil, fmt.Errorf("operators: %w", err)
 	}
 	s.pages = http.NewServeMux()
-	s.pages.Handle("/", s.api.Handler)
+	s.pages.Handle("/", s.api)
 	s.http = &http.Server{
 		Handler: s.direct.refuseForeignPages(s.pages), ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: headerBytes,
 		BaseContext: func(net.Listener) context.Context { return s.ctx },
@@ -108,26 +95,6 @@ func New(cfg Config) (*Server, error) {
 }
 
 func (s *Server) build(cfg *Config) error {
-	scheme := runtime.NewScheme()
-	if err := v1alpha1.AddToScheme(scheme); err != nil {
-		return err
-	}
-	metav1.AddToGroupVersion(scheme, schema.GroupVersion{Version: "v1"})
-	scheme.AddUnversionedTypes(schema.GroupVersion{Version: "v1"},
-		&metav1.Status{}, &metav1.APIVersions{}, &metav1.APIGroupList{}, &metav1.APIGroup{}, &metav1.APIResourceList{})
-	codecs := serializer.NewCodecFactory(scheme)
-
-	server := genericapiserver.NewConfig(codecs)
-	server.EffectiveVersion = compatibility.DefaultBuildEffectiveVersion()
-	server.ExternalAddress = "localhost:443" // k8s.io/apiserver requires a value, but it is not used.
-	server.LoopbackClientConfig = &restclient.Config{}
-	server.EnableProfiling, server.EnableMetrics = false, false // The member has its own /debug/pprof and /metrics.
-	server.MaxRequestsInFlight, server.RequestTimeout = maxRequests, requestTimeout
-	names := openapi.NewDefinitionNamer(scheme)
-	server.OpenAPIConfig = genericapiserver.DefaultOpenAPIConfig(v1alpha1.GetOpenAPIDefinitions, names)
-	server.OpenAPIV3Config = genericapiserver.DefaultOpenAPIV3Config(v1alpha1.GetOpenAPIDefinitions, names)
-	server.OpenAPIConfig.Info.Title, server.OpenAPIV3Config.Info.Title = "Pebbledash", "Pebbledash"
-
 	g := &gate{s.direct, readOnly(nil)}
 	mayRead := newVersionAuthorizer(cfg.Prefix, nil)
 	if cfg.Kubeconfig != "" {
@@ -138,24 +105,12 @@ func (s *Server) build(cfg *Config) error {
 		g = &gate{union.New(k.authenticator, s.direct), readOnly(k.authorizer)}
 		mayRead.kube = k.authorizer
 	}
-	server.Authentication.Authenticator, server.Authorization.Authorizer = g.authenticator, g.authorizer
-	server.BuildHandlerChainFunc = func(api http.Handler, c *genericapiserver.Config) http.Handler {
-		return s.direct.withLogin(withOriginalRequest(genericapiserver.DefaultBuildHandlerChain(api, c)))
-	}
-
-	api, err := server.Complete(nil).New("pebbledash", genericapiserver.NewEmptyDelegate())
+	s.counter = &counter{lifetime: s.ctx, source: cfg.Source, routes: cfg.Routes, prefix: cfg.Prefix, clock: cfg.Clock}
+	rt, err := newRouter(s.ctx, storages(cfg, g, mayRead, s.counter))
 	if err != nil {
 		return err
 	}
-	group := genericapiserver.NewDefaultAPIGroupInfo(v1alpha1.GroupVersion.Group, scheme, metav1.ParameterCodec, codecs)
-	s.counter = &counter{lifetime: s.ctx, source: cfg.Source, routes: cfg.Routes, prefix: cfg.Prefix, clock: cfg.Clock}
-	group.VersionedResourcesStorageMap[v1alpha1.GroupVersion.Version] = storages(cfg, g, mayRead, s.counter)
-	if err := api.InstallAPIGroup(&group); err != nil {
-		return err
-	}
-	api.PrepareRun()
-	api.RunPostStartHooks(s.ctx)
-	s.api = api
+	s.api = s.direct.withLogin(withFilters(rt, g, rt.codecs, cfg.Logger))
 	return nil
 }
 
@@ -177,7 +132,7 @@ func storages(cfg *Config, g *gate, mayRead *versionAuthorizer, count *counter) 
 }
 
 // API returns the API's handler, for calls within the process.
-func (s *Server) API() http.Handler { return s.api.Handler }
+func (s *Server) API() http.Handler { return s.api }
 
 // Caller authenticates a request that does not come through kube-apiserver. It applies the same checks as the
 // operators' API.
@@ -207,5 +162,4 @@ func (s *Server) Stop(ctx context.Context) {
 	if s.http.Shutdown(ctx) != nil {
 		_ = s.http.Close()
 	}
-	s.api.Destroy()
 }

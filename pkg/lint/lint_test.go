@@ -83,6 +83,19 @@ func TestImportDirection(t *testing.T) {
 	}
 }
 
+// TestCostlyImports keeps packages out of the program that would slow down its first build. Many packages of
+// k8s.io/apiserver import them.
+func TestCostlyImports(t *testing.T) {
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-deps", module+"/cmd/pebbledash")
+	out, err := cmd.Output()
+	require.NoError(t, err)
+	deps := strings.Fields(string(out))
+	require.Contains(t, deps, "k8s.io/apiserver/pkg/endpoints")
+	for _, costly := range []string{"k8s.io/client-go/informers", "k8s.io/client-go/kubernetes/fake"} {
+		require.False(t, slices.Contains(deps, costly), "the program imports %s", costly)
+	}
+}
+
 func TestNames(t *testing.T) {
 	for _, p := range list(t) {
 		if slices.Contains(vagueNames, p.Name) {

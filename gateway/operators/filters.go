@@ -1,0 +1,120 @@
+package operators
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"runtime/debug"
+	"slices"
+	"time"
+
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/apiserver/pkg/authentication/user"
+	"k8s.io/apiserver/pkg/endpoints/filters"
+	"k8s.io/apiserver/pkg/endpoints/filters/impersonation"
+	"k8s.io/apiserver/pkg/endpoints/request"
+)
+
+const (
+	// maxRequests bounds the concurrent requests, not counting watches.
+	maxRequests = 100
+	// requestTimeout limits each request. It must be long enough to count all keys of a large store.
+	requestTimeout = time.Minute
+	// writeGrace is the extra time for sending a response after the request's deadline.
+	writeGrace = time.Second
+	// minWatchTimeout is how long a watch lasts at least, unless its client sets a timeout.
+	minWatchTimeout = 30 * time.Minute
+)
+
+// withFilters returns a handler that checks and limits requests, and then passes them to h.
+func withFilters(h http.Handler, g *gate, codecs runtime.NegotiatedSerializer, log *slog.Logger) http.Handler {
+	// A request passes the filters from the bottom up.
+	h = filters.WithAuthorization(h, g.authorizer, codecs)
+	h = withRecovery(h, log)
+	h = impersonation.WithImpersonation(h, g.authorizer, codecs) // g refuses "kubectl --as", which must not be ignored.
+	h = filters.WithWarningRecorder(h)
+	h = withLimits(h, maxRequests)
+	h = filters.WithAuthentication(h, g.authenticator, filters.Unauthorized(codecs), nil, nil)
+	h = filters.WithRequestDeadline(h, nil, nil, isWatch, codecs, requestTimeout)
+	h = filters.WithCacheControl(h)
+	h = filters.WithRequestInfo(h, &request.RequestInfoFactory{
+		APIPrefixes: sets.NewString("api", "apis"), GrouplessAPIPrefixes: sets.NewString("api"),
+	})
+	return withOriginalRequest(filters.WithAuditInit(h))
+}
+
+func isWatch(_ *http.Request, info *request.RequestInfo) bool { return info.Verb == "watch" }
+
+// withRecovery logs a panic, and answers with 500.
+func withRecovery(next http.Handler, log *slog.Logger) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer func() {
+			if cause := recover(); cause != nil {
+				log.Error("a request to the operators' API panicked", "path", r.URL.Path, "panic", cause, "stack", string(debug.Stack()))
+				http.Error(w, "internal error; see the member's log", http.StatusInternalServerError)
+			}
+		}()
+		next.ServeHTTP(w, r)
+	})
+}
+
+// timeoutBody is the Status that answers a request at its deadline.
+const timeoutBody = `{"kind":"Status","apiVersion":"v1","status":"Failure","reason":"Timeout","code":504,` +
+	`"message":"the request has timed out"}`
+
+// withLimits refuses a request if n others are running. It also answers a request at its deadline, even if the handler
+// is still busy. Watches are exempt from both limits.
+func withLimits(next http.Handler, n int) http.Handler {
+	seats := make(chan struct{}, n)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx := r.Context()
+		deadline, ok := ctx.Deadline()
+		if info, _ := request.RequestInfoFrom(ctx); !ok || isWatch(r, info) {
+			next.ServeHTTP(w, r)
+			return
+		}
+		handled := make(chan struct{})
+		select {
+		case seats <- struct{}{}:
+			// Keep the seat until the response is sent and the handler has returned.
+			defer func() {
+				go func() {
+					<-handled
+					<-seats
+				}()
+			}()
+		default:
+			// Serve administrators anyway. kube-apiserver probes as one, and marks the APIService unavailable if it fails.
+			if who, ok := request.UserFrom(ctx); !ok || !slices.Contains(who.GetGroups(), user.SystemPrivilegedGroup) {
+				w.Header().Set("Retry-After", "1")
+				http.Error(w, "too many requests; try again later", http.StatusTooManyRequests)
+				return
+			}
+		}
+		// This fails for calls within the process, which have no connection that could block.
+		_ = http.NewResponseController(w).SetWriteDeadline(deadline.Add(writeGrace))
+		handle := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			defer close(handled)
+			next.ServeHTTP(w, r)
+		})
+		// TimeoutHandler answers when ctx ends. Its own limit is later, and has no effect.
+		http.TimeoutHandler(handle, 2*requestTimeout, timeoutBody).ServeHTTP(timeoutWriter{w, r}, r)
+	})
+}
+
+// timeoutWriter changes the 503 of http.TimeoutHandler to 504, which Kubernetes clients expect after a timeout.
+type timeoutWriter struct {
+	http.ResponseWriter
+	request *http.Request
+}
+
+// WriteHeader implements http.ResponseWriter.
+func (w timeoutWriter) WriteHeader(code int) {
+	if code == http.StatusServiceUnavailable && errors.Is(w.request.Context().Err(), context.DeadlineExceeded) {
+		w.Header().Set("Content-Type", runtime.ContentTypeJSON)
+		code = http.StatusGatewayTimeout
+	}
+	w.ResponseWriter.WriteHeader(code)
+}
