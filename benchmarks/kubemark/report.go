@@ -25,7 +25,7 @@ type report struct {
 	results map[string][]*result // by store
 }
 
-// maxRows shortens the report's tables. They show only the most frequent kinds of request.
+// maxRows limits the report's tables to the most frequent kinds of request.
 const maxRows = 30
 
 func (r *report) write(w io.Writer) error {
