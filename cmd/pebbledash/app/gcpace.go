@@ -24,10 +24,11 @@ const (
 	paceInterval = 250 * time.Millisecond
 	// calmTime is how long the garbage collector must stay mostly idle before the heap's headroom is halved.
 	calmTime = 5 * time.Second
-	// busyRate and calmRate are in collections per second. Above busyRate, the headroom doubles.
+	// The garbage collector counts as busy if it runs more than busyRate times per second. To count as calm, it must
+	// run less than calmRate times per second.
 	busyRate, calmRate = 4.0, 1.0
-	// The garbage collector counts as busy if it marks more than busyMarking bytes of live heap per second. To count as
-	// calm, it must mark less than calmMarking.
+	// The collector also counts as busy if it marks more than busyMarking bytes of live heap per second. To count as
+	// calm, it must also mark less than calmMarking.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 

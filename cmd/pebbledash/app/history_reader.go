@@ -107,8 +107,8 @@ func (hr *historyReader) close() {
 	}
 }
 
-// distinctVersions calls fn for the versions of all targets. Targets may overlap, so a key belongs only to the first
-// target that has it. It returns the targets whose ranges have no versions at all.
+// distinctVersions calls fn for the versions of all targets, and returns the targets that have no versions. If targets
+// overlap, each key is passed to fn only with the first target that contains it.
 func (hr *historyReader) distinctVersions(targets []target, fn func(target, *historypb.Version) error) (empty []target, err error) {
 	owners := map[string]int{}
 	for i, t := range targets {

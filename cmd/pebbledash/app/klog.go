@@ -46,8 +46,8 @@ func (h libraryHandler) Enabled(ctx context.Context, level slog.Level) bool {
 func (h libraryHandler) Handle(ctx context.Context, r slog.Record) error {
 	r.Level = libraryLevel(r.Level)
 	if r.Message == retryMessage {
-		// Kubernetes' libraries log this message on every retry, for example of loading a TLS file. Lower it to the
-		// debug level, so that it does not flood the log. gateway/serving reports unreadable TLS files itself.
+		// Lower this message to the debug level, or retries would flood the log. One cause is an unreadable TLS file,
+		// which gateway/serving reports itself.
 		if r.Level = slog.LevelDebug; !h.Handler.Enabled(ctx, r.Level) {
 			return nil
 		}

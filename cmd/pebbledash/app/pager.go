@@ -72,8 +72,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
-	// Ignore a broken output pipe, as in "pebbledash ... | head". An EPIPE in err is no proof of that, because it could
-	// come from the connection to the server. So rely on Flush, which fails whenever a write to the output has failed.
+	// Ignore a broken output pipe, as in "pebbledash ... | head". Detect it with Flush, which fails if any write to the
+	// output has failed. An EPIPE in err alone could come from the connection to the server.
 	flushErr := out.Flush()
 	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		return nil

@@ -48,7 +48,8 @@ func addSkipExisting(cmd *cobra.Command) {
 			if dir, err = filepath.EvalSymlinks(dir); err != nil {
 				return fmt.Errorf("--data-dir is a broken symbolic link: %w", err)
 			}
-			// Do not remove the target. An interrupted restore would leave a broken link, which every retry refuses.
+			// Do not remove the link's target, or an interrupted restore would leave a broken link, and every retry
+			// would fail.
 			err = replaceEmptyDir(dir)
 		} else {
 			err = os.Remove(dir)

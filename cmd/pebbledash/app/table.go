@@ -21,7 +21,7 @@ type tableWriter struct {
 // tableRows is the number of rows that a tableWriter buffers and aligns together.
 const tableRows = 1000
 
-// maxAlignedBytes is the width of the widest cell to which other rows are aligned. A key can have a megabyte.
+// maxAlignedBytes limits the width of an aligned cell, so that one huge key does not widen all other rows.
 const maxAlignedBytes = 1024
 
 func newTableWriter(out io.Writer) *tableWriter {

@@ -82,7 +82,7 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 	if !apierrors.IsAlreadyExists(err) || !isDefaultAccount(s.After) {
 		return err
 	}
-	// Kubernetes creates the default service account in every new namespace, so update it instead.
+	// Kubernetes creates the default service account in every new namespace, so update the existing account.
 	return retry.RetryOnConflict(conflictBackoff, func() error {
 		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		if err != nil {
