@@ -37,8 +37,8 @@ type Config struct {
 	// Selector filters the objects by their labels at the undo's target time. If an object did not exist then, its
 	// newest labels are used.
 	Selector labels.Selector
-	// Managers lists additional field managers that count as people rather than controllers, as kubectl does. Their
-	// changes are therefore undone. Each entry is a name pattern.
+	// Managers lists name patterns for additional field managers that, like kubectl, count as people rather than
+	// controllers. Their changes are undone.
 	Managers []string
 }
 
