@@ -19,8 +19,8 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes ends a message of checksums early. Once the server has read this many bytes to compute them, it
-	// adds no more files to the message.
+	// maxAnnouncedBytes limits how much file data is read to compute the checksums for one message. The message's last
+	// file may go over the limit.
 	maxAnnouncedBytes = 64 << 20
 )
 

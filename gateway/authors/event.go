@@ -194,7 +194,7 @@ func (e *event) isDryRun(query url.Values) bool {
 	}
 	// kube-apiserver honours ?dryRun only if a delete request has no body. This event shows no request body, but the
 	// audit policy might omit bodies. A policy that records response bodies also records request bodies. So if the
-	// event has a response body, the request really had none.
+	// event has a response body, the request really had no body.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 

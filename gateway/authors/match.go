@@ -233,9 +233,8 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// Equal revisions prove the match. It is also certain if the request was not a dry run and named the right UID.
-		// Earlier code has checked both, but only if it had the audit event's bodies (r.HadBodies) and the deleted
-		// object (c.prev).
+		// Equal revisions prove the match. So does the right UID, unless the request was a dry run. change.match has
+		// checked the UID if c.prev is known, and event.requests has ruled out a dry run if r.HadBodies is set.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

@@ -40,7 +40,7 @@ func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.
 // returns nil if no suitable hash is available.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
 	// Discard a hash that predates the backup's last compaction, because it covers versions that the backup lacks. Like
-	// etcd, the member returns such a hash if it was compacted at exactly head.Revision.
+	// etcd, the member returns such a hash if its store was compacted at exactly head.Revision.
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash
 	}

@@ -22,7 +22,7 @@ const replacedSpan = 24 * time.Hour
 // resourceRow is the table row for one stored resource.
 type resourceRow struct {
 	v1alpha1.StoredResource
-	// Percent is this row's share of a column's total. The column is the one by which the table is sorted.
+	// Percent is this row's share of the total in the column by which the table is sorted.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
 	// Plot is a line chart, as an SVG path. It shows how much data was overwritten or deleted. It may be empty.
