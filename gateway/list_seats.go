@@ -102,7 +102,7 @@ func (s *heldStream) SendMsg(m any) error {
 	return err
 }
 
-// cpuShare tracks whether a list request has permission to use a processor. See [admission.Visit.AcquireProcessor].
+// cpuShare tracks whether a list holds a CPU slot. See [admission.Visit.AcquireProcessor].
 type cpuShare struct {
 	visit   *admission.Visit
 	hasSlot bool

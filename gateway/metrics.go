@@ -55,7 +55,7 @@ type methodMetrics struct {
 	request *requestSeconds
 	// readOnlyTxn measures the duration of read-only transactions, separately from other transactions.
 	readOnlyTxn *requestSeconds
-	// resources holds a counter for each resource in routed. It is nil if the method's requests have no keys.
+	// resources counts requests by Kubernetes resource. It is nil if the method's requests have no keys.
 	resources []prometheus.Counter
 	routed    *route.Resources
 }

@@ -30,8 +30,7 @@ const (
 	lostTTL = 3600
 	// spreadRevisions is the number of revisions that are set aside for splitting an oversized deletion. If the
 	// deletion at revision R is too large to migrate, the user is told to compact the source at R+spreadRevisions or
-	// later. Compacted revisions need not be copied exactly, so the next run can use them to delete the keys in chunks
-	// (see [gap]).
+	// later. The compaction leaves a [gap], and the next run spreads the deletion over the gap's revisions.
 	spreadRevisions = 100
 )
 

@@ -35,9 +35,9 @@ func managerOf(e metav1.ManagedFieldsEntry) Manager {
 const (
 	// placeholderManager is a dummy field manager. Kubernetes uses it for fields that predate an object's first apply.
 	placeholderManager = "before-first-apply"
-	// maxCreateDelay is how much earlier than an object's creationTimestamp the time in a managedFields entry may be. A
-	// small difference is normal, because a create request takes time. Older entries are ignored, because they were
-	// probably copied from a manifest.
+	// maxCreateDelay is how far a managedFields entry may predate its object's creationTimestamp. A small difference is
+	// normal, because a create request takes time. Older entries are ignored, because they were probably copied from a
+	// manifest.
 	maxCreateDelay = time.Minute
 	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
 	// time.

@@ -75,8 +75,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// First finish the key at which the previous page stopped.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// This header describes a single key, but p.begin applies it to the whole list. If the history is off for
-			// this key (h.Partly), h.Since is too recent for a list of all resources. So clear it.
+			// h describes a single key, but p.begin applies h to the whole list. If the history is off for that key
+			// (h.Partly), clear h.Since, which would be too recent for a list of all resources.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
