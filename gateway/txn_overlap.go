@@ -163,9 +163,9 @@ func (c *changes) check() error {
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Sweep through the puts and the deleted ranges in key order. Test each put against the range that reaches farthest
-	// so far. If both come from the same operation, they do not conflict. Then test the put against runnerUp, the
-	// farthest-reaching range of all the other operations.
+	// Sweep through the puts and the deleted ranges in key order. Track the range that reaches farthest so far. That
+	// range cannot conflict with a put from its own operation, so also track runnerUp, the farthest-reaching range of
+	// the other operations.
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {

@@ -56,7 +56,8 @@ type Config struct {
 	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending.
 	// It must not block.
 	Stalled func(method string)
-	// HTTP serves requests other than gRPC. If it is nil, they are refused. A panic resets its stream, and is not logged.
+	// HTTP serves requests other than gRPC. If it is nil, they are refused. A panic in this handler resets the
+	// request's stream, and is not logged.
 	HTTP http.Handler
 	// MaxMessageBytes limits the size of a received message. The default is 4 MiB.
 	MaxMessageBytes int

@@ -210,7 +210,7 @@ func (u *uploads) leaveLocked(s *Call) {
 
 // endTurnLocked removes call s from the active uploads, and starts as many waiting uploads as the limits allow.
 //
-// NB: more data may arrive for s, because flow-control window cannot be taken back once it is granted.
+// NB: more data may arrive for s, because the server cannot take back the window that it has granted.
 func (u *uploads) endTurnLocked(c *conn, s *Call) {
 	if s.hasUploadTurn {
 		s.hasUploadTurn = false

@@ -44,7 +44,7 @@ func (h *Hub) viewOf(revision int64) (*view, error) {
 type bulk struct {
 	spans    []mvcc.Span
 	revision int64
-	// ready is set when loading has finished. The next two fields do not change afterwards.
+	// ready is set when loading has finished. bulk.events and bulk.uncached do not change afterwards.
 	ready  atomic.Bool
 	events keyedEvents
 	// uncached is set if the revision's events are too large to keep in memory, or could not be read.

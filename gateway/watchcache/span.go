@@ -27,7 +27,7 @@ type span struct {
 	base int64
 	// idle holds the watchers that have read every event in sp.log.
 	idle []*Watcher
-	// round is incremented whenever the idle list is emptied. This lets a watcher detect that it is no longer listed.
+	// round is incremented whenever sp.idle is emptied, so that a watcher can tell whether it is still in that list.
 	round uint64
 	// watchers counts the span's watchers.
 	watchers int
