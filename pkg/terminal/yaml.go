@@ -13,6 +13,6 @@ func YAML(v any) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	// JSONToYAML parses the JSON as YAML, which rejects some characters that JSON allows. Escape them first.
+	// JSONToYAML uses a YAML parser, which rejects some characters that JSON allows. Escape them first.
 	return yaml.JSONToYAML([]byte(strings.NewReplacer("\ufffe", `\ufffe`, "\uffff", `\uffff`).Replace(EscapeText(string(text)))))
 }
