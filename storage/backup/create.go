@@ -191,7 +191,8 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	m.Time = now
 	m.SteadyTime, m.Interval = nextSteadyTime(c.Previous, now, c.Interval)
 	if p := c.Previous; p != nil && p.Line == m.Line && c.earliest.Revision == m.Revision && m.MemberTime.Before(c.earliest.Time) {
-		// Backups and segments of one revision are ordered by time. Keep m last: it has the newer users and leases.
+		// Backups and segments of one revision are ordered by time. Advance m's time so that m sorts last, because it
+		// has the newest users and leases.
 		m.MemberTime = c.earliest.Time
 	}
 	m.NewBytes, m.Files, m.Full, m.Increments = c.next.NewBytes, slices.Clone(c.next.Files), c.next.Full, c.next.Increments

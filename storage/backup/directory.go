@@ -183,7 +183,7 @@ func (d *directory) Clean(context.Context) error {
 	}
 	ownNames := ownNamesPattern()
 	for _, name := range temps {
-		// Keep a user's files. A REPOSITORY file may belong to another repository in tmp/.
+		// Keep files that this repository did not create. A REPOSITORY file may mean that tmp/ is itself a repository.
 		if name == labelName || !ownNames.MatchString(path.Join(tempName, name)) {
 			continue
 		}

@@ -86,7 +86,8 @@ func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mar
 	}
 	segments, err := r.Segments(ctx, line)
 	for _, s := range slices.Backward(segments) {
-		// A restore also applies the segments that have the backup's revision, unless they are older than the backup.
+		// Stop at the first segment that sorts before m. As in a restore, a segment at m's revision counts unless it is
+		// older than m.
 		if m != nil && m.Point().Compare(Point{s.To, s.Time}) > 0 {
 			break
 		}

@@ -132,8 +132,8 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 		// A lock has expired if it is older than lockLife. Ignore the sign of the age, because the bucket's clock may
 		// have been set back.
 		//
-		// A lock that changed between our two listings is in use, whatever its age. The age is relative to when we
-		// wrote our own lock, and this process may have been suspended since then.
+		// A lock that changed between our two listings is in use, however old it seems. Ages are measured from the
+		// write of our own lock. If this process was suspended after that write, a fresh lock can seem old.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
