@@ -55,7 +55,8 @@ func (f *scannedTable) ReadAt(p []byte, offset int64) (int, error) {
 func (f *scannedTable) Close() error {
 	err := cmp.Or(f.readErr, f.File.Close())
 	if err == nil && f.corrupt.Load() {
-		// Any other kind of error would stop the database after some retries, and Fuse.Open could not close it.
+		// Wrap ErrCorruption. Any other error would stop the database after some retries, and Fuse.Open could not close
+		// a stopped database.
 		return fmt.Errorf("engine: the database has a corrupt block: %w", pebble.ErrCorruption)
 	}
 	return err

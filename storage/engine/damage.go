@@ -21,7 +21,8 @@ func IsBroken(err error) bool {
 		err != nil && strings.Contains(err.Error(), "object size mismatch")
 }
 
-// RetryIfBroken calls open, and calls it once more if the database in dir seems damaged. One bad read looks like damage.
+// RetryIfBroken calls open. If the database in dir seems damaged, it calls open once more, because a single bad read
+// can look like damage.
 func RetryIfBroken[T any](log *slog.Logger, dir string, open func() (T, error)) (T, error) {
 	db, first := open()
 	if !IsBroken(first) || errors.Is(first, ErrStillOpen) {

@@ -167,8 +167,8 @@ func Open(cfg Config) (*DB, error) {
 		separation.MaxBlobReferenceDepth *= cfg.runs() / minRuns
 		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return separation }
 	}
-	// Pebble may queue ingested tables for a later flush. That is not durable without a write-ahead log. A queued
-	// excise would run after stop.excises has stopped counting it.
+	// Pebble may queue an ingestion for a later flush. Forbid that in two cases. Without a write-ahead log, a queued
+	// ingestion is not durable. And a queued excise would run after guardExcise has returned.
 	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.Log || stop.excises.Load() > 0 }
 	// NB: leave IngestSplit and EnableDeleteOnlyCompactionExcises off. failStop does not guard their excises.
 	db, err := stop.open(cfg.Dir, opts)

@@ -86,7 +86,8 @@ func (f *Fuse) Do(fn func() error) error {
 // times out, the returned error wraps ErrStillOpen.
 func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
 	cfg.Fatal = f.Fatal
-	// Pebble 2.1.7 panics if it opens a corrupt blob file. A Fuse cannot recover from that in an LSM compaction.
+	// Use no blob files. Pebble 2.1.7 panics if it opens a corrupt one, and a Fuse cannot recover from a panic in an
+	// LSM compaction.
 	cfg.noBlobFiles = true
 	// Do not block Pebble's goroutines on corruption before this method returns, or the method could hang.
 	var returned atomic.Bool

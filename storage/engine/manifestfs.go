@@ -27,8 +27,9 @@ type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
-	// hasLog is set if the database has a write-ahead log, whose rows would outlive the lost tables of a damaged
-	// manifest. A database without one only returns to an earlier state, which its owner must detect.
+	// hasLog is set if the database has a write-ahead log. Open then checks the manifest for damage, because Pebble
+	// would drop tables but still replay the log's newer rows. A database without a log only returns to an earlier
+	// state, which its owner must detect.
 	hasLog bool
 	// opened is set once the database is open. Manifests are then no longer shortened, because Pebble's checkpoints
 	// must copy the original file.
