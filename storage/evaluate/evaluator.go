@@ -167,8 +167,8 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements [scope].
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements [scope]. Core's list of the other groups that use the lease needs no clearing, because an
-// Evaluator revokes a lease only if that list is empty.
+// revoked implements [scope]. It has nothing to clear, because an Evaluator revokes only leases that no other group
+// uses.
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements [scope]. An Evaluator assumes that a group might hold keys of any lease.

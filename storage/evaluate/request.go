@@ -59,9 +59,9 @@ type request struct {
 	// leases maps the granted leases to true, and the revoked ones to false.
 	leases  map[int64]bool
 	compact int64
-	// table names the internal table that the request changes, if any (see [Records]).
+	// table is the name of the table of records that the request changes, if any (see [Records]).
 	table string
-	// version is the version that the table (request.table) has after this request.
+	// version is that table's version after the request.
 	version int64
 }
 
