@@ -156,7 +156,7 @@ type Group struct {
 	appending int
 	// writing counts all unfinished log appends, with or without entries.
 	writing int
-	// unwritten is a hard state whose write is deferred until the next entries (see Group.log).
+	// unwritten is a hard state that will be written with the next append of entries (see Group.log).
 	unwritten *raftpb.HardState
 	// taken is the number of requests in the most recently evaluated batch.
 	taken      int

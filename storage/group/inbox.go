@@ -45,8 +45,8 @@ type appliedNote struct {
 	calls []appliedCall
 	// fence is the epoch of the batch's last fence, or 0.
 	fence uint64
-	// completed tells a new sequencer how far this group has got with multi-group changes. It is the ID of the last
-	// such change that was applied before the fence.
+	// completed is the ID of the last multi-group change that this group applied before the fence. A new sequencer
+	// needs it (see Observer.Fenced).
 	completed uint64
 	// term is the raft term of the last entry in the applied batch.
 	term uint64

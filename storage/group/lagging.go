@@ -9,8 +9,9 @@ import (
 // because raft drops all proposals while that follower catches up.
 const MaxLeadLag = 1000
 
-// yieldTimeouts is how many election timeouts a member delays its campaign in core if it lags in any group. The delay
-// lets an up-to-date member win. It is limited because, in core, the other members' logs may be too old to win.
+// yieldTimeouts is the number of election timeouts for which a member that lags in any group does not campaign in core.
+// The delay lets an up-to-date member win. It must end, because the lagging member may be the only one whose core log
+// is recent enough to win.
 const yieldTimeouts = 5
 
 // isNearlyCaughtUp reports whether the given follower's log is recent enough for a leadership transfer.

@@ -21,11 +21,10 @@ const (
 
 // proposeToRaft proposes an entry.
 func (g *Group) proposeToRaft(data []byte) error {
-	// Raft copies each proposal. To avoid copying a large entry, propose a short placeholder, and swap the data back in
-	// before the entry is logged or sent. Only a leader can do this, because a follower would forward the placeholder.
+	// Only a leader can propose a placeholder, because a follower would forward it without its data.
 	//
 	// Raft may pack several placeholders into one message. Limit the total size of their data, so that the message does
-	// not become too large after the swap.
+	// not become too large once the data is put back.
 	if len(data) < g.placeholderFrom || len(g.realData) > 0 && g.realDataSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
