@@ -57,7 +57,7 @@ func (st *Store) updateForgotten() error {
 		if !does {
 			t = Latest
 		} else if t.Equal(Latest) || t.After(now) && now.Year() >= minYear {
-			// The history was turned off, or was trimmed while the clock was ahead.
+			// Either the history was off until now, or it was trimmed while the clock was set to a future time.
 			t = now
 		}
 		after[class] = t

@@ -52,8 +52,8 @@ func (k *keeper) BeginRound(from, to int64) {
 	}
 	*k = keeper{
 		history: st, group: k.group, store: k.store, from: from, to: to, covered: st.Covered(k.group), err: st.checkSpace(),
-		// Treat the history as incomplete up to the last scrubbed revision, in case it was disabled during earlier
-		// scrubs.
+		// The history may have been disabled during earlier scrubs, so treat it as incomplete up to the last scrubbed
+		// revision.
 		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(st.cfg.Clock.Now()),
 	}
 	k.run = newRunWriter(st)
