@@ -67,8 +67,8 @@ func (le *Lessor) Expired(limit int) []int64 {
 	return ids
 }
 
-// IsRevoking reports whether [Lessor.Expired] has returned the lease since its grant, and since the last promotion or
-// demotion.
+// IsRevoking reports whether [Lessor.Expired] has returned the lease. Granting the same ID again, a promotion or a
+// demotion resets the result to false.
 func (le *Lessor) IsRevoking(id int64) bool {
 	le.mu.RLock()
 	defer le.mu.RUnlock()
