@@ -82,9 +82,9 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer says that we are new, but it may have lost its data and forgotten us. A peer that remembers any
-		// member serving clients has kept its data, so its answer is enough. Otherwise wait until a quorum agrees,
-		// counting ourselves.
+		// The peer says that we are new, but it may have lost its data and forgotten us. If it remembers that any
+		// member has served clients, it has kept its data, so its answer is enough. Otherwise wait until a quorum
+		// agrees, counting ourselves.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil

@@ -12,7 +12,7 @@ import (
 const (
 	// copyCacheBytes sizes the block cache for a copy of the state. It is small, because a scan reads each block once.
 	copyCacheBytes = 4 << 20
-	// smallShare defines when the state is too small to be worth copying: below 1/16 of the block cache's size.
+	// A state smaller than Config.CacheBytes/smallShare is not worth copying.
 	smallShare = 16
 )
 

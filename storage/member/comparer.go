@@ -146,8 +146,8 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Give the other members twice our own hashing time, plus the request timeout. They started when we did, so the
-	// timer covers only the remainder.
+	// Give the other members twice our own hashing time, plus the request timeout. One hashing time has already passed,
+	// so the timer adds only one more.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())

@@ -360,7 +360,8 @@ func (d *DataDir) create(v *versionFile) error {
 	logDir := logFilesName
 	if v.format < group.LogFileFormats {
 		logDir = logName
-		// An interrupted first start may have created raft/. Older releases delete log/ if raft/ exists.
+		// Remove any raft/ that an interrupted first start has left, because older releases delete log/ if raft/
+		// exists.
 		if err := d.checkRemoved(logFilesName, d.fs.Remove(d.path(logFilesName))); err != nil {
 			return err
 		}
