@@ -99,9 +99,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// The begin callback tells the client how far back the history reaches. From then on, the request fails if
-	// requested versions expire before we read them. A single key usually fits in one page. So read that page before
-	// calling begin, which leaves no unread versions to expire.
+	// Once begin has told the client how far back the history reaches, the request fails if a requested version expires
+	// before it is read. To avoid this for a single key, read the first page before calling begin. That page usually
+	// holds all of the key's versions.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -110,8 +110,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		oldExtent = kh.extentOf(kh.usableFor(whole))
 		return errors.Join(kh.setSince(whole, &h), kh.noteUnknownTime(r.From.Time, &h))
 	}
-	// step runs one part of the read. The parts skip a history that has failed, so their results are incomplete if the
-	// read began with the history and it has failed since.
+	// step runs one part of the read. It returns ErrVersionsDropped if the history has failed since the read began,
+	// because fn skips a failed history and so may miss versions.
 	hadHistory := kh.usableFor(whole) != nil
 	step := func(fn func(context.Context) error) error {
 		err := kh.withDatabases(ctx, fn)
@@ -218,7 +218,7 @@ func (kh *keyHistory) namespace(ctx context.Context, allKeys mvcc.Span, name str
 			return nil, err
 		}
 		for resource := range usage {
-			// NB: the name comes from a key. prefix.Join would resolve ".." and "//" in it.
+			// NB: resource comes from a key, so avoid prefix.Join, which would resolve ".." and "//" in it.
 			if path := prefix.ResourcePath([]byte(string(allKeys.Key) + resource + "/")); path != nil {
 				paths[string(path)] = true
 			}

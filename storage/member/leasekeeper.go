@@ -174,7 +174,8 @@ func (lk *leaseKeeper) checkpoint(ctx context.Context, due []lease.Remaining) er
 	for _, d := range due {
 		op.Remaining = append(op.Remaining, evaluate.LeaseRemaining(d))
 	}
-	// While the write waits, a client may reuse a lease's ID, or renew the lease in a new epoch.
+	// Check each lease again at evaluation. By then a client may have reused the ID, or renewed the lease in a new
+	// epoch.
 	_, err := lk.writes.doLocal(evaluate.OnlyIfDue(ctx, lk.leases.IsCheckpointing), op, TableVersion{})
 	return err
 }
@@ -205,7 +206,8 @@ func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (id
 // revokeExpired revokes a batch of expired leases concurrently, so that the revocations share a log entry. Each
 // gets its own revision.
 func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.Context) []int64) {
-	// While a revocation waits, a client may reuse the lease's ID, or a new epoch may give the lease more time.
+	// Check each lease again at evaluation. By then a client may have reused the ID, or a new epoch may have extended
+	// the lease.
 	ctx = evaluate.OnlyIfDue(ctx, lk.leases.IsRevoking)
 	var wg sync.WaitGroup
 	for _, id := range expired(ctx) {

@@ -81,7 +81,7 @@ func (be *backend) openLogs() (logStore, error) {
 // removeLogRows removes the old log database. It deletes only the files in log/ that are named like Pebble's.
 func (be *backend) removeLogRows() error {
 	names, err := be.dir.listLogDatabase()
-	// Files such as 20250101.log may be an operator's. A database has other files too.
+	// A database never consists of .log files alone. Keep such files (20250101.log), because they may be an operator's.
 	if !slices.ContainsFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".log") }) {
 		return err
 	}

@@ -58,7 +58,7 @@ func (m *Member) open(ctx context.Context) error {
 	}
 	m.history.open()
 	if m.cfg.ForceNewCluster && m.amnesia.looksNew() && m.backend.origin == emptyOrigin() {
-		// The disk may have been wiped. Forcing this member would replace the cluster's data with an empty store.
+		// The disk may have been wiped. --force-new-cluster would then replace the cluster's data with an empty store.
 		return errNeverReplicated
 	}
 	if err := m.backend.forceNewCluster(ctx); err != nil {

@@ -12,7 +12,6 @@ import (
 
 // progressTimeoutKey marks the context of a request that may delete many keys. Such a request times out only if the
 // sequencer stops making progress. A fixed timeout could report a failure for a delete that later succeeds.
-
 type progressTimeoutKey struct{}
 
 // hasProgressTimeout reports whether the request's timeout is extended while the sequencer makes progress.
