@@ -168,9 +168,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: hold s.commitMu from this scan until its new position is saved in d.at. Batch.Commit does not delete the
-		// lease's index rows beyond d.at, because it expects a later scan to handle them. If Commit ran in between, it
-		// could skip a row that we have already passed, and nothing would ever delete that row.
+		// NB: hold s.commitMu from this scan until d.at is advanced. Batch.Commit leaves the lease's index rows beyond
+		// d.at for the next scan to delete. If Commit ran in between, it could leave a row that this scan has already
+		// passed, and nothing would ever delete that row.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -308,10 +308,9 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether a key that was deleted at revision minRev has been recreated with the given lease.
 // seekKey is the Pebble key at which to find the key's newest version.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
-	// A false result makes the caller remove the key from the lease index. The newest version alone cannot justify
-	// that, because it may come from a partly written log entry. For example, the entry may revoke the lease and then
-	// put the key without a lease. The revocation needs the index to find the key. So look for the lease in every
-	// version back to the last fully applied one (see TestTombstonesAmidLongEntry).
+	// Look for the lease in every version back to the last fully applied one, because newer versions come from a partly
+	// written log entry. That entry may revoke the lease and then put the key without a lease. The key must then stay
+	// in the lease index, so that the revocation finds it (see TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {
