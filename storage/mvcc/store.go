@@ -45,8 +45,8 @@ type Store struct {
 	// commitMu keeps the applier and [Store.WriteTombstones] from writing at the same time. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the BulkDeletes whose tombstones are not all written yet. It has two writers. The applying goroutine
-	// holds either scrubMu or commitMu. WriteTombstones must hold both locks, to exclude that goroutine.
+	// bulk holds the BulkDeletes whose tombstones are not all written yet. The applying goroutine changes it under
+	// either scrubMu or commitMu. So the only other writer, WriteTombstones, must hold both locks.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
 	// locks as changing Store.bulk.

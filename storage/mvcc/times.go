@@ -133,8 +133,7 @@ func (s *Store) ForgetTimes(t, now time.Time) error {
 	if !ok || t.Sub(first.Time).Abs() < timesSlack {
 		return err
 	}
-	// Find the last expired timestamp. A binary search could skip valid timestamps, because a wrong clock leaves the
-	// times unsorted.
+	// Find the last expired timestamp. Do not use a binary search, because a wrong clock leaves the times unsorted.
 	last := first
 	for m := first; ok; m, ok, err = momentAt(it, it.Next()) {
 		if !m.Time.After(t) {
