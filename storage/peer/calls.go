@@ -75,8 +75,8 @@ func (t *callTable) add(c *pendingCall) (uint64, error) {
 	return s.uses<<slotBits | uint64(slot), nil
 }
 
-// remove takes the RPC with the given ID out of the table, or returns nil if the ID is unknown. The caller must finish
-// the returned RPC.
+// remove takes the call with the given ID out of the table, or returns nil if the ID is unknown. The caller must finish
+// the returned call.
 func (t *callTable) remove(id uint64) *pendingCall {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -107,11 +107,10 @@ func (t *callTable) find(matchMethod func(method byte) bool) (ids []uint64) {
 	return ids
 }
 
-// close fails all pending RPCs, and returns those that are asynchronous. The caller must pass the result to
+// close fails all pending calls, and returns those that are asynchronous. The caller must pass the result to
 // Transport.answered.
 //
-// REQUIRES: the connection's send queue is closed. Otherwise an RPC could fail with ErrNotSent and then be sent after
-// all.
+// REQUIRES: the connection's send queue is closed. Otherwise a call could fail with ErrNotSent and still be sent.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -66,7 +66,7 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	if !t.registerInbound(in) {
 		return errClosed
 	}
-	// Check again, because RemovePeer cannot close a connection that is admitted but not yet registered. The member
+	// Check again, in case RemovePeer ran before the connection was registered, and so missed it. A refused member
 	// learns the reason when it dials again.
 	if err := t.cfg.Handler.Admit(from); err != nil {
 		return err
@@ -186,8 +186,7 @@ func (s *inbound) answer(answers []record) {
 	s.mu.Unlock()
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
-		// pushAll stopped at the answer that did not fit in the queue (i == 0). Try the answers after it one by one,
-		// because they may be smaller.
+		// The first of these answers did not fit in the queue. Try the later ones, because they may be smaller.
 		if i > 0 && s.out.push(r, false) == nil {
 			continue
 		}

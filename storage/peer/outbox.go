@@ -37,9 +37,9 @@ type outbox struct {
 	// newerNotice holds the latest payload that arrived while noticePinned was set. It is next in line after
 	// nextNotice.
 	newerNotice notice
-	// noticePinned keeps newer payloads from replacing nextNotice. A payload waits for all messages that were queued
-	// before it, so each replacement restarts the wait. On a busy connection that could go on forever. So the flag is
-	// set as soon as a batch of messages is sent without nextNotice.
+	// noticePinned keeps newer payloads from replacing nextNotice. It is set when a batch is sent without nextNotice.
+	// Each replacement must wait for all messages queued before it, so without this flag a busy connection might never
+	// send a notice.
 	noticePinned bool
 	// urgent is set if something must be sent at once. armed is set while the timer runs.
 	urgent, armed bool

@@ -150,7 +150,7 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 		return st.SendMsg(outgoing(failure{class: classBusy}.append(nil)))
 	}
 	defer t.unregisterSnapshot(&h)
-	// Check again, because RemovePeer cannot close a connection that is admitted but not yet registered.
+	// Check again, in case RemovePeer ran before the snapshot was registered, and so missed it.
 	if err := t.cfg.Handler.Admit(h.from); err != nil {
 		return st.SendMsg(outgoing(failureOf(err).append(nil)))
 	}
