@@ -78,7 +78,7 @@ func (f *Files) openForAppend(start, end int64) error {
 		if _, err := f.w.file.ReadAt(record, start); err != nil && !errors.Is(err, io.EOF) {
 			return err
 		}
-		// Check this copy too, so that a bad read cannot overwrite a good record.
+		// Verify the bytes that were just read, so that a bad read cannot overwrite a good record.
 		r := recordReader{in: bytes.NewReader(record), id: s.id}
 		if _, err := r.read(); err != nil {
 			return fmt.Errorf("two reads of %s at byte %d returned different data", f.path(s), start)
@@ -192,7 +192,8 @@ func (f *Files) eachRecord(s *segment, fn func([]item) error) (last, end int64, 
 			return 0, 0, err
 		}
 	}
-	// A torn record must be the last one in the file. Read it again too, because the first read may have been wrong.
+	// A complete record after an incomplete one means damage. Start the search at the incomplete record itself, in case
+	// it was only misread.
 	more, err := hasRecord(file, s, end)
 	if err == nil && more {
 		err = fmt.Errorf("%s is damaged at byte %d", f.path(s), end)

@@ -165,7 +165,7 @@ func (r *recordReader) read() ([]item, error) {
 	return r.items, nil
 }
 
-// require marks the record as bad unless ok is set. It keeps an earlier I/O error, because callers treat a bad
+// require marks the record as bad unless ok is set. It never replaces an earlier I/O error, because callers treat a bad
 // record as the end of the log.
 func (r *recordReader) require(ok bool) {
 	if !ok && r.err == nil {
