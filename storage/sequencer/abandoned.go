@@ -240,10 +240,10 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // docs/protocol.md.
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
-	// A new sequencer builds on everything that was committed. So the candidate is abandoned if a later sequencer
-	// ignored it. One sign is that the later sequencer assigned a revision at or below the candidate's. For a
-	// multi-group candidate, a second sign is that it wrote to one of the candidate's other groups without first
-	// completing the candidate there.
+	// A new sequencer builds on everything that was committed. So cand is abandoned if a later sequencer did either of
+	// these:
+	//   - It assigned a revision at or below cand's highest.
+	//   - It wrote to another of cand's groups without first completing cand there.
 	for _, first := range s.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index
@@ -251,9 +251,8 @@ func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error
 			return true, nil
 		}
 	}
-	// The entry cand was never committed if it skips a committed change to its group. For example, core has committed a
-	// multi-group change at revision 8 that affects cand.group. But that group's log jumps from revision 7 to cand at
-	// revision 9.
+	// cand is also abandoned if it skips a committed change to its group. For example, core has committed a multi-group
+	// change that affects cand.group at revision 8, but that group's log jumps from revision 7 to cand at revision 9.
 	if part := s.decision[cand.group]; cand.completed < s.decisionID && len(part) > 0 && part[0] <= highest {
 		return true, nil
 	}
