@@ -24,8 +24,8 @@ var errInternal = status.Error(codes.Internal, "pebbledash: internal error; see 
 
 // errAnswerTooLong is returned for a request whose answer exceeds a size limit.
 var errAnswerTooLong = status.Error(codes.InvalidArgument, "pebbledash: the response is too large, so nothing was "+
-	"changed: a write sent to a follower can return at most 64 MiB of keys and values, and any other request 2 GiB; "+
-	"request fewer keys")
+	"changed: the limit is 2 GiB, or 64 MiB for a write sent to a follower; request fewer keys, or send the write "+
+	"directly to the leader")
 
 // errMirroring is returned for a write during a migration. Prefer migratingError, which also names the cluster
 // being migrated.
