@@ -32,7 +32,7 @@ const (
 func withFilters(h http.Handler, g *gate, codecs runtime.NegotiatedSerializer, log *slog.Logger) http.Handler {
 	// A request passes the filters from the bottom up.
 	h = filters.WithAuthorization(h, g.authorizer, codecs)
-	h = withRecovery(h, log)
+	h = withRecovery(h, log) // withLimits starts a goroutine, whose stack the outer withRecovery cannot log.
 	h = impersonation.WithImpersonation(h, g.authorizer, codecs) // g refuses "kubectl --as", which must not be ignored.
 	h = filters.WithWarningRecorder(h)
 	h = withLimits(h, maxRequests)
@@ -42,7 +42,9 @@ func withFilters(h http.Handler, g *gate, codecs runtime.NegotiatedSerializer, l
 	h = filters.WithRequestInfo(h, &request.RequestInfoFactory{
 		APIPrefixes: sets.NewString("api", "apis"), GrouplessAPIPrefixes: sets.NewString("api"),
 	})
-	return withOriginalRequest(filters.WithAuditInit(h))
+	h = filters.WithRequestReceivedTimestamp(h)
+	h = filters.WithAuditInit(h)
+	return withRecovery(withOriginalRequest(h), log)
 }
 
 func isWatch(_ *http.Request, info *request.RequestInfo) bool { return info.Verb == "watch" }
@@ -93,8 +95,7 @@ func withLimits(next http.Handler, n int) http.Handler {
 				return
 			}
 		}
-		// This fails for calls within the process, which have no connection that could block.
-		_ = http.NewResponseController(w).SetWriteDeadline(deadline.Add(writeGrace))
+		limitIO(w, r, deadline.Add(writeGrace))
 		handle := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			defer close(handled)
 			next.ServeHTTP(w, r)
@@ -102,6 +103,16 @@ func withLimits(next http.Handler, n int) http.Handler {
 		// TimeoutHandler answers when ctx ends. Its own limit is later, and has no effect.
 		http.TimeoutHandler(handle, 2*requestTimeout, timeoutBody).ServeHTTP(timeoutWriter{w, r}, r)
 	})
+}
+
+// limitIO sets deadlines on the connection, so that a stalled client cannot keep its seat. It ignores errors, because
+// calls within the process have no connection.
+func limitIO(w http.ResponseWriter, r *http.Request, deadline time.Time) {
+	conn := http.NewResponseController(w)
+	_ = conn.SetWriteDeadline(deadline)
+	if r.ContentLength != 0 {
+		_ = conn.SetReadDeadline(deadline) // net/http reads the rest of the request body before it responds.
+	}
 }
 
 // timeoutWriter changes the 503 of http.TimeoutHandler to 504, which Kubernetes clients expect after a timeout.

@@ -4,18 +4,23 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
-	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/test/bufconn"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apiserver/pkg/authentication/authenticator"
 	"k8s.io/apiserver/pkg/authentication/user"
+	"k8s.io/apiserver/pkg/endpoints/request"
+
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 const groupsPath = "/apis/pebbledash.github.io/v1alpha1/raftgroups"
@@ -74,23 +79,35 @@ func TestRequestLimits(t *testing.T) {
 	})
 }
 
-// TestUnreadResponse checks that a client cannot keep its seat by not reading.
-func TestUnreadResponse(t *testing.T) {
-	h := filtered(t, slog.Default(), func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, 32<<20)) })
-	var served sync.WaitGroup
-	served.Add(1)
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		defer served.Done()
-		h.ServeHTTP(w, r)
-	}))
-	defer server.Close()
-	r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, server.URL+groupsPath+"?timeout=1s", http.NoBody)
-	require.NoError(t, err)
-	// On a very slow machine, the connection may be closed before the header is sent.
-	if response, err := server.Client().Do(r); err == nil {
-		defer func() { _ = response.Body.Close() }()
+// TestStalledClient checks that a client cannot keep its seat by not reading, or by not sending the body that it announced.
+func TestStalledClient(t *testing.T) {
+	for _, bodyBytes := range []int{0, 1} {
+		synctest.Test(t, func(t *testing.T) {
+			h := filtered(t, slog.Default(), func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(make([]byte, 1<<20)) })
+			took := make(chan time.Duration, 1)
+			server := &http.Server{ReadHeaderTimeout: headerTimeout, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				began := clock.Real{}.Now()
+				h.ServeHTTP(w, r)
+				took <- time.Since(began)
+			})}
+			listener := bufconn.Listen(1 << 10)
+			go func() { _ = server.Serve(listener) }()
+			defer func() { _ = server.Close() }()
+			conn, err := listener.DialContext(t.Context())
+			require.NoError(t, err)
+			_, err = fmt.Fprintf(conn, "GET %s HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n", groupsPath, bodyBytes)
+			require.NoError(t, err)
+			require.Equal(t, requestTimeout+writeGrace, <-took) // The time in a synctest bubble is exact.
+		})
 	}
-	served.Wait()
+}
+
+// TestWatchHasTimestamp checks for the timestamp, because k8s.io/apiserver warns at each watch that lacks it.
+func TestWatchHasTimestamp(t *testing.T) {
+	var ok bool
+	h := filtered(t, slog.Default(), func(_ http.ResponseWriter, r *http.Request) { _, ok = request.ReceivedTimestampFrom(r.Context()) })
+	send(t.Context(), h, groupsPath+"?watch=true", nil)
+	require.True(t, ok)
 }
 
 func TestImpersonationIsRefused(t *testing.T) {
