@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -275,6 +276,17 @@ func TestWritesAreBounded(t *testing.T) {
 	res, err := kv.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
 	require.NoError(t, err)
 	require.EqualValues(t, 7, res.Deleted)
+}
+
+// TestRetriedWritesAreBounded changes the users during every attempt of a write.
+func TestRetriedWritesAreBounded(t *testing.T) {
+	store := newFakeStore()
+	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
+		return evaluate.Result{}, cmp.Or(ctx.Err(), evaluate.ErrRecordsChanged)
+	}
+	_, addr := serve(t, Config{RequestTimeout: 100 * time.Millisecond}, store)
+	_, err := pb.NewKVClient(dial(t, addr)).Put(within(t), &pb.PutRequest{Key: []byte("k")})
+	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }
 
 func TestRequireLeader(t *testing.T) {

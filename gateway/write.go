@@ -103,13 +103,23 @@ func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reus
 	}
 }
 
-// doAs runs a write on behalf of a [Caller], if the rule permits it.
+// doAs runs a write on behalf of a [Caller], if the rule permits it. If the users change meanwhile, it checks and
+// tries again. All attempts share one timeout.
 func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
-	err = w.users.Write(ctx, by, may, func(checked member.TableVersion) (err error) {
-		res, err = w.do(ctx, op, checked)
+	bounded := ctx
+	deadline, ok := ctx.Deadline()
+	// Range deletes and lease revocations get no timeout here. storage/member lets them run as long as they make
+	// progress.
+	if !evaluate.DeletesRanges(op) && (!ok || deadline.Sub(w.clock.Now()) > w.cfg.RequestTimeout) {
+		var cancel context.CancelFunc
+		bounded, cancel = context.WithTimeout(ctx, w.cfg.RequestTimeout)
+		defer cancel()
+	}
+	err = w.users.Write(bounded, by, may, func(checked member.TableVersion) (err error) {
+		res, err = w.do(bounded, op, checked)
 		return err
 	})
-	return res, toGRPC(err)
+	return res, toGRPC(translateTimeout(ctx, err))
 }
 
 // do checks the CORRUPT alarm and the quotas, and passes a write to the store. The caller must convert the error for
@@ -121,18 +131,9 @@ func (w *writer) do(ctx context.Context, op evaluate.Op, checked member.TableVer
 		}
 		return res, err
 	}
-	bounded := ctx
-	deadline, ok := ctx.Deadline()
-	// Range deletes and lease revocations get no timeout here. storage/member lets them run as long as they make
-	// progress.
-	if !evaluate.DeletesRanges(op) && (!ok || deadline.Sub(w.clock.Now()) > w.cfg.RequestTimeout) {
-		var cancel context.CancelFunc
-		bounded, cancel = context.WithTimeout(ctx, w.cfg.RequestTimeout)
-		defer cancel()
-	}
-	res, err = w.store.Do(bounded, op, checked)
+	res, err = w.store.Do(ctx, op, checked)
 	if errors.Is(err, evaluate.ErrMirroring) {
 		return res, migratingError(w.store)
 	}
-	return res, translateTimeout(ctx, err)
+	return res, err
 }
