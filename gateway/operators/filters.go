@@ -32,9 +32,9 @@ const (
 func withFilters(h http.Handler, g *gate, codecs runtime.NegotiatedSerializer, log *slog.Logger) http.Handler {
 	// A request passes the filters from the bottom up.
 	h = filters.WithAuthorization(h, g.authorizer, codecs)
-	h = withRecovery(h, log) // withLimits starts a goroutine, whose stack the outer withRecovery cannot log.
 	h = impersonation.WithImpersonation(h, g.authorizer, codecs) // g refuses "kubectl --as", which must not be ignored.
 	h = filters.WithWarningRecorder(h)
+	h = withRecovery(h, log) // withLimits starts a goroutine, whose stack the outer withRecovery cannot log.
 	h = withLimits(h, maxRequests)
 	h = filters.WithAuthentication(h, g.authenticator, filters.Unauthorized(codecs), nil, nil)
 	h = filters.WithRequestDeadline(h, nil, nil, isWatch, codecs, requestTimeout)

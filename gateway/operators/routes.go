@@ -81,8 +81,8 @@ func (rt *router) addResources(resources map[string]rest.Storage) error {
 	api := endpoints.APIGroupVersion{
 		Root: "/apis", GroupVersion: gv, Storage: resources, OptionsExternalVersion: &metav1.Unversioned,
 		Serializer: rt.codecs, ParameterCodec: metav1.ParameterCodec, Namer: meta.NewAccessor(), MinRequestTimeout: minWatchTimeout,
-		Typer: rt.scheme, Creater: rt.scheme, Defaulter: rt.scheme, Convertor: rt.scheme, ConvertabilityChecker: rt.scheme,
-		UnsafeConvertor: runtime.UnsafeObjectConvertor(rt.scheme),
+		Typer: rt.scheme, Defaulter: rt.scheme, Creater: rt.scheme, //nolint:misspell // The field has this name.
+		Convertor: rt.scheme, ConvertabilityChecker: rt.scheme, UnsafeConvertor: runtime.UnsafeObjectConvertor(rt.scheme),
 		// The installer requires these two fields, but only writes use them.
 		TypeConverter: managedfields.NewDeducedTypeConverter(), EquivalentResourceRegistry: runtime.NewEquivalentResourceRegistry(),
 	}
@@ -106,6 +106,8 @@ func (rt *router) addResources(resources map[string]rest.Storage) error {
 }
 
 // addOpenAPI adds the schemas of rt.services, which "kubectl explain" reads.
+//
+//nolint:staticcheck // k8s.io/apiserver has no function for the successor of GetOperationIDAndTags.
 func (rt *router) addOpenAPI(version string) {
 	info := &spec.Info{InfoProps: spec.InfoProps{Title: "Pebbledash", Version: version}}
 	name := openapi.NewDefinitionNamer(rt.scheme).GetDefinitionName
