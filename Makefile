@@ -120,7 +120,7 @@ help:
 # The program is then copied, as an installation would do. Linux may map a file in pieces as large as
 # the writes that made it, and the linker's writes are large: 25 to 40 MiB more would be resident.
 define compile
-	@echo 'Building bin/pebbledash. The first build downloads and compiles about 1,500 packages, which takes'
+	@echo 'Building bin/pebbledash. The first build downloads and compiles about 1,300 packages, which takes'
 	@echo '$(2) minutes on two cores. Later builds compile only what has changed.'
 	CGO_ENABLED=1 $(3) go build -buildvcs=false $(1) -ldflags '$(LDFLAGS)' -o bin/pebbledash ./cmd/pebbledash
 	@cp bin/pebbledash bin/pebbledash.$$$$ && mv -f bin/pebbledash.$$$$ bin/pebbledash
