@@ -68,15 +68,3 @@ func (r *Result) ownBytes() int {
 }
 
 func kvBytes(kv *mvccpb.KeyValue) int { return fixedBytes + len(kv.Key) + len(kv.Value) }
-
-// largeValue is the size from which [checkAfter] checks the context.
-const largeValue = 32 << 10
-
-// checkAfter returns ctx.Err() if kv has a large value. Scans check their context only every thousand keys, which is too
-// rarely for large values. In a write, the check also lets raft run (see request.scanContext).
-func checkAfter(ctx context.Context, kv *mvccpb.KeyValue) error {
-	if len(kv.GetValue()) < largeValue {
-		return nil
-	}
-	return ctx.Err()
-}

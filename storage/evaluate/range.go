@@ -215,6 +215,18 @@ func runGet(ctx context.Context, src source, r *Range) (Result, error) {
 	return res, nil
 }
 
+// largeValue is the size from which [checkAfter] checks the context.
+const largeValue = 32 << 10
+
+// checkAfter returns ctx.Err() if kv has a large value. A scan checks its context only every thousand keys, and a
+// thousand large values take too long. In a write, the check also lets raft run (see request.scanContext).
+func checkAfter(ctx context.Context, kv *mvccpb.KeyValue) error {
+	if len(kv.GetValue()) < largeValue {
+		return nil
+	}
+	return ctx.Err()
+}
+
 // readKV returns the cursor's current key, and its value unless keysOnly is set.
 func readKV(ctx context.Context, cur mvcc.Cursor, keysOnly bool) (*mvccpb.KeyValue, error) {
 	kv, err := cur.KV(keysOnly)
