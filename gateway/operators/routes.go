@@ -91,11 +91,12 @@ func (rt *router) addResources(resources map[string]rest.Storage) error {
 		return err
 	}
 
-	only := metav1.GroupVersionForDiscovery{GroupVersion: gv.String(), Version: gv.Version}
-	group := metav1.APIGroup{Name: gv.Group, Versions: []metav1.GroupVersionForDiscovery{only}, PreferredVersion: only}
+	version := metav1.GroupVersionForDiscovery{GroupVersion: gv.String(), Version: gv.Version}
+	group := metav1.APIGroup{Name: gv.Group, Versions: []metav1.GroupVersionForDiscovery{version}, PreferredVersion: version}
 	rt.services.Add(discovery.NewAPIGroupHandler(rt.codecs, group).WebService())
 	// /apis lists only the groups, or also their resources if the client asks for aggregated discovery.
-	short := discovery.NewRootAPIsHandler(discovery.DefaultAddresses{DefaultAddress: "localhost:443"}, rt.codecs) // Clients ignore it.
+	address := discovery.DefaultAddresses{DefaultAddress: "localhost:443"} // Discovery needs an address, but clients ignore it.
+	short := discovery.NewRootAPIsHandler(address, rt.codecs)
 	short.AddGroup(group)
 	full := aggregated.NewResourceManager("apis")
 	full.AddGroupVersion(gv.Group, apidiscoveryv2.APIVersionDiscovery{
