@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/backuppb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/alarm"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
-	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -325,7 +325,7 @@ func TestGroupQuotaCountsItsOwnBytes(t *testing.T) {
 			store := newFakeStore()
 			s, _ := serve(t, Config{Routes: routes, QuotaBytes: 50_000, GroupQuotaBytes: map[string]int64{"events": 10_000}}, store)
 			store.changed = s.RecordsChanged
-			_, err := s.writer.do(within(t), &toTxn(&pb.TxnRequest{Success: c.success, Failure: c.failure}).txn, member.TableVersion{})
+			_, err := s.writer.do(within(t), &toTxn(&pb.TxnRequest{Success: c.success, Failure: c.failure}).txn, evaluate.TableVersion{})
 			require.Equal(t, c.want, s.alarms.now.Load().list)
 			require.Equal(t, c.want == nil, err == nil, "%v", err)
 		})

@@ -15,7 +15,6 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // withoutTimers is a clock whose timers never fire.
@@ -35,7 +34,7 @@ func TestSlowCopiesEnd(t *testing.T) {
 	for i := range 72 {
 		value := make([]byte, 1<<20)
 		_, _ = rand.Read(value)
-		_, err := m.Do(within(t), &evaluate.Put{Key: fmt.Append(nil, i), Value: value}, member.TableVersion{})
+		_, err := m.Do(within(t), &evaluate.Put{Key: fmt.Append(nil, i), Value: value}, evaluate.TableVersion{})
 		require.NoError(t, err)
 	}
 	manual := clock.NewManual(time.Unix(1, 0))

@@ -98,7 +98,7 @@ func newFakeStore() *fakeStore {
 	return f
 }
 
-func (f *fakeStore) Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error) {
+func (f *fakeStore) Do(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (evaluate.Result, error) {
 	if version, _, _ := f.Records(checked.Table); version > checked.Version {
 		return evaluate.Result{}, evaluate.ErrRecordsChanged
 	}
@@ -117,7 +117,7 @@ func (f *fakeStore) Checks() []member.Check           { return nil }
 
 func (f *fakeStore) Alive([]byte) error { return f.aliveErr }
 
-func (f *fakeStore) Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error) {
+func (f *fakeStore) Read(ctx context.Context, op evaluate.Op, serializable bool, checked evaluate.TableVersion) (evaluate.Result, error) {
 	res, err := evaluate.Result{Revision: fakeRevision}, error(nil)
 	if f.read != nil {
 		res, err = f.read(ctx, op, serializable)
@@ -129,7 +129,7 @@ func (f *fakeStore) Read(ctx context.Context, op evaluate.Op, serializable bool,
 }
 
 func (f *fakeStore) RangeStream(
-	ctx context.Context, r *evaluate.Range, _ bool, _ member.TableVersion, w *evaluate.Walk,
+	ctx context.Context, r *evaluate.Range, _ bool, _ evaluate.TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	if f.stream == nil {
 		return evaluate.Result{Revision: fakeRevision}, nil

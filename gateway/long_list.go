@@ -14,7 +14,6 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/pbencode"
 	"github.com/pebbledash/pebbledash/gateway/transport"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // The answer to a Range is one message, and may be as large as the store. With gateway/transport, a long answer is sent
@@ -69,7 +68,7 @@ func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, share *
 	}
 	defer l.part.drop()
 	op := toRange(r)
-	err := a.guardRead(ctx, r.Serializable, rangeReadRule(r), func(checked member.TableVersion) error {
+	err := a.guardRead(ctx, r.Serializable, rangeReadRule(r), func(checked evaluate.TableVersion) error {
 		_, err := a.store.RangeStream(ctx, &op, r.Serializable, checked, &evaluate.Walk{Begin: l.begin, Take: l.take})
 		return err
 	})

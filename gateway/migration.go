@@ -105,7 +105,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		}
 		// A client's write from just before the migration began may still be in flight. Wait for such writes by sending
 		// a no-op write after them. Then check again that the cluster is empty.
-		if _, err := s.store.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision}, member.TableVersion{}); err != nil {
+		if _, err := s.store.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision}, evaluate.TableVersion{}); err != nil {
 			return err
 		}
 		what, err := s.contents(ctx)
@@ -224,7 +224,7 @@ func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.Mir
 			return toGRPC(err)
 		}
 		bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
-		res, err := s.store.Do(bounded, op, member.TableVersion{})
+		res, err := s.store.Do(bounded, op, evaluate.TableVersion{})
 		cancel()
 		if err != nil {
 			return toGRPC(err)

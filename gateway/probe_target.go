@@ -6,7 +6,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/health"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // storeChecks returns the store's own readiness checks.
@@ -49,6 +48,6 @@ func (p probeTarget) Read(ctx context.Context, serializable bool) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.RequestTimeout)
 	defer cancel()
-	_, err := p.store.Read(ctx, &evaluate.Range{Key: healthKey, Limit: 1, KeysOnly: true}, serializable, member.TableVersion{})
+	_, err := p.store.Read(ctx, &evaluate.Range{Key: healthKey, Limit: 1, KeysOnly: true}, serializable, evaluate.TableVersion{})
 	return toGRPC(err)
 }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // streamChunkBytes limits the size of a RangeStream message, unless the message has only one key. A stream holds at
@@ -35,7 +34,7 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 
 // read runs a range or a read-only transaction, if the given rule permits it.
 func (s *kvServer) read(ctx context.Context, op evaluate.Op, serializable bool, may users.Rule) (res evaluate.Result, err error) {
-	err = s.guardRead(ctx, serializable, may, func(checked member.TableVersion) (err error) {
+	err = s.guardRead(ctx, serializable, may, func(checked evaluate.TableVersion) (err error) {
 		res, err = s.store.Read(ctx, op, serializable, checked)
 		return err
 	})
@@ -43,7 +42,7 @@ func (s *kvServer) read(ctx context.Context, op evaluate.Op, serializable bool, 
 }
 
 // guardRead calls read, unless a CORRUPT alarm or the given rule forbids it. It returns a gRPC error.
-func (s *serviceBase) guardRead(ctx context.Context, serializable bool, may users.Rule, read func(member.TableVersion) error) error {
+func (s *serviceBase) guardRead(ctx context.Context, serializable bool, may users.Rule, read func(evaluate.TableVersion) error) error {
 	// The alarm may have been raised while the read waited for a seat or a CPU slot.
 	if s.isSuspect() {
 		return rpctypes.ErrGRPCCorrupt
@@ -114,9 +113,9 @@ func (s *kvServer) sendChunks(r *pb.RangeRequest, stream grpc.ServerStream) erro
 // into memory.
 func (s *kvServer) walk(ctx context.Context, op *evaluate.Range, serializable bool, w *evaluate.Walk) (evaluate.Result, error) {
 	if op.SortTarget == evaluate.SortByKey {
-		return s.store.RangeStream(ctx, op, serializable, member.TableVersion{}, w)
+		return s.store.RangeStream(ctx, op, serializable, evaluate.TableVersion{}, w)
 	}
-	res, err := s.store.Read(ctx, op, serializable, member.TableVersion{})
+	res, err := s.store.Read(ctx, op, serializable, evaluate.TableVersion{})
 	for i := 0; err == nil && i < len(res.KVs); i++ {
 		err = w.Take(res.KVs[i])
 	}

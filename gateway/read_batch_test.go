@@ -14,7 +14,6 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // slowStore blocks reads of the key "slow" until its channel is closed.
@@ -23,7 +22,7 @@ type slowStore struct {
 	release chan struct{}
 }
 
-func (s slowStore) Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error) {
+func (s slowStore) Read(ctx context.Context, op evaluate.Op, serializable bool, checked evaluate.TableVersion) (evaluate.Result, error) {
 	if r, ok := op.(*evaluate.Range); ok && string(r.Key) == "slow" {
 		<-s.release
 	}

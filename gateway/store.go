@@ -18,7 +18,7 @@ type Store interface {
 	//
 	// If the caller has checked the request against a table of records, such as the users, it passes that table's
 	// version. If the table has changed since, Do writes nothing and returns evaluate.ErrRecordsChanged.
-	Do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (evaluate.Result, error)
+	Do(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (evaluate.Result, error)
 	// NewWriteBatch returns a batch that submits writes without blocking. Call ObserveWrite or ObserveAbandonedWrite
 	// for each write that it accepts.
 	NewWriteBatch() member.WriteBatch
@@ -31,9 +31,9 @@ type Store interface {
 	CanReadLocally() bool
 	// Read answers a *evaluate.Range or a read-only *evaluate.Txn. It returns group.ErrTimeout if a linearizable read
 	// has to wait too long.
-	Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error)
+	Read(ctx context.Context, op evaluate.Op, serializable bool, checked evaluate.TableVersion) (evaluate.Result, error)
 	// RangeStream is like Read, but passes the keys to w, in order, instead of returning them.
-	RangeStream(ctx context.Context, r *evaluate.Range, serializable bool, checked member.TableVersion,
+	RangeStream(ctx context.Context, r *evaluate.Range, serializable bool, checked evaluate.TableVersion,
 		w *evaluate.Walk) (evaluate.Result, error)
 	// Alive checks that the store responds. It reads key from the local state, without contacting other members.
 	Alive(key []byte) error

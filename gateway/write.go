@@ -8,7 +8,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -115,7 +114,7 @@ func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.
 		bounded, cancel = context.WithTimeout(ctx, w.cfg.RequestTimeout)
 		defer cancel()
 	}
-	err = w.users.Write(bounded, by, may, func(checked member.TableVersion) (err error) {
+	err = w.users.Write(bounded, by, may, func(checked evaluate.TableVersion) (err error) {
 		res, err = w.do(bounded, op, checked)
 		return err
 	})
@@ -124,7 +123,7 @@ func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.
 
 // do checks the CORRUPT alarm and the quotas, and passes a write to the store. The caller must convert the error for
 // the client, with toGRPC.
-func (w *writer) do(ctx context.Context, op evaluate.Op, checked member.TableVersion) (res evaluate.Result, err error) {
+func (w *writer) do(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (res evaluate.Result, err error) {
 	if raise, err := w.refusal(op); err != nil {
 		if raise != nil {
 			w.alarms.raise(ctx, *raise)

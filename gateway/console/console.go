@@ -44,7 +44,7 @@ type Source interface {
 	Compacted() int64
 	Bytes() int64
 	Scan(ctx context.Context, key, end []byte, serializable bool, fn func(mvcc.Cursor) error) (revision int64, err error)
-	Read(ctx context.Context, op evaluate.Op, serializable bool, checked member.TableVersion) (evaluate.Result, error)
+	Read(ctx context.Context, op evaluate.Op, serializable bool, checked evaluate.TableVersion) (evaluate.Result, error)
 	Changes(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
 	RevisionTime(ctx context.Context, rev int64) (time.Time, error)

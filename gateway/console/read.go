@@ -30,7 +30,7 @@ func (c *console) get(ctx context.Context, key []byte) (*mvccpb.KeyValue, error)
 	if err := checkRange(ctx, key, nil); err != nil {
 		return nil, err
 	}
-	res, err := c.Source.Read(ctx, &evaluate.Range{Key: key}, true, member.TableVersion{})
+	res, err := c.Source.Read(ctx, &evaluate.Range{Key: key}, true, evaluate.TableVersion{})
 	if err == nil {
 		err = checkRange(ctx, key, nil) // Check again: the read may have waited, and permissions may have changed.
 	}

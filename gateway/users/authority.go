@@ -11,7 +11,6 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/throttle"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -160,7 +159,7 @@ func (a *Authority) CheckLatest(ctx context.Context, may Rule) error {
 // fn receives the version of the users and roles that the check used, and must pass it to the store. If that version is
 // outdated, the store fails with evaluate.ErrRecordsChanged. When fn returns this error, Write starts over with the
 // latest version.
-func (a *Authority) Write(ctx context.Context, by Caller, may Rule, fn func(checked member.TableVersion) error) error {
+func (a *Authority) Write(ctx context.Context, by Caller, may Rule, fn func(checked evaluate.TableVersion) error) error {
 	return a.run(ctx, by, false, may, fn)
 }
 
@@ -168,7 +167,7 @@ func (a *Authority) Write(ctx context.Context, by Caller, may Rule, fn func(chec
 //
 // NB: Read calls fn again if fn returns evaluate.ErrRecordsChanged. So fn must not return that error once it has sent
 // data to the client.
-func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, fn func(checked member.TableVersion) error) error {
+func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may Rule, fn func(checked evaluate.TableVersion) error) error {
 	return a.run(ctx, by, serializable, func(by Caller) error {
 		err := may(by)
 		if err == nil && by.Identity.Revision > by.State.Revision() {
@@ -182,7 +181,7 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 
 // run implements Write and Read. If permission is denied, this member's copy of the users and roles may just be stale.
 // So run fetches the latest copy and checks again, unless trustRefusal is set.
-func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked member.TableVersion) error) error {
+func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked evaluate.TableVersion) error) error {
 	for ; ; trustRefusal = true {
 		var err error
 		if by.State.Enabled() {

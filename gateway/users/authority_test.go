@@ -19,7 +19,6 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -167,7 +166,7 @@ func TestWriteUsesTheLatestUsers(t *testing.T) {
 		by, err := a.Identify(ctx)
 		require.NoError(t, err)
 		may := func(by Caller) error { return a.CheckRequest(ctx, by, &pb.PutRequest{Key: []byte(key)}) }
-		return a.Write(ctx, by, may, func(checked member.TableVersion) error {
+		return a.Write(ctx, by, may, func(checked evaluate.TableVersion) error {
 			if checked.Version < store.version {
 				return evaluate.ErrRecordsChanged
 			}

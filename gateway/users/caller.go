@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"github.com/pebbledash/pebbledash/storage/auth"
-	"github.com/pebbledash/pebbledash/storage/member"
+	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
 // JSONHeader is a gRPC metadata key. It marks the calls that come through the JSON API.
@@ -38,8 +38,8 @@ type Caller struct {
 func (c Caller) User() string { return c.Identity.User }
 
 // TableVersion returns the version of c.State. The store compares it with the current version of the auth table.
-func (c Caller) TableVersion() member.TableVersion {
-	return member.TableVersion{Table: auth.Table, Version: c.State.Version()}
+func (c Caller) TableVersion() evaluate.TableVersion {
+	return evaluate.TableVersion{Table: auth.Table, Version: c.State.Version()}
 }
 
 // Identify returns the caller of a gRPC call. It may block to fetch the latest users.

@@ -142,7 +142,7 @@ func (b *hubPair) write() {
 		}
 		op = txn
 	}
-	res, err := b.m.Do(b.t.Context(), op, member.TableVersion{})
+	res, err := b.m.Do(b.t.Context(), op, evaluate.TableVersion{})
 	require.NoError(b.t, err)
 	b.revision = res.Revision
 }
@@ -329,7 +329,7 @@ func TestEquality(t *testing.T) {
 				case n == 75 && i > 300:
 					rev := b.revision - b.rng.Int64N(300)
 					if rev > b.m.Compacted() {
-						_, err := b.m.Do(t.Context(), &evaluate.Compact{Revision: rev}, member.TableVersion{})
+						_, err := b.m.Do(t.Context(), &evaluate.Compact{Revision: rev}, evaluate.TableVersion{})
 						require.NoError(t, err)
 					}
 				case n == 76 && b.rng.IntN(3) == 0:
@@ -353,7 +353,7 @@ func TestLargeResource(t *testing.T) {
 	fill := func(path string, n int) {
 		for i := range n {
 			put := &evaluate.Put{Key: fmt.Appendf(nil, "%sdefault/%d", path, i), Value: make([]byte, 10_000)}
-			_, err := b.m.Do(t.Context(), put, member.TableVersion{})
+			_, err := b.m.Do(t.Context(), put, evaluate.TableVersion{})
 			require.NoError(t, err)
 		}
 	}
@@ -383,13 +383,13 @@ func TestListedOnce(t *testing.T) {
 	b := newHubPair(t, rand.New(rand.NewPCG(1, 1)), watchcache.Config{})
 	defer b.close()
 	const path = "/registry/pods/"
-	_, err := b.m.Do(t.Context(), &evaluate.Put{Key: []byte(path + "default/a"), Value: make([]byte, 1000)}, member.TableVersion{})
+	_, err := b.m.Do(t.Context(), &evaluate.Put{Key: []byte(path + "default/a"), Value: make([]byte, 1000)}, evaluate.TableVersion{})
 	require.NoError(t, err)
 	list := &evaluate.Range{Key: []byte(path), End: []byte("/registry/pods0")}
 	misses := func() int { return int(b.counted("pebbledash_watchcache_resource_misses_total")) }
 	for want := 1; want <= 2; want++ {
 		require.Equal(t, want-1, misses())
-		_, err = b.m.RangeStream(t.Context(), list, false, member.TableVersion{}, &evaluate.Walk{
+		_, err = b.m.RangeStream(t.Context(), list, false, evaluate.TableVersion{}, &evaluate.Walk{
 			Begin: func(evaluate.Extent) error { return nil },
 			Take:  func(*mvccpb.KeyValue) error { return nil },
 		})

@@ -71,7 +71,7 @@ func fill(t *testing.T, m *member.Member) {
 		&evaluate.Records{Table: "users", Writes: []mvcc.RecordWrite{{Key: "u", Value: []byte("x")}}},
 		&evaluate.Compact{Revision: 4},
 	} {
-		_, err := m.Do(t.Context(), op, member.TableVersion{})
+		_, err := m.Do(t.Context(), op, evaluate.TableVersion{})
 		require.NoError(t, err)
 	}
 }
@@ -248,7 +248,7 @@ func TestGapAheadOfCore(t *testing.T) {
 	_, err = m.Do(t.Context(), &evaluate.Mirror{After: 9, Revisions: []evaluate.MirrorRevision{
 		{Revision: 11, Changes: []evaluate.MirrorChange{{Key: []byte("/registry/pods/p"), Create: 2, Version: 5}}},
 		{Revision: 12},
-	}}, member.TableVersion{})
+	}}, evaluate.TableVersion{})
 	require.NoError(t, errors.Join(err, m.Close()))
 	damage, _ := verify(t, look(t, fs.CrashClone(engine.CrashCloneCfg{}), "data"))
 	require.Len(t, damage, 1, "core has applied the change, and no compaction explains the gap")
@@ -628,7 +628,7 @@ func TestRealFiles(t *testing.T) {
 	fill(t, m)
 	// Write enough for the values to span several blocks.
 	for i := range 200 {
-		_, err := m.Do(t.Context(), &evaluate.Put{Key: fmt.Appendf(nil, "/registry/pods/x%03d", i), Value: []byte(strings.Repeat(fmt.Sprint(i), 300))}, member.TableVersion{})
+		_, err := m.Do(t.Context(), &evaluate.Put{Key: fmt.Appendf(nil, "/registry/pods/x%03d", i), Value: []byte(strings.Repeat(fmt.Sprint(i), 300))}, evaluate.TableVersion{})
 		require.NoError(t, err)
 	}
 	_, err = inspect.Open(inspect.Config{Dir: dir})

@@ -65,7 +65,7 @@ func TestAbandonedMoveLeader(t *testing.T) {
 	resume := stallFollowers(t, c, disks)
 	put := make(chan error, 1)
 	go func() {
-		_, err := leader.Do(t.Context(), &evaluate.Put{Key: []byte("k")}, member.TableVersion{})
+		_, err := leader.Do(t.Context(), &evaluate.Put{Key: []byte("k")}, evaluate.TableVersion{})
 		put <- err
 	}()
 	c.eventually(func() bool { return leader.InFlightInCore() > 0 }, "the put is not proposed")

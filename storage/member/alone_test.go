@@ -35,7 +35,7 @@ func TestRestartAlone(t *testing.T) {
 	for range 20 {
 		puts.Go(func() {
 			for range 20 {
-				_, err := m.Do(t.Context(), &evaluate.Put{Key: []byte("k")}, member.TableVersion{})
+				_, err := m.Do(t.Context(), &evaluate.Put{Key: []byte("k")}, evaluate.TableVersion{})
 				assert.NoError(t, err)
 			}
 		})

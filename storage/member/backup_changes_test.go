@@ -73,7 +73,7 @@ func addSegment(t *testing.T, m *member.Member, r *backup.Repository, mark *back
 
 func allKeys(t *testing.T, m *member.Member) (all []string) {
 	t.Helper()
-	res, err := m.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, member.TableVersion{})
+	res, err := m.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, evaluate.TableVersion{})
 	require.NoError(t, err)
 	for _, kv := range res.KVs {
 		all = append(all, fmt.Sprintf("%q %d %d %d %d %x", kv.Key, kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease, kv.Value))
@@ -134,7 +134,7 @@ func restoreMoments(t *testing.T, routes *route.Table, seed uint64, seen map[str
 			continue
 		}
 		_, want := model.Do(op)
-		_, err := m.Do(t.Context(), op, member.TableVersion{})
+		_, err := m.Do(t.Context(), op, evaluate.TableVersion{})
 		require.Equal(t, want == nil, err == nil, "%v, %v", want, err)
 		keys[m.Revision()] = allKeys(t, m)
 		switch n := random.IntN(100); {

@@ -176,7 +176,7 @@ func TestBackupBump(t *testing.T) {
 		require.Equal(t, m.Revision()+1000, again.Revision())
 		require.Equal(t, again.Revision(), again.Compacted())
 		require.NoError(t, again.CompactWait(t.Context(), again.Compacted()))
-		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, member.TableVersion{})
+		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, evaluate.TableVersion{})
 		require.NoError(t, err)
 		require.Len(t, got.KVs, len(groupKeys))
 		require.Equal(t, m.Revision()+1001, do(t, again, &evaluate.Put{Key: []byte("k")}).Revision)

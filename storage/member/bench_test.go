@@ -43,7 +43,7 @@ func BenchmarkPut(b *testing.B) {
 			each(b, clients, func(client, i int) error {
 				_, err := m.Do(b.Context(), &evaluate.Put{
 					Key: fmt.Appendf(nil, "/registry/pods/%03d/%06d", client, i%1000), Value: value,
-				}, member.TableVersion{})
+				}, evaluate.TableVersion{})
 				return err
 			})
 		})
@@ -56,12 +56,12 @@ func BenchmarkGet(b *testing.B) {
 	const keys = 10_000
 	for i := range keys {
 		op := &evaluate.Put{Key: fmt.Appendf(nil, "/registry/pods/%06d", i), Value: make([]byte, 1024)}
-		go func() { _, _ = m.Do(b.Context(), op, member.TableVersion{}) }()
+		go func() { _, _ = m.Do(b.Context(), op, evaluate.TableVersion{}) }()
 	}
 	each(b, 16, func(client, i int) error {
 		_, err := m.Read(b.Context(), &evaluate.Range{
 			Key: fmt.Appendf(nil, "/registry/pods/%06d", (client*7919+i)%keys),
-		}, false, member.TableVersion{})
+		}, false, evaluate.TableVersion{})
 		return err
 	})
 }

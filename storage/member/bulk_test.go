@@ -40,7 +40,7 @@ func TestBulkDeletes(t *testing.T) {
 			}
 		}
 		left := func() int64 {
-			res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte("/registry/"), End: []byte("/registry0"), CountOnly: true}, false, member.TableVersion{})
+			res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte("/registry/"), End: []byte("/registry0"), CountOnly: true}, false, evaluate.TableVersion{})
 			require.NoError(t, err)
 			return res.Count
 		}
@@ -145,10 +145,10 @@ func TestAnswersAreBounded(t *testing.T) {
 	txn := &evaluate.Txn{Success: []evaluate.Op{&evaluate.Put{Key: []byte("x")}, &evaluate.Range{Key: []byte("k"), End: []byte("l")}}}
 	before := leader.Revision()
 	for _, op := range []evaluate.Op{all, txn} {
-		_, err := other.Do(t.Context(), op, member.TableVersion{})
+		_, err := other.Do(t.Context(), op, evaluate.TableVersion{})
 		require.ErrorIs(t, err, evaluate.ErrAnswerTooLong)
 	}
-	_, err := other.Do(t.Context(), &evaluate.Put{Key: []byte("k"), Value: make([]byte, peer.MaxPayloadBytes)}, member.TableVersion{})
+	_, err := other.Do(t.Context(), &evaluate.Put{Key: []byte("k"), Value: make([]byte, peer.MaxPayloadBytes)}, evaluate.TableVersion{})
 	require.ErrorIs(t, err, member.ErrTooLargeToForward)
 	require.Equal(t, before, leader.Revision())
 	require.Len(t, leader.do(all).PrevKVs, 10)

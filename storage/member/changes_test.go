@@ -108,7 +108,7 @@ func (n *node) requireKeys(keys string) {
 	n.c.eventually(func() bool {
 		ctx, cancel := context.WithTimeout(n.c.t.Context(), time.Second)
 		defer cancel()
-		res, err := n.Read(ctx, &evaluate.Range{Key: []byte("a"), End: []byte("zz")}, false, member.TableVersion{})
+		res, err := n.Read(ctx, &evaluate.Range{Key: []byte("a"), End: []byte("zz")}, false, evaluate.TableVersion{})
 		if err != nil {
 			return false
 		}

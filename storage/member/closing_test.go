@@ -89,7 +89,7 @@ func TestStartOnAFullDisk(t *testing.T) {
 			m, err := openOn(t.Context(), t, attempt.CrashClone(engine.CrashCloneCfg{}), clock.Real{})
 			require.NoError(t, err, "write %d", at)
 			<-m.Ready()
-			res, err := m.Read(t.Context(), &evaluate.Range{Key: []byte("k"), End: []byte("l"), CountOnly: true}, false, member.TableVersion{})
+			res, err := m.Read(t.Context(), &evaluate.Range{Key: []byte("k"), End: []byte("l"), CountOnly: true}, false, evaluate.TableVersion{})
 			require.NoError(t, err)
 			require.EqualValues(t, 20, res.Count, "write %d", at)
 			require.NoError(t, m.Close())
@@ -189,7 +189,7 @@ func TestStopWhileFlushesFail(t *testing.T) {
 		writers.Go(func() {
 			for i := 0; ctx.Err() == nil; i++ {
 				put := &evaluate.Put{Key: fmt.Appendf(nil, "%d/%d", w, i), Value: make([]byte, 200)}
-				if _, err := m.Do(ctx, put, member.TableVersion{}); errors.Is(err, group.ErrStopped) {
+				if _, err := m.Do(ctx, put, evaluate.TableVersion{}); errors.Is(err, group.ErrStopped) {
 					return
 				}
 			}
@@ -265,7 +265,7 @@ func TestStopWaitsForEvaluation(t *testing.T) {
 	m, reads := start(t, engine.NewMem(), routes), newSilence()
 	txn := manyPuts(0, 1)
 	txn.Success = append(txn.Success, &evaluate.Put{Key: []byte("core")})
-	go func() { _, _ = m.Do(evaluationBlocker{t.Context(), reads}, txn, member.TableVersion{}) }()
+	go func() { _, _ = m.Do(evaluationBlocker{t.Context(), reads}, txn, evaluate.TableVersion{}) }()
 	<-reads.hung
 	closed := make(chan error, 1)
 	go func() { closed <- m.Close() }()
@@ -306,15 +306,15 @@ func testReadsWhileStopping(t *testing.T, routes *route.Table) {
 	var tables atomic.Int64
 	reads := map[string]func(ctx context.Context) error{
 		"range": func(ctx context.Context) error {
-			_, err := m.Read(ctx, all, true, member.TableVersion{})
+			_, err := m.Read(ctx, all, true, evaluate.TableVersion{})
 			return err
 		},
 		"get": func(ctx context.Context) error {
-			_, err := m.Read(ctx, &evaluate.Range{Key: []byte("/registry/pods/000001")}, false, member.TableVersion{})
+			_, err := m.Read(ctx, &evaluate.Range{Key: []byte("/registry/pods/000001")}, false, evaluate.TableVersion{})
 			return err
 		},
 		"stream": func(ctx context.Context) error {
-			_, err := m.RangeStream(ctx, all, true, member.TableVersion{}, &evaluate.Walk{Take: func(*mvccpb.KeyValue) error { return nil }})
+			_, err := m.RangeStream(ctx, all, true, evaluate.TableVersion{}, &evaluate.Walk{Take: func(*mvccpb.KeyValue) error { return nil }})
 			return err
 		},
 		"changes": func(ctx context.Context) error {
@@ -399,7 +399,7 @@ func TestHandOverWaits(t *testing.T) {
 	}
 	put := make(chan error, 1)
 	go func() {
-		_, err := others[0].Do(t.Context(), &evaluate.Put{Key: []byte("k"), Value: []byte("v")}, member.TableVersion{})
+		_, err := others[0].Do(t.Context(), &evaluate.Put{Key: []byte("k"), Value: []byte("v")}, evaluate.TableVersion{})
 		put <- err
 	}()
 	for _, n := range others {

@@ -350,7 +350,7 @@ func (n *node) do(op evaluate.Op) evaluate.Result {
 	var res evaluate.Result
 	n.c.eventually(func() bool {
 		var err error
-		res, err = n.Do(n.c.t.Context(), op, member.TableVersion{})
+		res, err = n.Do(n.c.t.Context(), op, evaluate.TableVersion{})
 		if err != nil && !errors.Is(err, group.ErrLeaderChanged) && !errors.Is(err, group.ErrTimeout) {
 			require.NoError(n.c.t, err, n.name)
 		}
@@ -367,7 +367,7 @@ func (n *node) put(key, value string) int64 {
 // get reads a key linearizably.
 func (n *node) get(key string) string {
 	n.c.t.Helper()
-	res, err := n.Read(n.c.t.Context(), &evaluate.Range{Key: []byte(key)}, false, member.TableVersion{})
+	res, err := n.Read(n.c.t.Context(), &evaluate.Range{Key: []byte(key)}, false, evaluate.TableVersion{})
 	require.NoError(n.c.t, err, n.name)
 	if len(res.KVs) == 0 {
 		return ""
@@ -412,7 +412,7 @@ func TestClusterWrites(t *testing.T) {
 				last = rev
 				// The write is visible to any read on the member that answered it, and to a linearizable read on
 				// any member.
-				res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte(key)}, true, member.TableVersion{})
+				res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte(key)}, true, evaluate.TableVersion{})
 				require.NoError(t, err)
 				require.Equal(t, value, string(res.KVs[0].Value))
 				require.Equal(t, value, c.nodes[(i+1)%3].get(key))
@@ -426,7 +426,7 @@ func TestClusterWrites(t *testing.T) {
 	}
 	res := c.nodes[1].do(&evaluate.Txn{Success: ops})
 	for _, n := range c.nodes {
-		got, err := n.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, member.TableVersion{})
+		got, err := n.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, evaluate.TableVersion{})
 		require.NoError(t, err)
 		require.Len(t, got.KVs, 4)
 		for _, kv := range got.KVs {
@@ -547,7 +547,7 @@ func TestMoveLead(t *testing.T) {
 				default:
 				}
 				key, value := fmt.Sprintf("%s/%s%d", groupKeys[k%4], n.name, k%20), fmt.Sprint(i, k)
-				res, err := n.Do(t.Context(), &evaluate.Put{Key: []byte(key), Value: []byte(value)}, member.TableVersion{})
+				res, err := n.Do(t.Context(), &evaluate.Put{Key: []byte(key), Value: []byte(value)}, evaluate.TableVersion{})
 				mu.Lock()
 				if err != nil {
 					t.Errorf("%s: %v", n.name, err) // Not even a leader change may fail a write.
@@ -672,9 +672,9 @@ func (c *cluster) stopped(n *node) {
 		c.t.Fatalf("member %s did not stop", n.name)
 	}
 	require.ErrorIs(c.t, n.Err(), member.ErrRemoved)
-	_, err := n.Do(c.t.Context(), &evaluate.Put{Key: []byte("k")}, member.TableVersion{})
+	_, err := n.Do(c.t.Context(), &evaluate.Put{Key: []byte("k")}, evaluate.TableVersion{})
 	require.ErrorIs(c.t, err, group.ErrStopped)
-	_, err = n.Read(c.t.Context(), &evaluate.Range{Key: []byte("k")}, false, member.TableVersion{})
+	_, err = n.Read(c.t.Context(), &evaluate.Range{Key: []byte("k")}, false, evaluate.TableVersion{})
 	require.ErrorIs(c.t, err, group.ErrStopped)
 	n.close()
 }
@@ -725,7 +725,7 @@ func TestClusterRestarts(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, revision, rev)
 			c.eventually(func() bool { return n.Compacted() == 20 }, "the compaction is lost")
-			_, err = n.Read(t.Context(), &evaluate.Range{Key: []byte("k"), Revision: 19}, false, member.TableVersion{})
+			_, err = n.Read(t.Context(), &evaluate.Range{Key: []byte("k"), Revision: 19}, false, evaluate.TableVersion{})
 			require.ErrorIs(t, err, mvcc.ErrCompacted)
 			info, err := n.LeaseTimeToLive(t.Context(), 7, true)
 			require.NoError(t, err)
@@ -745,11 +745,11 @@ func TestMinority(t *testing.T) {
 	n := c.nodes[2]
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
-	_, err := n.Do(ctx, &evaluate.Put{Key: []byte("k"), Value: []byte("2")}, member.TableVersion{})
+	_, err := n.Do(ctx, &evaluate.Put{Key: []byte("k"), Value: []byte("2")}, evaluate.TableVersion{})
 	require.Error(t, err)
-	_, err = n.Read(ctx, &evaluate.Range{Key: []byte("k")}, false, member.TableVersion{})
+	_, err = n.Read(ctx, &evaluate.Range{Key: []byte("k")}, false, evaluate.TableVersion{})
 	require.Error(t, err)
-	res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte("k")}, true, member.TableVersion{})
+	res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte("k")}, true, evaluate.TableVersion{})
 	require.NoError(t, err)
 	require.Equal(t, "1", string(res.KVs[0].Value))
 	// Restore the quorum. The write that failed above may still take effect.

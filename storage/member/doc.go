@@ -71,7 +71,7 @@
 //	scan.go                  long scans of keys or versions that spare the block cache
 //	heldreader.go            a reader that keeps the databases open during shutdown
 //	records.go               records: reads, caches and writes the tables of cluster data; applies alarms
-//	tableversion.go          TableVersion, and the check that it is current
+//	tableversion.go          the check that a table version is current, and its encoding
 //	mirror.go                the state of a migration
 //	leases.go                leases: tracks granted and revoked leases, and their groups
 //	leasekeeper.go           leaseKeeper: renews, describes and expires leases

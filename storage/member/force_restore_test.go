@@ -114,7 +114,7 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 			m := start(t, fs, n.c.routes)
 			defer m.Close()
 			do(t, m, &evaluate.Compact{Revision: m.Revision()})
-			_, _ = m.Do(t.Context(), &evaluate.LeaseRevoke{ID: 7}, member.TableVersion{}) // It may have expired already.
+			_, _ = m.Do(t.Context(), &evaluate.LeaseRevoke{ID: 7}, evaluate.TableVersion{}) // It may have expired already.
 			require.NotContains(t, strings.Join(allKeys(t, m), "\n"), key)
 		})
 	}
@@ -259,7 +259,7 @@ func abandonWrites(c *cluster, group string, entries uint64, ops ...evaluate.Op)
 	for _, op := range ops {
 		logged := last.Groups()[i].LogEntries
 		writes.Go(func() {
-			_, err := last.Do(ctx, op, member.TableVersion{})
+			_, err := last.Do(ctx, op, evaluate.TableVersion{})
 			assert.Error(t, err)
 		})
 		c.eventually(func() bool { return last.Groups()[i].LogEntries >= logged+entries }, "the write is not logged")

@@ -42,7 +42,7 @@ func (f *forwarded) Abandoned() {
 }
 
 // appendWrite encodes a write for the sequencer. The encoding is part of the protocol between members.
-func appendWrite(dst []byte, op evaluate.Op, checked TableVersion) (method byte, _ []byte) {
+func appendWrite(dst []byte, op evaluate.Op, checked evaluate.TableVersion) (method byte, _ []byte) {
 	if checked.Table == "" {
 		return methodDo, codec.AppendOp(dst, op)
 	}
@@ -50,7 +50,7 @@ func appendWrite(dst []byte, op evaluate.Op, checked TableVersion) (method byte,
 }
 
 // decodeWrite reverses appendWrite.
-func decodeWrite(method byte, payload []byte) (op evaluate.Op, checked TableVersion, err error) {
+func decodeWrite(method byte, payload []byte) (op evaluate.Op, checked evaluate.TableVersion, err error) {
 	if method == methodDoChecked {
 		if checked, payload, err = decodeTableVersion(payload); err != nil {
 			return nil, checked, err

@@ -78,7 +78,7 @@ func TestWriteBatchAnywhere(t *testing.T) {
 		n.together(t.Context(), &seen, ops...)
 		seen.Wait()
 		for i, op := range ops {
-			res, err := n.Read(t.Context(), &evaluate.Range{Key: op.(*evaluate.Put).Key}, true, member.TableVersion{})
+			res, err := n.Read(t.Context(), &evaluate.Range{Key: op.(*evaluate.Put).Key}, true, evaluate.TableVersion{})
 			require.NoError(t, err)
 			require.Equal(t, fmt.Sprint(i), string(res.KVs[0].Value))
 		}
@@ -176,7 +176,7 @@ func TestWriteBatchWhileTheLeadMoves(t *testing.T) {
 	_, err := n.ReadIndex(t.Context())
 	require.NoError(t, err)
 	for key, outcome := range outcomes {
-		res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte(key)}, true, member.TableVersion{})
+		res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte(key)}, true, evaluate.TableVersion{})
 		require.NoError(t, err)
 		switch {
 		case outcome == nil:
@@ -273,7 +273,7 @@ func TestDoForwards(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	trace := tracing.New(clock.Real{})
-	_, err := n.Do(tracing.NewContext(ended, trace), &evaluate.Put{Key: []byte("a/2")}, member.TableVersion{})
+	_, err := n.Do(tracing.NewContext(ended, trace), &evaluate.Put{Key: []byte("a/2")}, evaluate.TableVersion{})
 	require.ErrorIs(t, err, context.Canceled)
 	_, sent := trace.At(tracing.Forwarded)
 	require.False(t, sent)

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // hookContext is a context that calls fn whenever its Value method is called. The evaluator calls Value after
@@ -40,10 +39,10 @@ func TestNoRevisionIsMissing(t *testing.T) {
 		}
 		txn.Success = append(txn.Success, &evaluate.Range{Key: []byte("/registry/pods/"), End: []byte("/registry/pods0")})
 		ctx := hookContext{evaluate.WithMaxAnswer(t.Context(), 1000), func() {
-			res, err := leader.Do(t.Context(), other, member.TableVersion{})
+			res, err := leader.Do(t.Context(), other, evaluate.TableVersion{})
 			others, errs = append(others, res.Revision), append(errs, err)
 		}}
-		_, err := leader.Do(ctx, txn, member.TableVersion{})
+		_, err := leader.Do(ctx, txn, evaluate.TableVersion{})
 		require.ErrorIs(t, err, evaluate.ErrAnswerTooLong)
 	}
 	failing("/registry/pods/x")

@@ -101,7 +101,7 @@ func TestChecksOfAStalledLog(t *testing.T) {
 	defer cancel()
 	written := make(chan error, 1)
 	go func() {
-		_, err := m.Do(ctx, &evaluate.Put{Key: []byte("k")}, member.TableVersion{})
+		_, err := m.Do(ctx, &evaluate.Put{Key: []byte("k")}, evaluate.TableVersion{})
 		written <- err
 	}()
 	<-met
@@ -143,7 +143,7 @@ func TestMetricsWhileDiskHangs(t *testing.T) {
 		}
 	})
 	require.Eventually(t, manifestHangs.Load, time.Minute, time.Millisecond)
-	blocked.Go(func() { _, _ = m.Do(t.Context(), &evaluate.Put{Key: []byte("k")}, member.TableVersion{}) })
+	blocked.Go(func() { _, _ = m.Do(t.Context(), &evaluate.Put{Key: []byte("k")}, evaluate.TableVersion{}) })
 
 	require.Eventually(t, func() bool {
 		families, _ := reg.Gather()

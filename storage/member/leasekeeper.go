@@ -74,7 +74,7 @@ func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, 
 	}
 	if reset {
 		op := &evaluate.LeaseCheckpoint{Remaining: []evaluate.LeaseRemaining{{ID: id}}}
-		if _, err := lk.writes.doLocal(ctx, op, TableVersion{}); err != nil {
+		if _, err := lk.writes.doLocal(ctx, op, evaluate.TableVersion{}); err != nil {
 			return nil, err
 		}
 	} else if !lk.backend.core.IsSoleVoter() {
@@ -176,7 +176,7 @@ func (lk *leaseKeeper) checkpoint(ctx context.Context, due []lease.Remaining) er
 	}
 	// Check each lease again at evaluation. By then a client may have reused the ID, or renewed the lease in a new
 	// epoch.
-	_, err := lk.writes.doLocal(evaluate.OnlyIfDue(ctx, lk.leases.IsCheckpointing), op, TableVersion{})
+	_, err := lk.writes.doLocal(evaluate.OnlyIfDue(ctx, lk.leases.IsCheckpointing), op, evaluate.TableVersion{})
 	return err
 }
 
@@ -212,7 +212,7 @@ func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.C
 	var wg sync.WaitGroup
 	for _, id := range expired(ctx) {
 		wg.Go(func() {
-			_, err := lk.writes.doLocal(ctx, &evaluate.LeaseRevoke{ID: id}, TableVersion{})
+			_, err := lk.writes.doLocal(ctx, &evaluate.LeaseRevoke{ID: id}, evaluate.TableVersion{})
 			if err == nil {
 				return
 			}

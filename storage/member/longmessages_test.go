@@ -24,7 +24,7 @@ func TestLongMessages(t *testing.T) {
 		leader.put("key", value)
 		for _, n := range c.nodes {
 			c.eventually(func() bool {
-				res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte("key")}, true, member.TableVersion{})
+				res, err := n.Read(t.Context(), &evaluate.Range{Key: []byte("key")}, true, evaluate.TableVersion{})
 				require.NoError(t, err)
 				return len(res.KVs) == 1 && string(res.KVs[0].Value) == value
 			}, n.name)

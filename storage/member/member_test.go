@@ -52,7 +52,7 @@ func bothRoutes(t *testing.T, test func(t *testing.T, routes *route.Table)) {
 
 func do(t *testing.T, m *member.Member, op evaluate.Op) evaluate.Result {
 	t.Helper()
-	res, err := m.Do(t.Context(), op, member.TableVersion{})
+	res, err := m.Do(t.Context(), op, evaluate.TableVersion{})
 	require.NoError(t, err)
 	return res
 }
@@ -104,14 +104,14 @@ func testRestartKeepsEverything(t *testing.T, routes *route.Table) {
 	again, err := m.HashKV(t.Context(), 0)
 	require.NoError(t, err)
 	require.Equal(t, hash, again)
-	got, err := m.Read(t.Context(), &evaluate.Range{Key: []byte("/registry/"), End: []byte("l")}, false, member.TableVersion{})
+	got, err := m.Read(t.Context(), &evaluate.Range{Key: []byte("/registry/"), End: []byte("l")}, false, evaluate.TableVersion{})
 	require.NoError(t, err)
 	require.Len(t, got.KVs, 9)
 	require.EqualValues(t, 9, got.Count)
 	info, err := m.LeaseTimeToLive(t.Context(), 7, true)
 	require.NoError(t, err)
 	require.Equal(t, [][]byte{[]byte("/registry/events/leased")}, info.Keys)
-	_, err = m.Read(t.Context(), &evaluate.Range{Key: []byte("k"), Revision: 49}, false, member.TableVersion{})
+	_, err = m.Read(t.Context(), &evaluate.Range{Key: []byte("k"), Revision: 49}, false, evaluate.TableVersion{})
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 
 	// Revoking the lease deletes its key, which takes one revision.

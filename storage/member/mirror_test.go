@@ -16,14 +16,14 @@ import (
 func TestMirror(t *testing.T) {
 	c := newCluster(t, 3, steady)
 	mirror := func(i int, op *evaluate.Mirror) (evaluate.Result, error) {
-		return c.nodes[i].Do(t.Context(), op, member.TableVersion{})
+		return c.nodes[i].Do(t.Context(), op, evaluate.TableVersion{})
 	}
 	_, err := mirror(1, &evaluate.Mirror{After: 1})
 	require.ErrorIs(t, err, evaluate.ErrNotMirroring)
 	_, err = c.nodes[2].WriteRecords(t.Context(), member.MirrorTable, 0, []mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte("{}")}})
 	require.NoError(t, err)
 	put := func(i int, key string) (evaluate.Result, error) {
-		return c.nodes[i].Do(t.Context(), &evaluate.Put{Key: []byte(key), Value: []byte("1")}, member.TableVersion{})
+		return c.nodes[i].Do(t.Context(), &evaluate.Put{Key: []byte(key), Value: []byte("1")}, evaluate.TableVersion{})
 	}
 	refused := func() {
 		t.Helper()
@@ -32,7 +32,7 @@ func TestMirror(t *testing.T) {
 				_, err := put(i, key)
 				require.ErrorIs(t, err, evaluate.ErrMirroring)
 			}
-			_, err := c.nodes[i].Do(t.Context(), &evaluate.LeaseGrant{ID: 9, TTL: 60}, member.TableVersion{})
+			_, err := c.nodes[i].Do(t.Context(), &evaluate.LeaseGrant{ID: 9, TTL: 60}, evaluate.TableVersion{})
 			require.ErrorIs(t, err, evaluate.ErrMirroring)
 		}
 	}
@@ -53,7 +53,7 @@ func TestMirror(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, last, res.Revision)
 			require.Equal(t, last-20, c.nodes[(i+j)%3].Compacted())
-			res, err = c.nodes[(i+j)%3].Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}, CountOnly: true}, false, member.TableVersion{})
+			res, err = c.nodes[(i+j)%3].Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}, CountOnly: true}, false, evaluate.TableVersion{})
 			require.NoError(t, err)
 			require.Equal(t, last, res.Revision)
 			require.EqualValues(t, 50*(i+1), res.Count)

@@ -50,7 +50,7 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 		put()
 		do(t, m, &evaluate.Compact{Revision: 3})
 	}
-	res, err := m.Read(t.Context(), once, false, member.TableVersion{})
+	res, err := m.Read(t.Context(), once, false, evaluate.TableVersion{})
 	require.NoError(t, err)
 	require.False(t, res.Succeeded)
 	require.EqualValues(t, 4, res.Revision)
@@ -60,6 +60,6 @@ func TestCompactionOvertakesTransaction(t *testing.T) {
 	put()
 	once.Compare[0].Number = 5
 	then = func() { do(t, m, &evaluate.Compact{Revision: 5}) }
-	_, err = m.Read(t.Context(), once, false, member.TableVersion{})
+	_, err = m.Read(t.Context(), once, false, evaluate.TableVersion{})
 	require.ErrorIs(t, err, mvcc.ErrCompacted)
 }

@@ -31,7 +31,7 @@ const (
 	methodLinearizableMembers
 	// methodHash asks a member for a checksum of its keys and values. It may be called on any member.
 	methodHash
-	// methodDoChecked is like methodDo, but its payload begins with a [TableVersion]. The write fails if that table has
+	// methodDoChecked is like methodDo, but its payload begins with a table version. The write fails if that table has
 	// changed.
 	methodDoChecked
 	// methodCaughtUp asks a group's leader whether a learner is in sync.

@@ -32,7 +32,7 @@ type readPath struct {
 // check. Read fails with evaluate.ErrRecordsChanged if that version is outdated. A serializable read compares it only
 // with this member's copy of the auth data.
 func (m *Member) Read(
-	ctx context.Context, op evaluate.Op, serializable bool, checkedVersion TableVersion,
+	ctx context.Context, op evaluate.Op, serializable bool, checkedVersion evaluate.TableVersion,
 ) (evaluate.Result, error) {
 	res, err := m.reads.atHead(ctx, m.leases.groupsOf(op), serializable, func(head int64) (evaluate.Result, error) {
 		return m.reads.readAt(ctx, op, head)
@@ -85,7 +85,7 @@ func (rp *readPath) readAt(ctx context.Context, op evaluate.Op, head int64) (eva
 // RangeStream is like Read for a range, but passes the keys to w one by one, in ascending order. It stops at the first
 // error from w. The Result has Revision, More and Count, but no KVs.
 func (m *Member) RangeStream(
-	ctx context.Context, r *evaluate.Range, serializable bool, checked TableVersion, w *evaluate.Walk,
+	ctx context.Context, r *evaluate.Range, serializable bool, checked evaluate.TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
 	// The read must fail if users or roles have changed since the caller checked permissions. Wrap w.Begin, which

@@ -199,7 +199,7 @@ func (m *Member) WriteRecords(
 func (wp *writePath) writeRecords(
 	ctx context.Context, name string, version int64, writes []mvcc.RecordWrite,
 ) (now int64, err error) {
-	if _, err := wp.do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, TableVersion{}); err != nil {
+	if _, err := wp.do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, evaluate.TableVersion{}); err != nil {
 		return 0, err
 	}
 	// Wait until this member has applied the write. wp.do may have returned earlier, because a write of records creates

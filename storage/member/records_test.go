@@ -188,11 +188,11 @@ func TestCorruptAlarmRefusesForwardedWrites(t *testing.T) {
 	}
 	// The follower need not lag: Do forwards a write without looking at the local alarms.
 	for _, op := range ops {
-		_, err := follower.Do(t.Context(), op, member.TableVersion{})
+		_, err := follower.Do(t.Context(), op, evaluate.TableVersion{})
 		require.ErrorIs(t, err, member.ErrCorruptAlarm, "%T", op)
 	}
 	require.Equal(t, before, leader.Revision())
-	_, err = follower.Do(t.Context(), &evaluate.Mirror{After: before}, member.TableVersion{})
+	_, err = follower.Do(t.Context(), &evaluate.Mirror{After: before}, evaluate.TableVersion{})
 	require.ErrorIs(t, err, evaluate.ErrNotMirroring, "migrations are exempt from this check")
 
 	_, err = follower.WriteRecords(t.Context(), alarm.Table, version, []mvcc.RecordWrite{{Key: row}})

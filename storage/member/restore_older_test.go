@@ -18,7 +18,6 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/auth"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
-	"github.com/pebbledash/pebbledash/storage/member"
 )
 
 // unzip returns the decompressed content of a file in testdata/etcd.
@@ -74,7 +73,7 @@ func TestRestoreOfOlder(t *testing.T) {
 					require.NoError(t, err)
 					_, text, _ := strings.Cut(rest, " ")
 					require.NoError(t, json.Unmarshal([]byte(text), &want))
-					got, err := m.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}, Revision: rev}, false, member.TableVersion{})
+					got, err := m.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}, Revision: rev}, false, evaluate.TableVersion{})
 					require.NoError(t, err)
 					require.Len(t, got.KVs, len(want.KVs))
 					for i, w := range want.KVs {
@@ -111,7 +110,7 @@ func TestRestoreOfOlder(t *testing.T) {
 			require.Equal(t, 1, seen["lease"])
 			require.Greater(t, seen["rev"], 30)
 			require.Contains(t, buckets["authRoles"], "reader")
-			_, err = m.Read(t.Context(), &evaluate.Range{Key: []byte("a"), Revision: 29}, false, member.TableVersion{})
+			_, err = m.Read(t.Context(), &evaluate.Range{Key: []byte("a"), Revision: 29}, false, evaluate.TableVersion{})
 			require.Error(t, err, "the revision must be compacted")
 		})
 	}

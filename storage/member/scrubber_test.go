@@ -61,7 +61,7 @@ func TestCompactWaitAmongCompactions(t *testing.T) {
 	var passes atomic.Int64
 	compact := func() int64 {
 		for range 2 {
-			if _, err := m.Do(ctx, &evaluate.Put{Key: []byte("k")}, member.TableVersion{}); err != nil {
+			if _, err := m.Do(ctx, &evaluate.Put{Key: []byte("k")}, evaluate.TableVersion{}); err != nil {
 				return 0 // The test has ended.
 			}
 		}

@@ -91,9 +91,9 @@ func sameStore(t *testing.T, want, got *member.Member) {
 	require.Equal(t, allChanges(t, want, want.Revision()), allChanges(t, got, want.Revision()))
 	for rev := max(want.Compacted(), 1); rev <= want.Revision(); rev++ {
 		all := &evaluate.Range{Key: []byte{0}, End: []byte{0}, Revision: rev}
-		a, err := want.Read(ctx, all, false, member.TableVersion{})
+		a, err := want.Read(ctx, all, false, evaluate.TableVersion{})
 		require.NoError(t, err)
-		b, err := got.Read(ctx, all, false, member.TableVersion{})
+		b, err := got.Read(ctx, all, false, evaluate.TableVersion{})
 		require.NoError(t, err)
 		require.Len(t, b.KVs, len(a.KVs))
 		for i := range a.KVs {
@@ -141,7 +141,7 @@ func fillMember(t *testing.T, m *member.Member, seed uint64, steps int) {
 			g.TTL = 1000 // No lease expires during the test.
 		}
 		_, want := model.Do(op)
-		_, err := m.Do(t.Context(), op, member.TableVersion{})
+		_, err := m.Do(t.Context(), op, evaluate.TableVersion{})
 		require.Equal(t, want == nil, err == nil, "%v, %v", want, err)
 	}
 }
@@ -163,7 +163,7 @@ func requireUsable(t *testing.T, original, clone *member.Member) {
 		require.NoError(t, err)
 		do(t, clone, &evaluate.LeaseRevoke{ID: id})
 		for _, key := range info.Keys {
-			got, err := clone.Read(t.Context(), &evaluate.Range{Key: key}, false, member.TableVersion{})
+			got, err := clone.Read(t.Context(), &evaluate.Range{Key: key}, false, evaluate.TableVersion{})
 			require.NoError(t, err)
 			require.Empty(t, got.KVs, "%s was not deleted with its lease", key)
 		}
@@ -243,7 +243,7 @@ func TestSnapshotBump(t *testing.T) {
 		require.Equal(t, res.Revision, again.Revision())
 		require.Equal(t, res.Revision, again.Compacted())
 		require.NoError(t, again.CompactWait(t.Context(), again.Compacted()))
-		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, member.TableVersion{})
+		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, evaluate.TableVersion{})
 		require.NoError(t, err)
 		require.Len(t, got.KVs, len(groupKeys)-1)
 		// The restore above has bumped the revision past that of every key. The bump must survive another snapshot and
@@ -285,9 +285,9 @@ func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 	// revision, skip the comparison. The loop makes extra copies if too many comparisons were skipped.
 	for n := 0; n < copies || m.Compacted() == 0 || (compared <= copies/2 && n < 10*copies); n++ {
 		again := copied(m)
-		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, member.TableVersion{})
+		got, err := again.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}}, false, evaluate.TableVersion{})
 		require.NoError(t, err)
-		had, err := m.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}, Revision: again.Revision()}, false, member.TableVersion{})
+		had, err := m.Read(t.Context(), &evaluate.Range{Key: []byte{0}, End: []byte{0}, Revision: again.Revision()}, false, evaluate.TableVersion{})
 		if !errors.Is(err, mvcc.ErrCompacted) {
 			require.NoError(t, err)
 			require.Len(t, got.KVs, len(had.KVs))
@@ -315,22 +315,22 @@ func besideWrites(t *testing.T, copied func(*member.Member) *member.Member) {
 func churn(ctx context.Context, m *member.Member) error {
 	all := context.WithoutCancel(ctx)
 	for i := int64(1); ctx.Err() == nil; i++ {
-		if _, err := m.Do(all, &evaluate.LeaseGrant{ID: i, TTL: 1000}, member.TableVersion{}); err != nil {
+		if _, err := m.Do(all, &evaluate.LeaseGrant{ID: i, TTL: 1000}, evaluate.TableVersion{}); err != nil {
 			return err
 		}
 		for _, key := range groupKeys {
-			_, err := m.Do(all, &evaluate.Put{Key: fmt.Appendf(nil, "%s/%d", key, i%3), Value: make([]byte, 3000), Lease: i}, member.TableVersion{})
+			_, err := m.Do(all, &evaluate.Put{Key: fmt.Appendf(nil, "%s/%d", key, i%3), Value: make([]byte, 3000), Lease: i}, evaluate.TableVersion{})
 			if err != nil {
 				return err
 			}
 		}
-		if _, err := m.Do(all, &evaluate.LeaseRevoke{ID: i}, member.TableVersion{}); err != nil {
+		if _, err := m.Do(all, &evaluate.LeaseRevoke{ID: i}, evaluate.TableVersion{}); err != nil {
 			return err
 		}
 		// Compact at a revision far behind the current one, so that the revision of a concurrent snapshot stays
 		// readable.
 		if rev := m.Revision() - 3000; i%10 == 0 && rev > 0 {
-			if _, err := m.Do(all, &evaluate.Compact{Revision: rev}, member.TableVersion{}); err != nil {
+			if _, err := m.Do(all, &evaluate.Compact{Revision: rev}, evaluate.TableVersion{}); err != nil {
 				return err
 			}
 		}

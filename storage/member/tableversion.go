@@ -7,11 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// A TableVersion is the version of the users and roles that authorized a request.
-type TableVersion = evaluate.TableVersion
-
 // checkVersion returns evaluate.ErrRecordsChanged if this member has applied a newer version of the table than v.
-func (rs *records) checkVersion(v TableVersion) error {
+func (rs *records) checkVersion(v evaluate.TableVersion) error {
 	if v.Table == "" {
 		return nil
 	}
@@ -23,13 +20,13 @@ func (rs *records) checkVersion(v TableVersion) error {
 }
 
 // appendTableVersion encodes v for another member.
-func appendTableVersion(dst []byte, v TableVersion) []byte {
+func appendTableVersion(dst []byte, v evaluate.TableVersion) []byte {
 	dst = binary.AppendUvarint(dst, uint64(v.Version))
 	return append(binary.AppendUvarint(dst, uint64(len(v.Table))), v.Table...)
 }
 
 // decodeTableVersion decodes the output of appendTableVersion, and also returns the bytes that follow it.
-func decodeTableVersion(data []byte) (v TableVersion, rest []byte, err error) {
+func decodeTableVersion(data []byte) (v evaluate.TableVersion, rest []byte, err error) {
 	version, n := binary.Uvarint(data)
 	data = data[max(n, 0):]
 	size, k := binary.Uvarint(data)
@@ -37,5 +34,5 @@ func decodeTableVersion(data []byte) (v TableVersion, rest []byte, err error) {
 	if n <= 0 || k <= 0 || size > uint64(len(data)) {
 		return v, nil, errors.New("member: malformed request: cannot decode a table version")
 	}
-	return TableVersion{Table: string(data[:size]), Version: int64(version)}, data[size:], nil
+	return evaluate.TableVersion{Table: string(data[:size]), Version: int64(version)}, data[size:], nil
 }

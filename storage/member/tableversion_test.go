@@ -20,7 +20,7 @@ import (
 // that has not applied the newer version yet.
 func TestTableVersion(t *testing.T) {
 	c := newCluster(t, 3, steady)
-	b := member.TableVersion{Table: "of-test"}
+	b := evaluate.TableVersion{Table: "of-test"}
 	var err error
 	b.Version, err = c.nodes[0].WriteRecords(t.Context(), b.Table, 0, nil)
 	require.NoError(t, err)
@@ -35,7 +35,7 @@ func TestTableVersion(t *testing.T) {
 		require.ErrorIs(t, err, evaluate.ErrRecordsChanged)
 		_, err = asker.Read(t.Context(), &evaluate.Range{Key: key}, false, b)
 		require.ErrorIs(t, err, evaluate.ErrRecordsChanged)
-		res, err := asker.Read(t.Context(), &evaluate.Range{Key: key}, false, member.TableVersion{})
+		res, err := asker.Read(t.Context(), &evaluate.Range{Key: key}, false, evaluate.TableVersion{})
 		require.NoError(t, err)
 		require.Zero(t, res.Count, "a put that was checked against an older version took effect")
 		require.Equal(t, before, res.Revision)
@@ -71,7 +71,7 @@ func TestReadWaitsForFirstRecords(t *testing.T) {
 	leader := c.leader()
 	behind := c.except(leader)[0]
 	stalled.Store(behind.name)
-	checked := member.TableVersion{Table: "of-test"}
+	checked := evaluate.TableVersion{Table: "of-test"}
 	for _, table := range []string{"stall", checked.Table} {
 		_, err := leader.WriteRecords(t.Context(), table, 0, nil)
 		require.NoError(t, err)
@@ -105,7 +105,7 @@ func TestQueuedWriteSeesNewTableVersion(t *testing.T) {
 	leader.together(block, &blocker, &evaluate.Txn{Success: []evaluate.Op{event}})
 	<-busy
 
-	checked := member.TableVersion{Table: "of-test"}
+	checked := evaluate.TableVersion{Table: "of-test"}
 	errs := make(chan error, 2)
 	queue := func(op evaluate.Op, metric string) {
 		before := metricOf(t, reg, metric, "")

@@ -38,7 +38,7 @@ func TestTrace(t *testing.T) {
 		}
 		write := func(op evaluate.Op) func(context.Context) error {
 			return func(ctx context.Context) error {
-				_, err := m.Do(ctx, op, member.TableVersion{})
+				_, err := m.Do(ctx, op, evaluate.TableVersion{})
 				return err
 			}
 		}
@@ -51,7 +51,7 @@ func TestTrace(t *testing.T) {
 		follow(write(nothing), tracing.Submitted, tracing.Evaluating, tracing.Evaluated, tracing.Confirming, tracing.Confirmed)
 		follow(write(multi), tracing.Submitted, tracing.Evaluating, tracing.Evaluated, tracing.Proposed, tracing.Applied)
 		follow(func(ctx context.Context) error {
-			_, err := m.Read(ctx, &evaluate.Range{Key: put.Key}, false, member.TableVersion{})
+			_, err := m.Read(ctx, &evaluate.Range{Key: put.Key}, false, evaluate.TableVersion{})
 			return err
 		}, tracing.ReadPointRequested, tracing.Ready, tracing.Reading, tracing.Read)
 	}

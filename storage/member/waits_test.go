@@ -135,7 +135,7 @@ func TestVanishedLeader(t *testing.T) {
 	leader := c.leader()
 	asker, id := c.except(leader)[0], leader.id()
 	put := func(key string) error {
-		_, err := asker.Do(member.WithoutTimeout(t.Context()), &evaluate.Put{Key: []byte(key), Value: []byte("v")}, member.TableVersion{})
+		_, err := asker.Do(member.WithoutTimeout(t.Context()), &evaluate.Put{Key: []byte(key), Value: []byte("v")}, evaluate.TableVersion{})
 		return err
 	}
 	require.NoError(t, put("before"))

@@ -36,11 +36,11 @@ type writePath struct {
 //
 // checkedVersion is the version of the auth data with which the caller checked permissions. Do fails with
 // [evaluate.ErrRecordsChanged] if that version is outdated when the sequencer evaluates the request.
-func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion TableVersion) (evaluate.Result, error) {
+func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion evaluate.TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checkedVersion)
 }
 
-func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersion) (res evaluate.Result, err error) {
+func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (res evaluate.Result, err error) {
 	wp.metrics.pendingWrites.Add(1)
 	defer func() { wp.metrics.endWrite(op, &res, err) }()
 	// Another member may have become the sequencer while this process was suspended. Find out with a linearizable read,
@@ -67,7 +67,7 @@ func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked TableVersio
 }
 
 // doRemote forwards a request to the sequencer, and waits until this member has applied it.
-func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
+func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (evaluate.Result, error) {
 	ctx, cancel := wp.withRequestTimeout(ctx)
 	defer cancel()
 	if ctx.Err() != nil {
@@ -90,7 +90,7 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked Table
 }
 
 // doLocal runs a request on this member, which must be the sequencer.
-func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (evaluate.Result, error) {
+func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (evaluate.Result, error) {
 	for {
 		// The gateway checks the alarm too, but a forwarding member might not have applied it yet.
 		if wp.corruptAlarm.Load() && !runsDuringCorruptAlarm(op) {
@@ -122,7 +122,7 @@ func runsDuringCorruptAlarm(op evaluate.Op) bool {
 
 // tryLocal makes one attempt to run a request on this member. A large delete needs its keys counted in advance. If the
 // count is missing, tryLocal returns an *evaluate.UncountedError.
-func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, checked TableVersion) (res evaluate.Result, err error) {
+func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (res evaluate.Result, err error) {
 	b, p := wp.newBatch(), &group.Proposal{Checked: checked}
 	p.Set(ctx, op, nil)
 	err = evaluate.ErrMultiGroup

@@ -150,16 +150,16 @@ func (t *memberTarget) Do(op evaluate.Op) (evaluate.Result, error) {
 	ctx, cancel := limited()
 	defer cancel()
 	if !sim.Writes(op) {
-		return t.Read(ctx, op, false, member.TableVersion{})
+		return t.Read(ctx, op, false, evaluate.TableVersion{})
 	}
-	return t.Member.Do(ctx, op, member.TableVersion{})
+	return t.Member.Do(ctx, op, evaluate.TableVersion{})
 }
 
 func (t *memberTarget) RangeStream(r *evaluate.Range) (evaluate.Result, error) {
 	ctx, cancel := limited()
 	defer cancel()
 	return sim.Collect(r, func(w *evaluate.Walk) (evaluate.Result, error) {
-		return t.Member.RangeStream(ctx, r, false, member.TableVersion{}, w)
+		return t.Member.RangeStream(ctx, r, false, evaluate.TableVersion{}, w)
 	})
 }
 

@@ -78,7 +78,7 @@ func inspected(t *testing.T) string {
 		&evaluate.Put{Key: []byte("bad"), Value: []byte("k8s\x00nonsense")},
 		&evaluate.Records{Table: "users", Writes: []mvcc.RecordWrite{{Key: "u", Value: []byte("x")}}},
 	} {
-		_, err := m.Do(t.Context(), op, member.TableVersion{})
+		_, err := m.Do(t.Context(), op, evaluate.TableVersion{})
 		require.NoError(t, err)
 	}
 	require.NoError(t, m.Close())

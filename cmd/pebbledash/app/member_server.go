@@ -278,7 +278,7 @@ func (s *memberServer) startAutoCompaction() {
 				if s.gateway.IsCorrupt() {
 					return errors.New("a CORRUPT alarm is active") // Keep the old revisions: they may show where the members diverged.
 				}
-				_, err := s.member.Do(ctx, &evaluate.Compact{Revision: rev}, member.TableVersion{})
+				_, err := s.member.Do(ctx, &evaluate.Compact{Revision: rev}, evaluate.TableVersion{})
 				return err
 			},
 			Clock: s.env.Clock, Logger: s.env.Logger,
