@@ -12,15 +12,14 @@ import (
 // ErrAnswerTooLong means that the answer would exceed its size limit. The request had no effect.
 var ErrAnswerTooLong = errors.New("evaluate: the response exceeds the size limit")
 
-// defaultMaxAnswer limits the answers of transactions and deletes if [WithMaxAnswer] is not used. It is the size of the
-// largest protobuf message.
+// defaultMaxAnswer limits an answer if [WithMaxAnswer] is not used. It is the size of the largest protobuf message.
 const defaultMaxAnswer = math.MaxInt32
 
 type maxAnswerKey struct{}
 
 // WithMaxAnswer returns a context that limits the total bytes of keys and values in an answer. A request that exceeds
-// the limit fails with ErrAnswerTooLong. If the request is a read, the caller should then stream it instead. The limit
-// does not apply to sorted or filtered reads, because they cannot be streamed.
+// the limit fails with ErrAnswerTooLong. If the request is a read, the caller should then stream it instead. Sorted or
+// filtered reads cannot be streamed, so they keep the default limit.
 func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }
@@ -31,13 +30,16 @@ func MaxAnswer(ctx context.Context) int {
 	return limit
 }
 
+// answerLimit is like MaxAnswer, but returns defaultMaxAnswer instead of 0.
+func answerLimit(ctx context.Context) int { return cmp.Or(MaxAnswer(ctx), defaultMaxAnswer) }
+
 // answerSize is the size of an answer that is being built. A small transaction can read one large value thousands of
 // times, so the limit must be checked before the answer is complete.
 type answerSize int
 
 // grow adds bytes to the size. It returns ErrAnswerTooLong if the size exceeds the limit.
 func (n *answerSize) grow(ctx context.Context, bytes int) error {
-	if *n += answerSize(bytes); int(*n) > cmp.Or(MaxAnswer(ctx), defaultMaxAnswer) {
+	if *n += answerSize(bytes); int(*n) > answerLimit(ctx) {
 		return ErrAnswerTooLong
 	}
 	return nil

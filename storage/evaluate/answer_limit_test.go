@@ -61,7 +61,8 @@ func TestAnswerLimitStopsEarly(t *testing.T) {
 			b.eval.Begin(nil)
 			_, err := b.eval.Do(evaluate.WithMaxAnswer(t.Context(), allowed*largeValue), op)
 			require.ErrorIs(t, err, evaluate.ErrAnswerTooLong)
-			require.InDelta(t, allowed, b.meanwhileCalls, 1)
+			require.GreaterOrEqual(t, b.meanwhileCalls, allowed-1)
+			require.LessOrEqual(t, b.meanwhileCalls, 2*(allowed+1), "one call for each value, and one for each scan")
 			require.Zero(t, b.eval.Len())
 
 			res, err := b.eval.Do(t.Context(), op)
@@ -84,7 +85,52 @@ func TestLargeComparisonsLetRaftRun(t *testing.T) {
 	}
 }
 
-// sameValue is a Reader whose Get returns the same KeyValue for every key.
+// TestShortScansLetRaftRun sends transactions with many scans. Each scan is too short to check its context on the way.
+func TestShortScansLetRaftRun(t *testing.T) {
+	const scans = 50
+	key, end := []byte("k"), []byte("l")
+	for name, txn := range map[string]*evaluate.Txn{
+		"comparisons": {Compare: slices.Repeat([]evaluate.Compare{{Key: key, End: end, Result: evaluate.CompareGreater}}, scans)},
+		"counts":      {Success: slices.Repeat([]evaluate.Op{&evaluate.Range{Key: key, End: end, CountOnly: true}}, scans)},
+		"deletes":     {Success: slices.Repeat([]evaluate.Op{&evaluate.DeleteRange{Key: key, End: end}}, scans)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newBench(t)
+			b.entry(put("k1", "v"))
+			b.apply()
+			if name != "deletes" {
+				canceled, cancel := context.WithCancel(t.Context())
+				cancel()
+				_, err := evaluate.ReadTxn(canceled, b.store, b.store.Revision(), txn)
+				require.ErrorIs(t, err, context.Canceled)
+			}
+			b.meanwhileCalls = 0
+			b.entry(txn)
+			require.GreaterOrEqual(t, b.meanwhileCalls, scans)
+		})
+	}
+}
+
+// TestKeysOnlyFreesValues checks that an answer without values does not keep them in memory. The store returns a key
+// and its value in one allocation.
+func TestKeysOnlyFreesValues(t *testing.T) {
+	b := newLargeBench(t)
+	for name, op := range map[string]*evaluate.Range{
+		"get":             {Key: largeKey(0), KeysOnly: true},
+		"sorted by value": {Key: largeKey(0), End: largeKey(1), KeysOnly: true, SortTarget: evaluate.SortByValue},
+	} {
+		t.Run(name, func(t *testing.T) {
+			state := &trackingReader{Reader: b.store}
+			res, err := evaluate.Read(t.Context(), state, b.store.Revision(), op)
+			require.NoError(t, err)
+			require.Len(t, state.values, 1)
+			require.Zero(t, state.live())
+			require.Equal(t, largeKey(0), res.KVs[0].Key)
+		})
+	}
+}
+
+// sameValue is a Reader that returns the same KeyValue for every key. Each of its scans finds 4,096 keys.
 type sameValue struct {
 	evaluate.Reader
 	kv   *mvccpb.KeyValue
@@ -96,27 +142,65 @@ func (r *sameValue) Get([]byte, int64) (*mvccpb.KeyValue, error) {
 	return r.kv, nil
 }
 
-// TestDefaultAnswerLimit sends a small read-only transaction whose answer would have 4 GiB.
-func TestDefaultAnswerLimit(t *testing.T) {
-	state := &sameValue{Reader: newBench(t).store, kv: &mvccpb.KeyValue{Value: make([]byte, 1<<20)}}
-	inner := &evaluate.Txn{Success: slices.Repeat([]evaluate.Op{&evaluate.Range{Key: []byte("k")}}, 64)}
-	_, err := evaluate.ReadTxn(t.Context(), state, 1, &evaluate.Txn{Success: slices.Repeat([]evaluate.Op{inner}, 64)})
-	require.ErrorIs(t, err, evaluate.ErrAnswerTooLong)
-	require.Equal(t, 2048, state.gets)
+func (r *sameValue) Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error) {
+	cur, err := r.Reader.Scan(ctx, span, rev)
+	return sameValueCursor{cur, r}, err
 }
 
-// trackingReader is a Reader that keeps weak pointers to the KeyValues of its cursors.
+type sameValueCursor struct {
+	mvcc.Cursor
+	r *sameValue
+}
+
+func (c sameValueCursor) Next() bool                        { return c.r.gets < 4096 }
+func (c sameValueCursor) KV(bool) (*mvccpb.KeyValue, error) { return c.r.Get(nil, 0) }
+
+// TestDefaultAnswerLimit sends small read-only transactions that read 4 GiB.
+func TestDefaultAnswerLimit(t *testing.T) {
+	store, kv := newBench(t).store, &mvccpb.KeyValue{Value: make([]byte, 1<<20)}
+	key, end := []byte("k"), []byte("l")
+	gets := &evaluate.Txn{Success: slices.Repeat([]evaluate.Op{&evaluate.Range{Key: key}}, 64)}
+	for name, ops := range map[string][]evaluate.Op{
+		"gets":   slices.Repeat([]evaluate.Op{gets}, 64),
+		"range":  {&evaluate.Range{Key: key, End: end}},
+		"sorted": {&evaluate.Range{Key: key, End: end, SortOrder: evaluate.SortDescend}},
+	} {
+		state := &sameValue{Reader: store, kv: kv}
+		_, err := evaluate.ReadTxn(t.Context(), state, 1, &evaluate.Txn{Success: ops})
+		require.ErrorIs(t, err, evaluate.ErrAnswerTooLong, name)
+		require.Equal(t, 2048, state.gets, name)
+	}
+
+	// The keys that a limit drops do not count.
+	state := &sameValue{Reader: store, kv: kv}
+	res, err := evaluate.Read(t.Context(), state, 1, &evaluate.Range{Key: key, End: end, SortOrder: evaluate.SortDescend, Limit: 3})
+	require.NoError(t, err)
+	require.Len(t, res.KVs, 3)
+	require.Equal(t, 4096, state.gets)
+}
+
+// trackingReader is a Reader that keeps weak pointers to the values that it returns.
 type trackingReader struct {
 	evaluate.Reader
-	kvs []weak.Pointer[mvccpb.KeyValue]
-	// mostLive is the highest number of KeyValues that were reachable at once.
+	values []weak.Pointer[byte]
+	// mostLive is the highest number of values that were reachable at once.
 	mostLive int
+}
+
+func (r *trackingReader) track(kv *mvccpb.KeyValue, err error) (*mvccpb.KeyValue, error) {
+	r.mostLive = max(r.mostLive, r.live())
+	r.values = append(r.values, weak.Make(&kv.Value[0]))
+	return kv, err
+}
+
+func (r *trackingReader) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
+	return r.track(r.Reader.Get(key, rev))
 }
 
 func (r *trackingReader) live() (n int) {
 	runtime.GC()
-	for _, kv := range r.kvs {
-		if kv.Value() != nil {
+	for _, value := range r.values {
+		if value.Value() != nil {
 			n++
 		}
 	}
@@ -134,10 +218,7 @@ type trackingCursor struct {
 }
 
 func (c trackingCursor) KV(keysOnly bool) (*mvccpb.KeyValue, error) {
-	c.r.mostLive = max(c.r.mostLive, c.r.live())
-	kv, err := c.Cursor.KV(keysOnly)
-	c.r.kvs = append(c.r.kvs, weak.Make(kv))
-	return kv, err
+	return c.r.track(c.Cursor.KV(keysOnly))
 }
 
 // TestSortedRangeDropsSurplus checks that a sorted range with a small limit never holds the whole range in memory.
@@ -148,7 +229,7 @@ func TestSortedRangeDropsSurplus(t *testing.T) {
 		Key: []byte("k"), End: []byte("l"), Limit: 2, SortTarget: evaluate.SortByMod, SortOrder: evaluate.SortDescend,
 	})
 	require.NoError(t, err)
-	require.Len(t, state.kvs, largeKeys)
+	require.Len(t, state.values, largeKeys)
 	require.Less(t, state.mostLive, 10)
 	require.Equal(t, 2, state.live())
 	require.Equal(t, [][]byte{largeKey(99), largeKey(98)}, [][]byte{res.KVs[0].Key, res.KVs[1].Key})

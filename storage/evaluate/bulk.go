@@ -121,8 +121,8 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits the scan for the keys to delete. The scan checks its context every 1024 rows. After this
-	// many checks it gives up, and the delete becomes a bulk delete.
+	// maxScanChecks limits how often the scan for the keys to delete may check its context, which it does every 1024
+	// rows. A longer scan gives up, and the delete becomes a bulk delete.
 	maxScanChecks = 16
 )
 

@@ -16,6 +16,8 @@ import (
 // A source is the view of the keys that a Range reads from.
 type source interface {
 	get(key []byte) (*mvccpb.KeyValue, error)
+	// scan checks ctx before it opens the cursor. A cursor checks ctx only every thousand keys, and a transaction can
+	// have thousands of shorter scans.
 	scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error)
 	knownCount(span mvcc.Span) (int64, bool)
 	noteCount(span mvcc.Span, n int64)
@@ -30,6 +32,9 @@ type revisionView struct {
 func (v revisionView) get(key []byte) (*mvccpb.KeyValue, error) { return v.state.Get(key, v.rev) }
 
 func (v revisionView) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
 	return v.state.Scan(ctx, span, v.rev)
 }
 
@@ -209,10 +214,18 @@ func runGet(ctx context.Context, src source, r *Range) (Result, error) {
 		return res, nil
 	}
 	if r.KeysOnly {
-		kv = mvcc.WithoutValue(kv)
+		kv = dropValue(kv)
 	}
 	res.KVs = []*mvccpb.KeyValue{kv}
 	return res, nil
+}
+
+// dropValue returns a copy of kv without its value. It also copies the key, because the key may share an allocation
+// with the value, and would then keep the value in memory.
+func dropValue(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
+	kv = mvcc.WithoutValue(kv)
+	kv.Key = bytes.Clone(kv.Key)
+	return kv
 }
 
 // largeValue is the size from which [checkAfter] checks the context.
@@ -241,26 +254,29 @@ func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r
 	// If the sort target is not the key, etcd sorts even if no order is given.
 	sorted := r.SortTarget != SortByKey || r.SortOrder == SortDescend
 	filtered := r.MinMod != 0 || r.MaxMod != 0 || r.MinCreate != 0 || r.MaxCreate != 0
-	limit, maxBytes := r.Limit, MaxAnswer(ctx)
+	limit, maxBytes := r.Limit, answerLimit(ctx)
 	if sorted || filtered {
 		// Read all keys. As in etcd, r.Limit applies after the filters and the sort.
-		limit, maxBytes = 0, 0
+		limit, maxBytes = 0, defaultMaxAnswer
 	}
 	keysOnly := r.KeysOnly && r.SortTarget != SortByValue
 
 	var res Result
+	size := 0
 	sortAndLimit := func() {
 		if sorted {
 			sortKVs(res.KVs, r)
 		}
 		if r.Limit > 0 && int64(len(res.KVs)) > r.Limit {
+			for _, kv := range res.KVs[r.Limit:] {
+				size -= len(kv.Key) + len(kv.Value)
+			}
 			clear(res.KVs[r.Limit:]) // Let the garbage collector free the values.
 			res.KVs, res.More = res.KVs[:r.Limit], true
 		}
 	}
 	var n int64
 	var last []byte
-	size := 0
 	for (limit <= 0 || n < limit) && cur.Next() {
 		Yield(int(n))
 		kv, err := readKV(ctx, cur, keysOnly)
@@ -272,7 +288,7 @@ func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r
 			continue
 		}
 		res.KVs = append(res.KVs, kv)
-		if size += len(kv.Key) + len(kv.Value); maxBytes > 0 && size > maxBytes {
+		if size += len(kv.Key) + len(kv.Value); size > maxBytes {
 			return Result{}, ErrAnswerTooLong
 		}
 		if r.Limit > 0 && int64(len(res.KVs))/2 > r.Limit {
@@ -290,7 +306,7 @@ func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r
 	res.More = res.More || res.Count > n
 	if r.KeysOnly && !keysOnly {
 		for i, kv := range res.KVs {
-			res.KVs[i] = mvcc.WithoutValue(kv)
+			res.KVs[i] = dropValue(kv)
 		}
 	}
 	return res, nil

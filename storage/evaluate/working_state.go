@@ -93,6 +93,9 @@ func (w *workingState) get(key []byte) (*mvccpb.KeyValue, error) {
 }
 
 func (w *workingState) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
 	// Merge the keys that have unapplied changes with the keys in the store. A change that is applied concurrently
 	// cannot be missed, because it stays in the overlay until this goroutine removes it.
 	over := w.keysIn(span)
