@@ -34,7 +34,7 @@ func withFilters(h http.Handler, g *gate, codecs runtime.NegotiatedSerializer, l
 	h = filters.WithAuthorization(h, g.authorizer, codecs)
 	h = impersonation.WithImpersonation(h, g.authorizer, codecs) // g refuses "kubectl --as", which must not be ignored.
 	h = filters.WithWarningRecorder(h)
-	h = withRecovery(h, log) // withLimits starts a goroutine, whose stack the outer withRecovery cannot log.
+	h = withPanicLog(h, log) // withLimits starts a goroutine, whose stack withRecovery cannot log.
 	h = withLimits(h, maxRequests)
 	h = filters.WithAuthentication(h, g.authenticator, filters.Unauthorized(codecs), nil, nil)
 	h = filters.WithRequestDeadline(h, nil, nil, isWatch, codecs, requestTimeout)
@@ -44,17 +44,35 @@ func withFilters(h http.Handler, g *gate, codecs runtime.NegotiatedSerializer, l
 	})
 	h = filters.WithRequestReceivedTimestamp(h)
 	h = filters.WithAuditInit(h)
-	return withRecovery(withOriginalRequest(h), log)
+	return withOriginalRequest(h)
 }
 
 func isWatch(_ *http.Request, info *request.RequestInfo) bool { return info.Verb == "watch" }
 
-// withRecovery logs a panic, and answers with 500.
-func withRecovery(next http.Handler, log *slog.Logger) http.Handler {
+// withPanicLog logs a panic once, and then continues it as http.ErrAbortHandler. The panic must go on, so that
+// withLimits discards the partial response.
+func withPanicLog(next http.Handler, log *slog.Logger) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {
-			if cause := recover(); cause != nil {
+			cause := recover()
+			if cause == nil {
+				return
+			}
+			if cause != any(http.ErrAbortHandler) {
 				log.Error("a request to the operators' API panicked", "path", r.URL.Path, "panic", cause, "stack", string(debug.Stack()))
+			}
+			panic(http.ErrAbortHandler)
+		}()
+		next.ServeHTTP(w, r)
+	})
+}
+
+// withRecovery logs a panic, and answers with 500.
+func withRecovery(next http.Handler, log *slog.Logger) http.Handler {
+	next = withPanicLog(next, log)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		defer func() {
+			if recover() != nil {
 				http.Error(w, "internal error; see the member's log", http.StatusInternalServerError)
 			}
 		}()

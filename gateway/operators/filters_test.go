@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -116,11 +117,26 @@ func TestImpersonationIsRefused(t *testing.T) {
 	require.Equal(t, http.StatusForbidden, send(t.Context(), h, groupsPath, http.Header{"Impersonate-User": {"bob"}}).Code)
 }
 
+// TestPanicIsLogged panics in the middle of a response, and during a login.
 func TestPanicIsLogged(t *testing.T) {
 	var log bytes.Buffer
-	h := filtered(t, slog.New(slog.NewTextHandler(&log, nil)), func(http.ResponseWriter, *http.Request) { panic("a bug") })
-	w := send(t.Context(), h, groupsPath, nil)
-	require.Equal(t, http.StatusInternalServerError, w.Code)
-	require.Contains(t, log.String(), "a bug")
-	require.NotContains(t, w.Body.String(), "a bug")
+	logger := slog.New(slog.NewTextHandler(&log, nil))
+	check := func(w *httptest.ResponseRecorder) {
+		t.Helper()
+		require.Equal(t, http.StatusInternalServerError, w.Code)
+		require.Equal(t, 1, strings.Count(log.String(), "level=ERROR"))
+		require.Contains(t, log.String(), "a bug")
+		require.NotContains(t, w.Body.String(), "a bug")
+		log.Reset()
+	}
+	h := filtered(t, logger, func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = w.Write([]byte(`{"items":[`))
+		panic("a bug")
+	})
+	check(send(t.Context(), withRecovery(h, logger), groupsPath, nil))
+
+	s, err := New(Config{Verify: func(*http.Request) error { panic("a bug") }, Prefix: "/registry", Logger: logger, Clock: clock.Real{}})
+	require.NoError(t, err)
+	defer s.Stop(t.Context())
+	check(send(t.Context(), s.API(), groupsPath, http.Header{"Authorization": {"Basic YTpi"}}))
 }

@@ -110,7 +110,7 @@ func (s *Server) build(cfg *Config) error {
 	if err != nil {
 		return err
 	}
-	s.api = s.direct.withLogin(withFilters(rt, g, rt.codecs, cfg.Logger))
+	s.api = withRecovery(s.direct.withLogin(withFilters(rt, g, rt.codecs, cfg.Logger)), cfg.Logger)
 	return nil
 }
 
