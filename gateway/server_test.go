@@ -285,8 +285,28 @@ func TestRetriedWritesAreBounded(t *testing.T) {
 		return evaluate.Result{}, cmp.Or(ctx.Err(), evaluate.ErrRecordsChanged)
 	}
 	_, addr := serve(t, Config{RequestTimeout: 100 * time.Millisecond}, store)
-	_, err := pb.NewKVClient(dial(t, addr)).Put(within(t), &pb.PutRequest{Key: []byte("k")})
+	kv := pb.NewKVClient(dial(t, addr))
+	_, err := kv.Put(within(t), &pb.PutRequest{Key: []byte("k")})
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
+	_, err = kv.DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
+	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
+}
+
+// TestSlowDeleteIsRetried changes the users during the first attempt of a delete, which outlasts the request timeout.
+func TestSlowDeleteIsRetried(t *testing.T) {
+	store, manual := newFakeStore(), clock.NewManual(time.Unix(0, 0))
+	attempts := 0
+	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {
+		manual.Advance(2 * time.Second)
+		if attempts++; attempts == 1 {
+			return evaluate.Result{}, evaluate.ErrRecordsChanged
+		}
+		return evaluate.Result{Deleted: 7}, nil
+	}
+	_, addr := serve(t, Config{Clock: manual, RequestTimeout: time.Second}, store)
+	res, err := pb.NewKVClient(dial(t, addr)).DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
+	require.NoError(t, err)
+	require.EqualValues(t, 7, res.Deleted)
 }
 
 func TestRequireLeader(t *testing.T) {

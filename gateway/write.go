@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"errors"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -114,8 +115,17 @@ func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.
 		bounded, cancel = context.WithTimeout(ctx, w.cfg.RequestTimeout)
 		defer cancel()
 	}
+	// retryUntil limits the retries of the writes that have no timeout.
+	var retryUntil time.Time
 	err = w.users.Write(bounded, by, may, func(checked evaluate.TableVersion) (err error) {
-		res, err = w.do(bounded, op, checked)
+		if res, err = w.do(bounded, op, checked); !errors.Is(err, evaluate.ErrRecordsChanged) {
+			return err
+		}
+		if now := w.clock.Now(); retryUntil.IsZero() {
+			retryUntil = now.Add(w.cfg.RequestTimeout)
+		} else if now.After(retryUntil) {
+			return context.DeadlineExceeded
+		}
 		return err
 	})
 	return res, toGRPC(translateTimeout(ctx, err))
