@@ -161,8 +161,8 @@ func (e *event) isNamespace() bool {
 	return e.ObjectRef.APIGroup == "" && e.ObjectRef.Resource == "namespaces"
 }
 
-// mayHaveNamespaceFinalizers reports whether the event is about a namespace that has spec.finalizers. If the event
-// omits the namespace's content, it assumes that there are finalizers.
+// mayHaveNamespaceFinalizers reports whether the event is about a namespace that has spec.finalizers. A namespace
+// whose content is missing from the event is assumed to have finalizers.
 func (e *event) mayHaveNamespaceFinalizers() bool {
 	type namespace struct {
 		Kind string `json:"kind"`

@@ -233,8 +233,9 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// Equal revisions prove the match. So does the right UID, unless the request was a dry run. change.match has
-		// checked the UID if c.prev is known, and event.requests has ruled out a dry run if r.HadBodies is set.
+		// The match is certain if the revisions are equal, or if the UID matches and r was not a dry run. If c.prev is
+		// known, change.match has already checked the UID. If r.HadBodies is set, event.requests has already ruled out
+		// a dry run.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

@@ -41,7 +41,7 @@ func startChanges(ctx context.Context, client backuppb.BackupClient, r *backuppb
 	return stream, first, err
 }
 
-// checkMark asks a member to confirm that the cluster has gone through the backed-up revision m. The check fails if,
+// checkMark asks a member to confirm that the backed-up revision m is part of the cluster's past. The check fails if,
 // for example, the cluster has since been restored to an earlier revision.
 func checkMark(ctx context.Context, client backuppb.BackupClient, m backup.Mark) error {
 	ctx, cancel := context.WithCancel(ctx)

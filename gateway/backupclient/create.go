@@ -163,7 +163,8 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 // errSuspect has the code Unavailable, so that dial.First tries the next endpoint.
 var errSuspect = status.Error(codes.Unavailable, "the member has an active CORRUPT alarm")
 
-// isOfSuspect reports whether a backup's member had a CORRUPT alarm. An alarm for member 0 applies to all members.
+// isOfSuspect reports whether the backup m was taken from a member that had a CORRUPT alarm. An alarm with member ID 0
+// applies to all members.
 func isOfSuspect(m *backup.Manifest) bool {
 	return slices.ContainsFunc(m.Alarms, func(text string) bool {
 		var a pb.AlarmMember

@@ -39,8 +39,8 @@ func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.
 // askHash asks the member for its HashKV at the backup's revision, so that the restored data can be verified later. It
 // returns nil if no suitable hash is available.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
-	// Discard a hash that predates the backup's last compaction, because it covers versions that the backup lacks. Like
-	// etcd, the member returns such a hash if its store was compacted at exactly head.Revision.
+	// Discard the hash if its compact revision is older than the backup's, because the hash then covers versions that
+	// the backup lacks. As in etcd, this happens if the store was compacted at exactly head.Revision.
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash
 	}

@@ -9,7 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// Values of the metric labels "task" and "kind". "kind" can also be backup.KindFull or backup.KindIncremental.
+// These are values of the metric labels "task" and "kind". The label "kind" can also have the value backup.KindFull or
+// backup.KindIncremental.
 const (
 	taskSegment = "segment"
 	taskBackup  = "backup"

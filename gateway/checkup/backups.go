@@ -21,8 +21,8 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	var knownSince time.Time
 	for _, m := range c.Members {
 		if m.Report == nil {
-			// This member sent no report, so it may have served a recent backup that we cannot see. Suppress the
-			// warning about overdue backups.
+			// Without m's report, we cannot tell whether m has served a recent backup. So suppress the warning about
+			// overdue backups.
 			knownSince = now
 			continue
 		}

@@ -150,7 +150,8 @@ func (m *Monitor) redate(t time.Time) time.Time {
 		return t
 	}
 	step := m.cfg.Clock.Now().Round(0).Sub(t) - m.cfg.Clock.Since(t)
-	// Ignore a step forward: the host may have been suspended. Round the step to remove measurement noise.
+	// step is how far the system time has jumped. Ignore a forward jump, because the host may just have been suspended.
+	// Round the jump to remove measurement noise.
 	return t.Round(0).Add(min(step, 0).Round(time.Second))
 }
 
@@ -165,7 +166,7 @@ func (m *Monitor) ReportJSON(ctx context.Context) []byte {
 }
 
 // report builds this member's health report, or returns nil if ctx is done first. Only one report is built at a time,
-// or goroutines would pile up on a hung disk.
+// so that goroutines do not pile up if the disk hangs.
 func (m *Monitor) report(ctx context.Context) *Report {
 	select {
 	case m.reporting <- struct{}{}:
