@@ -1,10 +1,10 @@
-// Package engine opens Pebble, the log-structured merge tree that holds a member's state and its
-// history. It chooses Pebble's options, key order and format version, and logs Pebble's events. It
+// Package engine opens Pebble, the log-structured merge tree that holds a member's state, its history and its audit log.
+// It chooses Pebble's options, key order and format version, and logs Pebble's events. It
 // is the only package that imports Pebble. Callers use Pebble's types through aliases, except for
 // [DB], which has only the methods that they need.
 //
-// The package does not interpret keys: see storage/mvcc and storage/history. The raft logs are plain files
-// (storage/raftlog). Older releases kept them in Pebble, and storage/member moves such logs to files.
+// The package does not interpret keys: see storage/mvcc, storage/history and storage/auditlog. The raft logs are plain
+// files (storage/raftlog). Older releases kept them in Pebble, and storage/member moves such logs to files.
 //
 // A DB, a Cache and a Collector may be used concurrently. A Batch, an Iterator and a TableWriter are for one goroutine
 // at a time. The callbacks in Config may run on Pebble's background goroutines, or on a goroutine that called the
