@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/raw"
 )
 
-// watcher is the watch that kube-apiserver's cache keeps on a resource.
+// watcher watches one resource, as kube-apiserver's watch cache does.
 type watcher struct {
 	stream grpc.ClientStream
 	mu     sync.Mutex // guards the fields below, and serializes calls of stream.SendMsg

@@ -28,8 +28,8 @@ func (a *Arrivals) Next() time.Duration {
 	return time.Duration(a.last * float64(time.Second))
 }
 
-// maxOutstanding bounds the unanswered requests of one kind. Further requests are sent later, but still
-// measured from when they were due.
+// maxOutstanding limits the number of unanswered requests in one call of Run. Further requests are delayed, but their
+// latency is still measured from when they were due.
 const maxOutstanding = 4096
 
 // Run calls fn in a new goroutine for each request that is due between begin and end. It stops early if ctx is done,

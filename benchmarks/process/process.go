@@ -49,7 +49,8 @@ type Server struct {
 // place holds a member's name, its addresses, and its --initial-cluster.
 type place struct{ name, client, peer, initial string }
 
-// Start starts the server on the data that it has, if any, and returns once it responds. Output goes to s.dir/log.
+// Start starts the server, and returns once it responds. The server keeps any data from earlier runs. Its output goes
+// to s.dir/log.
 func (s *Server) Start(ctx context.Context) error {
 	log, err := os.OpenFile(s.log(), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {

@@ -42,7 +42,7 @@ type Row struct {
 	Values Values `json:"values"`
 }
 
-// Values maps a column's title to its measurements. A missing one is NaN, or null in JSON.
+// Values maps a column's title to its measurements. A missing measurement is NaN in memory, and null in JSON.
 type Values map[string][]float64
 
 // MarshalJSON writes null for values that JSON cannot represent.

@@ -70,7 +70,8 @@ type Config struct {
 	Warmup time.Duration
 	// Measure is the length of the measurement. If no operation ends in that time, Run waits for one.
 	Measure time.Duration
-	// Begin and End are called around the measurement, while the load goes on.
+	// Begin is called just before the measurement, when the load is already running. End is called just after the
+	// measurement.
 	Begin, End func() error
 }
 

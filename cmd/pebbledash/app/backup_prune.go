@@ -10,7 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// addRetentionFlags adds the --keep flags, which set the fields of r. The current values are the defaults.
+// addRetentionFlags adds the --keep flags, which set the fields of r. Each flag defaults to the current value of
+// its field.
 func addRetentionFlags(fs *pflag.FlagSet, r *backup.Retention) {
 	fs.IntVar(&r.Last, "keep", r.Last, "Number of most recent backups to keep. Any point in time since the oldest of "+
 		"these backups can still be restored.")

@@ -26,8 +26,8 @@ func (s *memberServer) startCheckup(version string) {
 	s.background.Go(func() { m.Run(s.lifetime) })
 }
 
-// checkupReport returns this member's health report ([checkup.Report]), encoded for another member. It returns nil if
-// the monitor has not started yet.
+// checkupReport returns this member's health report ([checkup.Report]) as JSON, to be sent to another member. It
+// returns nil if the monitor has not started yet.
 func (s *memberServer) checkupReport(ctx context.Context) []byte {
 	if m := s.checkup.Load(); m != nil {
 		return m.ReportJSON(ctx)

@@ -98,7 +98,8 @@ func (f *clientFlags) config(cmd *cobra.Command, environ []string) (dial.Config,
 	if err = cmp.Or(err, cmd.Context().Err()); err != nil {
 		return cfg, err
 	}
-	// Turn the terminal's echo back on, because ReadPassword does not return after Ctrl-C.
+	// ReadPassword turns the terminal's echo off until it returns. After Ctrl-C it stays blocked, so restore the
+	// terminal here.
 	defer func() { _ = term.Restore(fd, state) }()
 	fmt.Fprint(cmd.ErrOrStderr(), "Password: ")
 	cfg.Password, err = awaitInput(cmd.Context(), func() (string, error) {

@@ -65,7 +65,8 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return 0
 	}
 	if errors.As(err, &daemonError{}) {
-		stop() // A daemon must exit even if stderr is blocked, so start the time limit below.
+		// A daemon must exit even if stderr is blocked. Cancel ctx, because printLimit applies only once ctx is done.
+		stop()
 	}
 	_ = withStopLimit(ctx, clock.Real{}, printLimit, func() error {
 		printError(stderr, err)
