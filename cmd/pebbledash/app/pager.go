@@ -73,7 +73,7 @@ func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
 	// Ignore a broken output pipe, as in "pebbledash ... | head". Detect it with Flush, which fails if any write to the
-	// output has failed. An EPIPE in err alone could come from the connection to the server.
+	// output has failed. Checking err is not enough, because the connection to the server can also return EPIPE.
 	flushErr := out.Flush()
 	if errors.Is(flushErr, syscall.EPIPE) && (err == nil || errors.Is(err, syscall.EPIPE)) {
 		return nil
@@ -84,7 +84,7 @@ func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 // page shows the output in a pager. It returns when the user quits the pager or cmd's context is cancelled.
 func page(cmd *cobra.Command, shellCommand string, environ []string, write func(*terminal.Writer) error) error {
 	if _, given := lookupEnv(environ, "LESS"); !given {
-		// With FRX, the pager "less" shows colours, exits if the text fits the screen, and does not clear it.
+		// FRX tells "less" to exit if the text fits the screen (F), show colours (R), and not clear the screen (X).
 		environ = append(slices.Clone(environ), "LESS=FRX")
 	}
 	pager := exec.CommandContext(cmd.Context(), "/bin/sh", "-c", shellCommand)

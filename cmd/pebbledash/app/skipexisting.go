@@ -39,8 +39,8 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if isBelow(dir, flags.Lookup("wal-dir").Value.String()) {
-			// Clear --wal-dir, because we are about to point --data-dir at a staging directory. The restore would then
-			// reject --wal-dir for being outside --data-dir. The flag has no other effect.
+			// The restore requires --wal-dir to be inside --data-dir, which we are about to point at a staging
+			// directory. So clear --wal-dir; it has no other effect.
 			_ = flags.Set("wal-dir", "")
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.

@@ -35,8 +35,8 @@ func refuseUnknownSubcommands(cmd *cobra.Command, hint string) {
 		if len(args) == 0 || args[0] == "help" {
 			return cmd.Help()
 		}
-		// Fail on an unknown subcommand, such as "snapshot save". cobra would exit with 0, so a script would assume
-		// success.
+		// Fail on an unknown subcommand, such as "snapshot save". By default cobra exits with 0, which a script would
+		// take for success.
 		return usageError{fmt.Errorf("%s has no command %q; %s", cmd.CommandPath(), args[0], hint)}
 	}
 }

@@ -100,8 +100,8 @@ func (o *LoggingOptions) rotation() (*LogRotation, error) {
 	if err == nil && min(r.MaxMegabytes, r.MaxDays, r.MaxBackups) < 0 {
 		err = errors.New("maxsize, maxage and maxbackups must not be negative")
 	}
-	// lumberjack converts these limits to bytes and nanoseconds. After an overflow it would refuse every line, or
-	// delete all old files.
+	// Cap the limits so that they do not overflow when lumberjack converts them to bytes and nanoseconds. An overflow
+	// would make lumberjack reject every log line or delete all old files.
 	r.MaxMegabytes, r.MaxDays = min(r.MaxMegabytes, math.MaxInt32), min(r.MaxDays, 100*365)
 	return r, err
 }

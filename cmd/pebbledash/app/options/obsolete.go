@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// obsoleteFlag describes an old etcd flag that etcd 3.7 has removed or ignores. Pebbledash accepts such flags back to
-// etcd 3.4.
+// obsoleteFlag describes an old etcd flag that etcd 3.7 has removed or ignores. Pebbledash still accepts such a flag if
+// it existed in etcd 3.4 or later.
 type obsoleteFlag struct {
 	name string
 	// successor is the name of the flag that replaces the obsolete flag. It may include a fixed value: the successor of

@@ -38,7 +38,7 @@ type sideOptions struct {
 	AllowedNames   []string
 	AllowedHosts   []string
 	AutoTLS        bool
-	// SkipAddress accepts a peer from an address that its certificate does not name. It does not apply to clients.
+	// SkipAddress disables the check that a peer's address matches its certificate. Clients have no such check.
 	SkipAddress bool
 }
 

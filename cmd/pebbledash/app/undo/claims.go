@@ -61,7 +61,8 @@ func (p *Plan) claimUsers() claimUsers {
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
 // makers finds the objects that would automatically replace a missing PersistentVolumeClaim, and returns their steps.
-// These objects are the claim's StatefulSet, or else its direct and indirect owners.
+// If the claim belongs to a StatefulSet, that StatefulSet replaces it. Otherwise the claim's direct and indirect owners
+// do.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {

@@ -66,7 +66,8 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 	return element, ok
 }
 
-// choose picks one version of a field: the current one if only controllers changed it, and otherwise the old one.
+// choose returns the old version of a field. If the field was changed only by controllers, it returns the current
+// version instead.
 func (m *merger) choose(path string, was, is field) field {
 	// Find the field managers that changed the field. Normally these are its current owners. Kubernetes does not record
 	// who removed a field, so in that case assume that the former owners did.
