@@ -15,8 +15,9 @@ import (
 // reader.
 var errNeedsGoroutine = errors.New("gateway: the request is too large to decode inline, and needs its own goroutine")
 
-// decodeShort decodes the request of a Put, DeleteRange, Txn or Range. It decodes a Put into put. The request may point
-// into b. decodeShort rejects any input that protobuf rejects, and may also return errNeedsGoroutine.
+// decodeShort decodes a Put, DeleteRange, Txn or Range request from b. The result may share memory with b. For a Put,
+// it fills in and returns the caller's put argument. It rejects any input that protobuf rejects, and may also return
+// errNeedsGoroutine.
 func decodeShort(method string, b []byte, put *pb.PutRequest) (req any, err error) {
 	f := fieldDecoder{b: b}
 	switch method {

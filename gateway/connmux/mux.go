@@ -159,8 +159,8 @@ func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	}
 }
 
-// ConnState stops counting an HTTP/2 connection toward the connection limit once it closes. Install this method as the
-// HTTP server's ConnState hook.
+// ConnState must be installed as the HTTP server's ConnState hook. When an HTTP/2 connection closes, ConnState releases
+// that connection's slot in the connection limit.
 func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	if state != http.StateClosed {
 		return

@@ -304,12 +304,12 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 	return nil
 }
 
-// continueAt sets the link to the next page of older changes, which starts at nextRev. newestRev is the newest revision
-// shown on the current page.
+// continueAt makes the next page of older changes start at nextRev. The newest revision on the current page is
+// newestRev.
 func (p *changesPage) continueAt(nextRev, newestRev int64) {
 	if p.Older = nextRev; nextRev == newestRev {
-		// A single revision fills the whole page, so starting there again would show the same page. Skip the revision's
-		// remaining changes, and mark the page as incomplete.
+		// A single revision fills the whole page. If the next page started at that revision, it would repeat this page.
+		// So skip the revision's remaining changes, and mark this page as incomplete.
 		p.Older, p.Partly = nextRev-1, true
 	}
 }

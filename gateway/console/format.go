@@ -84,7 +84,7 @@ func textOrHexDump(value []byte, limit int) (text string, cut bool) {
 
 func isControl(r rune) bool { return r < ' ' && r != '\n' && r != '\r' && r != '\t' || r == 0x7f }
 
-// summarizeValue summarizes a value that is not an object. It never quotes a value that may be a Secret.
+// summarizeValue summarizes a value that is not an object. It never reveals a value that may be a Secret.
 func (c *console) summarizeValue(key, value []byte) string {
 	if c.isSecretKey(key) {
 		return "no object"

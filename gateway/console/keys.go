@@ -99,7 +99,8 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 // grow with the square of the prefix's length.
 const maxFolders = 32
 
-// foldersOf returns the last maxFolders folders on the way to prefix.
+// foldersOf returns the folders that enclose prefix, such as "/a/" and "/a/b/" for "/a/b/c". If there are more than
+// maxFolders, it returns the deepest ones.
 func foldersOf(prefix string) (all []entry) {
 	for i := range prefix {
 		if prefix[i] == '/' && i > 0 {

@@ -16,8 +16,8 @@ import (
 // moments lists the query parameters that select a point in the history (see [historyclient.ParseMoment]).
 var moments = []string{"at", "from", "to"}
 
-// redirectToUTC redirects a URL with a "zone" parameter to one with its times in UTC, so that the link means the same
-// to everybody.
+// redirectToUTC handles URLs that have a "zone" parameter. It converts their times to UTC and redirects to the result,
+// so that the link means the same in every time zone.
 func (c *console) redirectToUTC(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		q := r.URL.Query()
@@ -100,8 +100,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // pin sets t to the revision h.From, so that the page's later reads use that revision too.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Note whether the requested moment is older than the history. A page can call pin several times, and later calls
-	// must not erase this warning.
+	// Set t.Lacks if the requested moment is before the start of the history. A page can call pin several times, and
+	// later calls must not clear the flag.
 	if !t.Lacks {
 		t.Lacks, t.Since = h.From < h.Since, h
 	}
