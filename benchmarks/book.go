@@ -105,7 +105,7 @@ func (b *book) write(w io.Writer) error {
 	return nil
 }
 
-// writeRow prints a line for each server, and then each server's ratio to the last one.
+// writeRow prints a line for each server, and then the ratios of each server's results to the last server's.
 func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
 	first, last := r.name, len(b.peers)-1
 	for i, samples := range r.samples {

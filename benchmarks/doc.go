@@ -6,7 +6,7 @@
 //
 //	main.go        the order of steps, and the saving of results
 //	plan.go        modes and flags
-//	turn.go        one run of a benchmark against one server; measures CPU and memory, and waits until it is idle
+//	turn.go        one run of a benchmark against one server; measures CPU and memory; waits for an idle server
 //	book.go        tables: medians, spreads, ratios, abbreviated numbers
 //	machine.go     the description of the machine, and a probe of the disk's latency
 //	profile.go     optional CPU profiles
@@ -20,14 +20,14 @@
 //	fanout.go      one event to many watchers
 //	proxies.go     puts through proxies, while other calls leave their responses unread
 //	console.go     the pages of the console on a large cluster, and the pods and nodes that fill it
-//	store.go       fills a store for the snapshot and backup benchmarks; the cost of one operation, at rest or beside puts
+//	store.go       fills a store for snapshots and backups; measures an operation with or without concurrent puts
 //	snapshot.go    a snapshot of the filled store
 //	backup.go      snapshots, backups and restores of the filled store, and "backup follow"
 //	lists.go       unpaged, paged and streamed lists
 //	leases.go      leases granted and kept alive
 //	large.go       a large store: load, memory, disk, restart
 //	bulk.go        many keys deleted at once
-//	bystander.go   a client that measures its pauses during such a deletion
+//	bystander.go   a client that measures how long a bulk deletion delays its puts and watch events
 //	compaction.go  write latency during a compaction, and write amplification
 //	failover.go    the next write after the leader's death
 //	mix.go         the requests of kube-apiserver, for a given number of nodes

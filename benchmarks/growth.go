@@ -192,8 +192,8 @@ func growGroups(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// resourceGroups returns a value for --resource-groups that spreads the resources evenly. The default group counts as
-// one of the groups.
+// resourceGroups returns a value for --resource-groups that spreads the resources evenly over the given number of
+// raft groups. That number includes the default group.
 func resourceGroups(groups, resources int) string {
 	var pairs []string
 	for i := range resources {

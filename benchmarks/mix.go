@@ -113,10 +113,10 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 // ownGroups lists the resources that each get a separate address if the -overrides flag is set.
 var ownGroups = []string{"events", "leases", "pods"}
 
-// startMix starts the servers for the "mix" benchmark. It returns the cluster, a function that gives the address that
-// serves a resource, and a function that stops the servers.
+// startMix starts the servers for the "mix" benchmark. It returns the cluster, a function that maps a resource to
+// its server's address, and a function that stops the servers.
 //
-// In a run with overrides, events, leases and pods each get their own address, as with kube-apiserver's
+// If the run uses overrides, then events, leases and pods each get their own address, as with kube-apiserver's
 // --etcd-servers-overrides.
 func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource string) string, func() error, error) {
 	addresses := map[string]string{}

@@ -45,7 +45,7 @@ type Config struct {
 	// Rate is the target number of puts a second.
 	Rate            int
 	Warmup, Measure time.Duration
-	// Watching is called once all watchers exist. Begin and End are called before and after the measurement.
+	// Watching is called when all watchers exist. Begin and End are called before and after the measurement.
 	Watching, Begin, End func() error
 }
 
@@ -148,7 +148,7 @@ func watch(ctx context.Context, conn *grpc.ClientConn, n int) (grpc.ClientStream
 // follow counts the events on a watch stream until an error occurs.
 func (r *run) follow(stream grpc.ClientStream) error {
 	var m raw.Message
-	// Start at a random offset, or a stream with fewer than sampleInterval events would never be sampled.
+	// Start at a random offset. Otherwise a stream with fewer than sampleInterval events would never be sampled.
 	seen := rand.Int64N(r.sampleInterval)
 	for {
 		if err := stream.RecvMsg(&m); err != nil {

@@ -86,7 +86,8 @@ func (c *client) readyNodes(ctx context.Context) (int, error) {
 const (
 	// requestHistogram measures requests to kube-apiserver.
 	requestHistogram = "apiserver_request_duration_seconds"
-	// sliHistogram measures requests as the SLOs do, without webhooks and queues. Its lowest bucket is 50 ms.
+	// sliHistogram measures requests as the SLOs do: it excludes time in webhooks and queues. Its lowest bucket is
+	// 50 ms.
 	sliHistogram = "apiserver_request_sli_duration_seconds"
 	// storeHistogram measures kube-apiserver's requests to the store.
 	storeHistogram = "etcd_request_duration_seconds"

@@ -44,7 +44,7 @@ func deploymentPath(n int) string {
 	return fmt.Sprintf("/apis/apps/v1/namespaces/%s/deployments/d%d", namespace(n), n)
 }
 
-// deployments returns how many deployments hold l.pods. The last one may start with fewer pods than the others.
+// deployments returns the number of deployments needed for l.pods pods. The last deployment may start with fewer pods.
 func (l *load) deployments() int { return (l.pods + podsPerDeployment - 1) / podsPerDeployment }
 
 // object is a Kubernetes object of any kind.

@@ -22,7 +22,8 @@ const (
 	Watched Kind = "event delivered"
 )
 
-// Request counts from a real cluster of 100 nodes with three pods each. Most pods started during the observation.
+// These request counts were observed in a real cluster of 100 nodes with three pods each. Most pods started during the
+// observation.
 const (
 	observedNodes   = 100
 	observedSeconds = 17 * 60
