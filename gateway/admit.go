@@ -131,8 +131,8 @@ func (a *admitter) waitForProcessor(ctx context.Context, share *cpuShare, req an
 	if !share.visit.IsWideList() {
 		return nil
 	}
-	// A serializable list can take a slot at once. A linearizable list hangs if the cluster has no quorum, and must not
-	// occupy a slot meanwhile. So it first checks for a quorum with ReadIndex.
+	// A serializable list can take a CPU slot at once. A linearizable list blocks while the cluster has no quorum, and
+	// must not hold a slot while it is blocked. So it first checks for a quorum with ReadIndex.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
 		return share.acquire(ctx)
 	}

@@ -11,8 +11,8 @@ const (
 	// numQueues is the number of queues over which waiting requests are spread. Some of kube-apiserver's priority
 	// levels use the same number.
 	numQueues = 64
-	// handSize is the number of queues that one flow may use, as in kube-apiserver. Two flows share all their queues
-	// with a chance of one in several billion.
+	// handSize is the number of queues that one flow may use, as in kube-apiserver. The chance that two flows get
+	// the same set of queues is one in several billion.
 	handSize = 8
 	// queueLength bounds the requests in one queue. So one flow may have up to handSize*queueLength waiting
 	// requests.

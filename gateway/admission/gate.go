@@ -106,8 +106,8 @@ func (g *gate) seatLocked(now time.Time, h *Handoff) {
 type arrival struct {
 	// bytes is the size of the request.
 	bytes int64
-	// flow is a hash of the request's resource and client. It selects the queues that the request may join. The next
-	// two fields are only for the debug page.
+	// flow is a hash of the request's resource and client. It selects the queues that the request may join. The
+	// fields resource and client are kept for the debug page.
 	flow     uint64
 	resource string
 	client   *peer.Peer

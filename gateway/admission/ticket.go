@@ -76,7 +76,7 @@ func (v *Visit) Ticket(caller any) *Ticket {
 // [Limiter.MaxWait].
 //
 // The callback runs when the request is admitted or refused, possibly before Enqueue returns. All tickets of a Limiter
-// must use the same callback, because a single call may report several tickets.
+// must use the same callback, because one ticket's callback may be invoked with a batch that includes other tickets.
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()

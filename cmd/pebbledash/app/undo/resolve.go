@@ -129,7 +129,7 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 		if p.prepareUpdate(s); !s.Writes() || s.awaitsDefinition() {
 			return nil
 		}
-		// The dry run applies kube-apiserver's defaults, and reveals changes that it would refuse.
+		// A dry run fills in default values, and shows whether kube-apiserver accepts the update.
 		result, err := client.Update(ctx, withChanges(is, s.Before, s.After), updateOptions(metav1.DryRunAll))
 		if err != nil {
 			return err

@@ -52,7 +52,7 @@ type Step struct {
 	Reason string
 	// Risk is the irreversible effect of the step, or "".
 	Risk string
-	// Urgent is set on a refused step if the user must act at once to avoid losing data. Reason says how.
+	// Urgent is set on a refused step if the user must act at once to avoid losing data. Reason says what to do.
 	Urgent bool
 	// Before and After are the object's manifests before and after the write. Before is nil for a creation. Both are
 	// nil if the step writes nothing.

@@ -75,8 +75,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	// Give up if another client has already recreated the claim. We are about to plan an update of the volume's
 	// claimRef, which could take the volume away from that new claim.
 	//
-	// NB: the volume must be read before this check. The planned update fails if the volume has changed since that
-	// read, which protects a claim that is created and bound after the check.
+	// NB: the volume must be read before this check. If a claim is created and bound after the check, the volume
+	// then differs from what we read. The planned update fails, and the new claim keeps the volume.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
 		return fmt.Errorf("cannot check whether another client has restored the PersistentVolumeClaim: %w", err)
