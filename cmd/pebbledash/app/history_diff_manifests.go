@@ -226,8 +226,8 @@ func printManifests(cmd *cobra.Command, environ []string, all []*unstructured.Un
 	return fmt.Errorf("cannot print %d of the objects:\n%s", len(unreadable), strings.Join(unreadable, "\n"))
 }
 
-// objectsAtMoment returns the objects at the requested moment, sorted for kubectl apply, and a message for each
-// unreadable one.
+// objectsAtMoment returns the objects at the requested moment, sorted for kubectl apply. It also returns a message for
+// each object that it cannot read.
 func (hr *historyReader) objectsAtMoment(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
 	// Read the most specific targets first. Otherwise a wide target could filter out an object that the user named.
 	empty, err := hr.distinctVersions(mostSpecificFirst(targets), func(t target, v *historypb.Version) error {

@@ -29,7 +29,8 @@ func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	return false, hint, err
 }
 
-// checkNames fails if a resource or namespace is not in the history. A typo must not look like a lack of changes.
+// checkNames fails if a resource or namespace is not in the history. Without this check, a user who made a typo would
+// be told that nothing has changed.
 func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error {
 	checked := map[string]bool{"": true, "default": true}
 	for _, t := range targets {

@@ -178,7 +178,7 @@ func momentText(m *historypb.Moment) string {
 // version converts an ObjectVersion to the message that the History service would send.
 func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) *historypb.Version {
 	path, err := objects.PathOfStored(v.Resource)
-	if err != nil { // Kubernetes allows no such name, so another client wrote the key.
+	if err != nil { // The resource name is invalid in Kubernetes, so the key was not written by kube-apiserver.
 		path = v.Resource
 		if resource, group, ok := strings.Cut(path, "."); ok {
 			path = group + "/" + resource
@@ -191,7 +191,7 @@ func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) *historypb.Version {
 	if value == nil && v.Object != nil {
 		value = v.Object.Raw
 	}
-	// NB: k.prefix.Join would resolve "..", and so return the key of another object.
+	// Do not use k.prefix.Join: if a name contained "..", Join would resolve it and return another object's key.
 	key := strings.TrimSuffix(string(k.prefix), "/") + "/" + path + "/" + v.ObjectName
 	return &historypb.Version{
 		Key: []byte(key), Value: value, Revision: v.Revision, Time: millisOf(v.Time),

@@ -46,8 +46,8 @@ func (h libraryHandler) Enabled(ctx context.Context, level slog.Level) bool {
 func (h libraryHandler) Handle(ctx context.Context, r slog.Record) error {
 	r.Level = libraryLevel(r.Level)
 	if r.Message == retryMessage {
-		// Lower this message to the debug level, or retries would flood the log. One cause is an unreadable TLS file,
-		// which gateway/serving reports itself.
+		// Lower this message to the debug level, or retries would flood the log. For example, a library keeps
+		// retrying an unreadable TLS file, and gateway/serving already reports that failure.
 		if r.Level = slog.LevelDebug; !h.Handler.Enabled(ctx, r.Level) {
 			return nil
 		}

@@ -54,7 +54,8 @@ func (q *logQueue) newLogger(h slog.Handler) *slog.Logger {
 	return q.logger
 }
 
-// add queues the write of one line. If the output is idle, add waits briefly, so that a crash rarely loses a line.
+// add queues the write of one line. If the queue was empty, add waits briefly for the write to finish, so that a crash
+// rarely loses a line.
 func (q *logQueue) add(size int, write func()) {
 	if q.queuedBytes() >= maxQueuedLogBytes {
 		q.dropped.Add(1)
@@ -110,7 +111,8 @@ func (q *logQueue) push(size int, run func()) (done <-chan struct{}, idle bool) 
 	return w.done, idle
 }
 
-// warnOfDropped logs the number of dropped lines. It must run from the queue, so that q.close cannot overtake it.
+// warnOfDropped logs the number of dropped lines. Call it only from a queued write, so that q.close cannot close the
+// outputs before the warning is written.
 func (q *logQueue) warnOfDropped() {
 	if n := q.unreported.Swap(0); n > 0 {
 		q.logger.Warn("dropped log lines because the log output was blocked", "lines", n)

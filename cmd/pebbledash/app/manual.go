@@ -49,7 +49,8 @@ func newManualCommand(flagSets cliflag.NamedFlagSets) *cobra.Command {
 // manual builds a manual page in man(7) format.
 type manual struct{ strings.Builder }
 
-// text writes s as paragraphs. An empty line starts a new one. An indented line is not joined to the previous line.
+// text writes s as paragraphs. An empty line starts a new paragraph. An indented line is not joined to the previous
+// line.
 func (m *manual) text(s string) {
 	for line := range strings.SplitSeq(strings.TrimSpace(s), "\n") {
 		if line == "" {

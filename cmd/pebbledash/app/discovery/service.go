@@ -172,7 +172,7 @@ func (s *service) wait(ctx context.Context, revision int64) error {
 		defer cancel()
 		for answer := range s.client.Watch(watching, s.prefix()+"members/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
 			if answer.Err() != nil || len(answer.Events) > 0 {
-				// A watch error can be dropped. The caller reads the member list next, and that read reports any
+				// It is safe to ignore a watch error. The caller reads the member list next, and that read reports any
 				// lasting failure.
 				return
 			}
