@@ -301,8 +301,8 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 			err = status.Error(codes.ResourceExhausted, "pebbledash: not enough free quota: "+why)
 		}
 		if err == nil {
-			// Importing the source cluster's users changes the valid logins at once. If a later step fails, the client
-			// must log in as the source cluster's administrator to retry.
+			// The imported users and roles take effect immediately. So if a later step fails, the client must log in
+			// as the source cluster's administrator before it retries.
 			err = s.importUsers(ctx, r.Users)
 		}
 		if err != nil {

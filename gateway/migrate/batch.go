@@ -56,8 +56,7 @@ type batch struct {
 	lastAcked int64
 	// subs is the next unused sub-revision of revision lastAdded.
 	subs int64
-	// gapEnd is the end of the [gap], if any: the revisions that the migration missed because the source compacted
-	// them.
+	// gapEnd is the revision at which the [gap] ends, or 0 if there is no gap.
 	gapEnd int64
 	// firstArrival is when the batch's first change arrived from the source.
 	firstArrival time.Time
@@ -218,7 +217,7 @@ func (b *batch) receive(sendErr error) error {
 		// Check whether the destination refused a batch as too large. Match only the word "batch", because the rest of
 		// the message differs between releases.
 		if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "batch") {
-			// The oversized revision must be the batch's last one, because a batch is sent as soon as it is full.
+			// Only the batch's last revision can be the oversized one, because a full batch takes no more revisions.
 			revision := b.sent[0].lastRevision
 			return fmt.Errorf("source revision %d: %w; if that revision deletes many keys, compact the source at "+
 				"revision %d or later (etcdctl compact --physical), then run this command again; "+

@@ -97,8 +97,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 }
 
 // refreshHeadIfOld keeps m.head, the source's latest revision, up to date for the progress display. The source is not
-// polled while the migration works through a backlog. So if queuedAt is more than pollInterval ago, the revision is
-// taken from the newest queued watch response.
+// polled while the migration works through a backlog. So if the current work has been pending (since queuedAt) for
+// longer than pollInterval, m.head is updated from the newest response in the spool.
 func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
 	if m.cfg.Clock.Since(queuedAt) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())

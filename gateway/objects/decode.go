@@ -112,7 +112,7 @@ func fromProtobuf(value []byte) (*unstructured.Unstructured, error) {
 	return &unstructured.Unstructured{Object: content}, ErrMetadataOnly
 }
 
-// fromTyped decodes a protobuf message with the Go type of its kind.
+// fromTyped decodes a protobuf message into the Go type typ, and converts the result to an unstructured object.
 func fromTyped(typ reflect.Type, message []byte) (*unstructured.Unstructured, error) {
 	typed, ok := reflect.New(typ).Interface().(interface{ Unmarshal([]byte) error })
 	if !ok {
