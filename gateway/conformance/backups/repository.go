@@ -53,7 +53,7 @@ func (r Repository) Command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// Try runs a subcommand, and returns its output. An error includes the command's messages.
+// Try runs a subcommand, and returns its stdout. If the command fails, the error includes its stdout and stderr.
 func (r Repository) Try(ctx context.Context, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -169,8 +169,8 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 	}
 }
 
-// lacksHistory reports whether the key is kube-apiserver's compact_rev_key, whose old versions are never kept. The
-// argument is in the format of describe().
+// lacksHistory reports whether key, a string returned by describe, is kube-apiserver's compact_rev_key. Old versions of
+// that key are never kept.
 func lacksHistory(key string) bool { return strings.HasPrefix(key, `"compact_rev_key" `) }
 
 func describe(key []byte, create, mod, version, lease int64, value []byte) string {

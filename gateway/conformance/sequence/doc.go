@@ -22,7 +22,7 @@
 // failure is a bug in the test.
 //
 // The requests come from storage/sim's generator: puts, deletions, nested transactions, ranges in all forms and
-// at old revisions, compactions and leases. Their keys cover all groups and the borders between groups. The
+// at old revisions, compactions and leases. The generated keys cover all groups and the borders between groups. The
 // test adds Kubernetes' transactions, RangeStream, serializable reads, queries for a lease's TTL and keys,
 // HashKV, and invalid requests. It also opens and cancels watches of all kinds, at any time. In a cluster, each
 // request goes to a random member.
