@@ -92,7 +92,7 @@ func IsBuiltin(path string) bool {
 }
 
 // IsExperimental reports whether a built-in resource has only alpha and beta versions. Kubernetes disables such
-// resources by default. So a user who types that name probably means a custom resource with the same name.
+// resources by default. So a user who types the name of one probably means a custom resource with the same name.
 func IsExperimental(path string) bool {
 	r, ok := builtinResources()[path]
 	for kind := range scheme.Scheme.AllKnownTypes() {

@@ -24,7 +24,7 @@ const (
 	requestTimeout = time.Minute
 	// writeGrace is the extra time for sending a response after the request's deadline.
 	writeGrace = time.Second
-	// minWatchTimeout is how long a watch lasts at least, unless its client sets a timeout.
+	// minWatchTimeout is the minimum timeout of a watch. It applies only if the client sets no timeout.
 	minWatchTimeout = 30 * time.Minute
 )
 
@@ -106,7 +106,8 @@ func withLimits(next http.Handler, n int) http.Handler {
 				}()
 			}()
 		default:
-			// Serve administrators anyway. kube-apiserver probes as one, and marks the APIService unavailable if it fails.
+			// Serve administrators even without a seat. kube-apiserver probes this API as an administrator, and marks
+			// the APIService unavailable if a probe fails.
 			if who, ok := request.UserFrom(ctx); !ok || !slices.Contains(who.GetGroups(), user.SystemPrivilegedGroup) {
 				w.Header().Set("Retry-After", "1")
 				http.Error(w, "too many requests; try again later", http.StatusTooManyRequests)
@@ -118,7 +119,7 @@ func withLimits(next http.Handler, n int) http.Handler {
 			defer close(handled)
 			next.ServeHTTP(w, r)
 		})
-		// TimeoutHandler answers when ctx ends. Its own limit is later, and has no effect.
+		// TimeoutHandler answers when ctx ends. The timeout passed here has no effect, because ctx expires first.
 		http.TimeoutHandler(handle, 2*requestTimeout, timeoutBody).ServeHTTP(timeoutWriter{w, r}, r)
 	})
 }

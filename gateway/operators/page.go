@@ -76,7 +76,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
 			// h describes a single key, but p.begin applies h to the whole list. If the history is off for that key
-			// (h.Partly), clear h.Since, which would be too recent for a list of all resources.
+			// (h.Partly), then h.Since is too recent for a list that covers all resources. Clear it in that case.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

@@ -94,7 +94,7 @@ func (rt *router) addResources(resources map[string]rest.Storage) error {
 	version := metav1.GroupVersionForDiscovery{GroupVersion: gv.String(), Version: gv.Version}
 	group := metav1.APIGroup{Name: gv.Group, Versions: []metav1.GroupVersionForDiscovery{version}, PreferredVersion: version}
 	rt.services.Add(discovery.NewAPIGroupHandler(rt.codecs, group).WebService())
-	// /apis lists only the groups, or also their resources if the client asks for aggregated discovery.
+	// /apis lists the API groups. If the client asks for aggregated discovery, it also lists their resources.
 	address := discovery.DefaultAddresses{DefaultAddress: "localhost:443"} // Discovery needs an address, but clients ignore it.
 	short := discovery.NewRootAPIsHandler(address, rt.codecs)
 	short.AddGroup(group)
@@ -129,7 +129,7 @@ func (rt *router) addOpenAPI(version string) {
 // addProbes adds /healthz, /livez and /readyz. They describe only this API. gateway/health checks the member.
 func (rt *router) addProbes(ctx context.Context) {
 	checks := []healthz.HealthChecker{healthz.PingHealthz, healthz.LogHealthz}
-	// Released versions had these two checks, so their paths must keep answering.
+	// Earlier releases had these two checks, so the checks' URLs must keep working.
 	for _, name := range []string{"max-in-flight-filter", "storage-object-count-tracker-hook"} {
 		checks = append(checks, healthz.NamedCheck("poststarthook/"+name, healthz.PingHealthz.Check))
 	}

@@ -37,8 +37,8 @@ func newVersionAuthorizer(prefix route.Prefix, kube authorizer.Authorizer) *vers
 
 // resource returns the Kubernetes resource that is stored under path, or allResources if the path is unknown.
 //
-// Permission checks must use this result. The resource name that the user typed is unsafe for them, because it may be
-// an alias for a different resource.
+// Permission checks must use this result, not the resource name that the user typed. The typed name may be an alias
+// for a different resource.
 func (a *versionAuthorizer) resource(path string) schema.GroupResource {
 	if known, ok := a.resources[path]; ok {
 		return known
