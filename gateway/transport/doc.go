@@ -155,7 +155,7 @@
 //     grpc-go also sends pings to measure bandwidth, and pings again right after each ack. To slow these pings down,
 //     their acks wait for 32 KiB of output, or for a tick. TestWindowProbe.
 //  14. A draining connection waits for the answer to its ping, for its calls, and for the client to close.
-//     The waits for the ping and for the close time out after some ticks. TestClientStays,
+//     If the client does not answer the ping or does not close, the wait ends after some ticks. TestClientStays,
 //     TestLastAnswerNotTaken.
 //  15. GracefulStop waits for connections and handlers. Stop ends them. TestStopEndsGracefulStop.
 //  16. A message waits to share a write with other streams that are about to send (see [Corker]). The write happens

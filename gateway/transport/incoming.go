@@ -15,8 +15,8 @@ import (
 type incoming struct {
 	call *Call
 
-	// current[at:] is the data that the handler reads next. Only the handler uses the fields from here to mu, so they
-	// need no lock.
+	// current[at:] is the data that the handler reads next. Only the handler uses current, at and charged, so they need
+	// no lock.
 	current []byte
 	at      int
 	// charged is how many bytes this stream counts against maxIncompleteBytes, the connection's memory limit for
@@ -77,8 +77,8 @@ func (in *incoming) close(err error) {
 // errNoMessage reports that a non-blocking read found no complete message.
 var errNoMessage = errors.New("transport: the next request message has not fully arrived yet")
 
-// next returns the next message, which is valid until the following call. Unless wait is set, it returns errNoMessage
-// instead of blocking.
+// next returns the next message. The message is valid until next is called again. If wait is false, next returns
+// errNoMessage instead of blocking.
 func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byte, err error) {
 	for {
 		rest := in.current[in.at:]

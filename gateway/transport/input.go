@@ -59,8 +59,8 @@ func (in *input) unparsed() []byte {
 
 // next blocks until more input arrives. It invalidates all slices of earlier input.
 //
-// REQUIRES: the caller has started all fully received calls. A call's request may point into the input until then;
-// starting the call decodes or copies the request.
+// REQUIRES: the caller has started all fully received calls. Until a call is started, its request may point into the
+// input. Starting the call decodes or copies the request.
 func (in *input) next() error {
 	in.release()
 	if in.from > 0 {

@@ -8,7 +8,7 @@ import (
 // Pings detect dead connections. Clients may ping at a limited rate, and the server pings clients that have
 // been silent for a long time.
 
-// maxStrikes is how many pings may arrive too early before the connection is closed.
+// maxStrikes is how many early pings the server tolerates. One more closes the connection.
 const maxStrikes = 2
 
 // maxAckDelay is how long a ping ack may wait to share a socket write with other data. This saves many writes, because

@@ -31,8 +31,8 @@ func (c *conn) read(onReady func()) error {
 			return err
 		}
 		if c.heardClosing {
-			// The client has seen the first GOAWAY, and all its earlier streams are now registered. Refuse any later
-			// ones.
+			// The client has seen the first GOAWAY. All streams that it opened before seeing the GOAWAY are now
+			// registered. Refuse any later streams.
 			c.heardClosing = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)

@@ -23,7 +23,7 @@ type request struct {
 	tap    tap.Info
 	// base carries the client's address, its TLS state and the request's metadata.
 	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
-	// contentType is the content type of the answer. request.encoding names the compression of messages.
+	// contentType is the content type of the answer, and encoding is the request's grpc-encoding (its compression).
 	contentType, encoding string
 	// length is the content-length, or -1 if there is none.
 	length int

@@ -251,8 +251,8 @@ func (c *conn) write(wait bool) {
 // writeLocked writes until no output is left, and releases c.mu. REQUIRES: the caller has set c.writing.
 func (c *conn) writeLocked(wait bool) {
 	for rounds := 0; c.out != nil && c.err == nil; rounds++ {
-		// If the caller does not want to wait, let a new goroutine finish the writing. Do so after maxRounds writes, or
-		// before a large write that might block.
+		// If wait is false, hand the remaining output to a new goroutine after maxRounds writes, or before a large
+		// write that might block.
 		if !wait && (rounds == maxRounds || c.in.socket == nil && c.outputLen() > minMaxFrame) {
 			c.mu.Unlock()
 			go func() {

@@ -128,7 +128,7 @@ type Server struct {
 	stopOnce          sync.Once
 	begin             sync.Once
 
-	// mu guards the fields below. Listeners are closed while it is held; no other lock of this package is taken.
+	// mu guards the fields below. Code that holds mu may close listeners, but takes no other lock of this package.
 	mu        sync.Mutex
 	listeners map[net.Listener]struct{}
 	conns     map[*conn]struct{}
