@@ -34,7 +34,7 @@
 //	server_stream.go       the interceptor of streams
 //	leader_streams.go      cancellation of "require leader" streams when the leader is lost
 //	async_call.go          a write or a single-key read that has no goroutine of its own
-//	call_batch.go          batches of such calls: their start, and the answers to writes
+//	call_batch.go          starting such calls in batches, and answering the writes among them
 //	read_batch.go          the goroutines that answer the reads of a batch
 //	admit.go               admission of calls that have their own goroutine, including lists
 //	list_seats.go          the seats and the CPU slot that a list holds until it is sent
@@ -102,9 +102,11 @@
 //	a watch  gateway/connmux -> gateway/transport -> server_stream.go -> watch.go, watch_stream.go -> [8]
 //	a login  gateway/connmux -> gateway/transport -> unary_call.go -> admit.go -> auth.go -> gateway/users
 //
-// docs/architecture.md lists the functions of a put. HTTP requests pass through http.go and gateway/httpaccess,
-// and reach gateway/health, gateway/pages or gateway/jsonapi. The JSON API and the Lock and Election services work as
-// gRPC clients of this same server, through gateway/loopback. None of these subpackages imports package gateway.
+// docs/architecture.md lists the functions that a put passes through.
+//
+// HTTP requests pass through http.go and gateway/httpaccess, and reach gateway/health, gateway/pages or
+// gateway/jsonapi. The JSON API and the Lock and Election services work as gRPC clients of this same server, through
+// gateway/loopback. None of these subpackages imports package gateway.
 //
 // # Promises to clients
 //

@@ -124,8 +124,8 @@ func toGRPC(err error) error {
 	return status.Error(codes.Unknown, err.Error())
 }
 
-// translateTimeout returns etcd's timeout error if Config.RequestTimeout has caused err, and otherwise err. ctx is the
-// call's context, without that timeout.
+// translateTimeout returns etcd's timeout error if err was caused by Config.RequestTimeout. It returns other errors
+// unchanged. ctx is the call's context, without that timeout.
 func translateTimeout(ctx context.Context, err error) error {
 	if codeOf(err) == codes.DeadlineExceeded && ctx.Err() == nil {
 		return rpctypes.ErrGRPCTimeout // After DeadlineExceeded, etcd's client would retry the write.

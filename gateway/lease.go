@@ -26,7 +26,7 @@ type leaseServer struct {
 	failures streamFailures
 }
 
-// LeaseGrant creates a lease, with the client's ID or a random one.
+// LeaseGrant creates a lease. If the request specifies no lease ID, the ID is chosen at random.
 func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	by, err := s.users.Identify(ctx)
 	if err == nil {

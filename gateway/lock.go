@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 )
 
-// lockServer serves etcd's Lock service. Its locks are compatible with clientv3's concurrency.Mutex, on which it is
-// built.
+// lockServer serves etcd's Lock service. It uses clientv3's concurrency.Mutex, so its locks are compatible with those
+// that clients take with that type.
 type lockServer struct {
 	lockpb.UnsafeLockServer
 	clients loopbackClients

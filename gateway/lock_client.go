@@ -118,7 +118,7 @@ func callError(bound context.Context, err error) error {
 	if err != nil && context.Cause(bound) == rpctypes.ErrGRPCStopped { //nolint:errorlint // The cause is never wrapped.
 		return rpctypes.ErrGRPCStopped
 	}
-	// etcd's client drops the gRPC status code. Put the code back on temporary errors, so that callers retry.
+	// etcd's client drops the gRPC status code. If the error is temporary, restore the code so that callers retry.
 	if e, ok := errors.AsType[rpctypes.EtcdError](err); ok &&
 		(e.Code() == codes.Unavailable || e.Code() == codes.DeadlineExceeded || e.Code() == codes.ResourceExhausted) {
 		return status.Error(e.Code(), e.Error())

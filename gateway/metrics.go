@@ -259,7 +259,7 @@ func (m *serverMetrics) countVersion(version string, stream bool) {
 			m.clientRequests.WithLabelValues("stream", version),
 		})
 		if full || ok {
-			m.versionCount.Add(-1) // The version did not fit, or a concurrent call has added it.
+			m.versionCount.Add(-1) // The map is full, or a concurrent call has already added this version.
 		}
 	}
 	counters := known.(*[2]prometheus.Counter)

@@ -23,8 +23,8 @@ const (
 	Unchanged = "unchanged" // written with the same content
 )
 
-// Record describes a version for "history versions" and "history changes". Programs read its JSON, so fields may only
-// be added.
+// Record describes one version of a key. The commands "history versions" and "history changes" print Records. Programs
+// read the JSON form, so do not rename or remove fields.
 type Record struct {
 	Revision int64             `json:"revision"`
 	Time     *time.Time        `json:"time,omitempty"`
