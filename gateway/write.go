@@ -103,8 +103,8 @@ func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reus
 	}
 }
 
-// doAs runs a write on behalf of a [Caller], if the rule permits it. If the users change meanwhile, it checks and
-// tries again. All attempts share one timeout.
+// doAs runs a write on behalf of a [Caller], if the given rule permits the write. If users or roles change in the
+// meantime, doAs checks the permissions again and retries. All attempts share one timeout.
 func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
 	bounded := ctx
 	deadline, ok := ctx.Deadline()

@@ -240,8 +240,8 @@ func (w *window) reset(base int64) {
 	w.last = seg
 }
 
-// prepend inserts the revisions (base, lastRevision] at the front of the window, if they adjoin it. It reports whether
-// it did.
+// prepend inserts the revisions (base, lastRevision] at the front of the window, if the window begins right after
+// lastRevision. It reports whether the revisions were inserted.
 //
 // REQUIRES: Hub.publishMu is held.
 func (w *window) prepend(base, lastRevision int64, revisions []batch) (done bool) {

@@ -161,7 +161,7 @@ func (r *release) build(p *program) error {
 	return nil
 }
 
-// libc returns the version of the C library that a compiler links, according to its headers.
+// libc returns the version of the C library that the given compiler uses. The version comes from <features.h>.
 func libc(compiler string) (string, error) {
 	cmd := exec.Command(compiler, "-E", "-P", "-")
 	cmd.Stdin, cmd.Stderr = strings.NewReader("#include <features.h>\n__GLIBC__ __GLIBC_MINOR__\n"), os.Stderr

@@ -17,7 +17,7 @@ const (
 )
 
 // HTTPLimiter bounds the connections of an HTTP server. At the limit it closes an old connection to make room. It never
-// refuses a new connection, which might carry a health probe.
+// refuses a new connection, because that connection might carry a health probe.
 type HTTPLimiter struct {
 	limit int
 

@@ -26,8 +26,8 @@ func (l listener) Accept() (net.Conn, error) {
 // conn wraps a net.Conn, and records whether any data has been read from it.
 type conn struct {
 	Wrapper
-	// gotData is set once Read has returned data. Reads through SyscallConn bypass Read. That is harmless, because the
-	// handshake comes first and uses Read, so the flag is already set.
+	// gotData is set once Read has returned data. Reading the socket through SyscallConn does not set the flag. That is
+	// harmless, because the handshake comes first and uses Read, so the flag is already set.
 	gotData atomic.Bool
 }
 

@@ -63,8 +63,8 @@ func (a *allocator) free() (string, error) {
 	return "", fmt.Errorf("ports: no free port after %d tries: %w", maxTries, err)
 }
 
-// probe briefly binds the port, and returns an error if the port is in use. It blocks forks meanwhile, because a child
-// process would inherit the socket and occupy the port.
+// probe briefly binds the port, and returns an error if the port is in use. While the socket is open, probe
+// prevents forks. Otherwise a child process could inherit the socket and occupy the port.
 func probe(port int) error {
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
