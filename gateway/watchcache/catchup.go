@@ -71,8 +71,8 @@ func (s *Stream) handleReadError(ctx context.Context, w *Watcher, err error) (re
 	return 0, 0, err
 }
 
-// finishStep makes w live if it has caught up, or else queues it for another step. It returns the revision that w has
-// reached.
+// finishStep subscribes w to new events if w has caught up. Otherwise it queues w for another catch-up step. It returns
+// the revision that w has reached.
 func (s *Stream) finishStep(w *Watcher) (revision int64) {
 	revision = w.next - 1
 	if !s.maybeJoin(w) {

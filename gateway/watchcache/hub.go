@@ -29,8 +29,8 @@ type Source interface {
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
-	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. each() iterates like
-	// Changes, and done() releases the view.
+	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. It returns two functions:
+	// "each" calls fn for every change, as Changes does, and "done" releases the view.
 	ChangesAt(revision int64) (each func(ctx context.Context, fn func(*mvccpb.Event) error) error, done func(), err error)
 }
 
@@ -317,8 +317,8 @@ func (h *Hub) join(w *Watcher) bool {
 	w.span = sp
 	sp.parkLocked(w)
 	w.idle = true
-	// Publish does not wake the hub while nobody watches. So events may be pending if the previous watcher has just
-	// closed. Wake the hub to deliver them.
+	// Publish does not wake the hub while there are no watchers. So if the only other watcher was closed just before w
+	// was added, some events may still be undistributed. Wake the hub to distribute them.
 	if h.pos.more() {
 		h.maybeWake()
 	}

@@ -12,8 +12,8 @@ import (
 // revision, the hub delivers only a placeholder with Delivery.Large set. The gateway then reads the events from the
 // store in chunks, with [Stream.ReadLarge].
 //
-// The hub measures events without their PrevKv, which the gateway adds later. If this makes a revision too large, the
-// gateway must call [Delivery.AsLarge].
+// The hub measures events without their PrevKv, which the gateway adds later. If adding PrevKv makes a revision too
+// large, the gateway must call [Delivery.AsLarge].
 
 // MaxRevisionBytes returns Config.MaxRevisionBytes, or its default.
 func (h *Hub) MaxRevisionBytes() int { return h.cfg.MaxRevisionBytes }
@@ -44,7 +44,7 @@ func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	return s.PeekLarge(ctx, d, func(events []*Event) error {
 		if len(d.Events) == 0 {
-			// Avoid counting twice: if d.Events holds the events, Stream.Next adds them to this metric.
+			// Count only events that were read from the store. Stream.Next counts those in d.Events.
 			s.hub.sent.Add(int64(len(events)))
 		}
 		return fn(events)

@@ -32,12 +32,13 @@ const (
 	// objectsShare keeps large resources out of the cache. The size limit for loading a resource's objects is
 	// Config.MaxBytes/objectsShare. Once loaded, the objects may grow to twice that limit.
 	objectsShare = 8
-	// unusedAfter defines when a resource counts as unused: other resources have had this many cache hits since its own
-	// last hit. An unused resource's objects may be evicted to make room for another resource.
+	// unusedAfter is how many cache hits must go to other resources, with no hit for a resource r, before r counts as
+	// unused. An unused resource's objects may be evicted to make room for another resource.
 	unusedAfter = 100
 )
 
-// resource caches one resource's recent events, and also its objects if it is small and listed repeatedly.
+// resource is the cache of one Kubernetes resource. It holds the recent events. If the resource is small and clients
+// list it repeatedly, the cache also holds the objects.
 type resource struct {
 	path, name string
 	buffer     eventBuffer
