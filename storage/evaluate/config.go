@@ -16,8 +16,8 @@ type Config struct {
 	Compacted func() int64
 	// Mirroring reports whether the applied state shows a running migration. If so, ordinary writes are refused.
 	Mirroring func() bool
-	// CheckVersion returns ErrRecordsChanged if the applied table is newer than the given version. It is needed only if
-	// requests have a [TableVersion].
+	// CheckVersion returns ErrRecordsChanged if the applied state holds a newer version of the given table. This field
+	// may be nil if no request carries a [TableVersion].
 	CheckVersion func(TableVersion) error
 	// Limits returns the current limits on how much one request may change. It is called once per batch of requests.
 	Limits func() Limits

@@ -11,9 +11,9 @@
 // does not use up a revision.
 //
 // A MultiGroup evaluates the requests that involve several groups (see Needs and ErrMultiGroup). One example is a
-// transaction with keys in two groups. Another is the revocation of a lease with keys outside core, because core holds
-// the lease itself. A MultiGroup reads the states of all groups (storage/keyspace). While it evaluates, the affected
-// groups are paused ("on hold"), and evaluate no other requests.
+// transaction with keys in two groups. Another is the revocation of a lease that has keys outside core: it deletes the
+// lease from core, and the keys from their groups. A MultiGroup reads the states of all groups (storage/keyspace).
+// While it evaluates, the affected groups are paused ("on hold"), and evaluate no other requests.
 //
 // The package also answers reads, from the applied state at one revision.
 //

@@ -20,7 +20,7 @@ var (
 )
 
 // Mirror is a request that copies changes from the source cluster during a migration. The changes keep their original
-// revisions. Revisions that this cluster already has are skipped, so they are safe to resend.
+// revisions. It is safe to resend a revision: the request skips revisions that this cluster already has.
 //
 // The request is atomic. Its fields are applied in this order: Grants, Revisions, Revokes, Compact.
 type Mirror struct {

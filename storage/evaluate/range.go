@@ -43,7 +43,7 @@ func (v revisionView) knownCount(span mvcc.Span) (int64, bool) {
 }
 func (v revisionView) noteCount(span mvcc.Span, n int64) { v.state.NoteCount(span, v.rev, n) }
 
-// viewAt returns a view of the state at rev, which defaults to the current revision, head.
+// viewAt returns a view of the state at rev. If rev is zero or less, it uses head, the current revision.
 func viewAt(state Reader, rev, head int64) (revisionView, error) {
 	switch {
 	case rev > head:

@@ -114,8 +114,7 @@ func (r *request) setResultRevisions(res *Result, provisionalRev int64) {
 	case res.Revision == provisionalRev:
 		res.Revision = r.main
 	case r.multiOp && res.Revision == r.head:
-		// This op ran before the transaction changed anything. So report the revision just before the transaction's
-		// own.
+		// This op ran before the transaction changed anything. So its result gets the transaction's revision minus one.
 		res.Revision = r.main - 1
 	}
 	if r.multiOp && r.main != provisionalRev {

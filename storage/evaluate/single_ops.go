@@ -166,7 +166,7 @@ func (r *request) listSome(ctx context.Context, d *DeleteRange, span mvcc.Span, 
 		if size += changeBytes(kv.Key, nil); size > r.s.limits.Bytes {
 			return nil, r.s.limits.TooLarge
 		}
-		// A single previous value is exempt from the answer's limit, as it is in a put.
+		// Like a put, a delete of only one key can return the previous value even if it exceeds the answer size limit.
 		if d.PrevKV && answer.grow(r.ctx, kvBytes(kv)) != nil && len(kvs) > 1 {
 			return nil, ErrAnswerTooLong
 		}
