@@ -24,7 +24,8 @@ import (
 )
 
 const (
-	// The flow control windows are fixed, to bound the memory of a connection. gRPC would grow them up to 16 MiB.
+	// The flow control windows are fixed, to bound the memory of a connection. By default, gRPC grows them up to
+	// 16 MiB.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
 )

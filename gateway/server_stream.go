@@ -32,7 +32,7 @@ type serverStream struct {
 	ctx     context.Context
 	began   time.Time
 	traced  *tracedCall
-	// cancel ends ctx. It is nil unless the client requires a leader.
+	// cancel cancels ctx. This field is set only if the client requires a leader.
 	cancel context.CancelCauseFunc
 }
 

@@ -92,12 +92,12 @@ type Store interface {
 	Snapshot(ctx context.Context, begin func(size int64) io.Writer) error
 	// Checkpoint pins the state's files for a backup. It includes the same writes as Snapshot.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
-	// WriteChanges writes all changes after mark.Revision to w. If some are compacted, allowGap makes it skip them
-	// instead of failing.
+	// WriteChanges writes all changes after mark.Revision to w. If some changes have been compacted, it fails,
+	// unless allowGap is set. With allowGap, it skips the compacted changes.
 	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error
 	// CheckMark checks that mark identifies a revision of this cluster. A restore can invalidate a mark.
 	CheckMark(ctx context.Context, mark backup.Mark) error
-	// Versions reads the versions of keys, including those that compactions have freed.
+	// Versions reads the versions of keys, including compacted versions that the history still holds.
 	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error
 	// Compare checks whether all members have the same data.
 	Compare(ctx context.Context) (member.Comparison, error)

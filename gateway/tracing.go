@@ -17,8 +17,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/tracing"
 )
 
-// This file creates OpenTelemetry traces. A traced call records when it passes each step, such as "queued" and
-// "admitted". The periods between the steps become child spans of the call's span.
+// This file creates OpenTelemetry traces. A traced call records the time at which it passes each step, such as
+// "queued" and "admitted". The periods between the steps become child spans of the call's span.
 //
 // Only unary calls and RangeStream are traced. Other streams, such as watches, stay open too long for a useful trace.
 

@@ -26,7 +26,7 @@ type finder struct {
 	responseBytes, explainedBytes int
 	// ref is the parsed form of the current key.
 	ref ObjectRef
-	// kv holds the current key's value, once that has been read.
+	// kv holds the current key's value after consider has read the value from the cursor.
 	kv mvccpb.KeyValue
 }
 

@@ -21,8 +21,8 @@ const definitionsPath = "apiextensions.k8s.io/customresourcedefinitions"
 
 // ObjectRef is the identity of an object, as parsed from its key.
 type ObjectRef struct {
-	// Path is the resource's path below --etcd-prefix. If the key is not an object's, Path is empty and Name is the
-	// whole key.
+	// Path is the resource's path below --etcd-prefix. If the key does not belong to a Kubernetes object, Path is
+	// empty and Name is the whole key.
 	Path, Namespace, Name []byte
 }
 

@@ -17,7 +17,7 @@ type source struct {
 	// keyFile is the path of the private key if the source is a certificate with a key. Otherwise it is empty.
 	keyFile string
 	load    func(context.Context) error
-	// run watches the files until the context ends. It may be nil.
+	// run, if not nil, watches the source's files until the context ends.
 	run func(context.Context)
 	// pair holds the loaded certificate and key. It is nil for other kinds of files.
 	pair *dynamiccertificates.DynamicCertKeyPairContent

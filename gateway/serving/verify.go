@@ -77,7 +77,8 @@ type resolver interface {
 	LookupHost(ctx context.Context, name string) ([]string, error)
 }
 
-// checkAddress checks that the client connects from a host that its certificate names, if it names any.
+// checkAddress checks that the client's address matches one of the IP addresses or DNS names in cert. A certificate
+// with no IP addresses and no DNS names always passes.
 func checkAddress(ctx context.Context, dns resolver, cert *x509.Certificate, from string) error {
 	host, _, err := net.SplitHostPort(from)
 	if err != nil || len(cert.IPAddresses)+len(cert.DNSNames) == 0 {
