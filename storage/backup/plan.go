@@ -264,8 +264,8 @@ func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	p := &Plan{Point: span.steps[first].Point, Line: l.Name, Backup: span.steps[first].backup}
 	reached := first
 	for i := first + 1; i <= last; i++ {
-		// Skip a segment if there is a gap between p.Revision and the segment's start. A span has no gaps, so a longer
-		// segment further on in span.steps covers both the gap and the skipped changes.
+		// Skip a segment that starts too late to continue from p.Revision. Nothing is lost: a span has no gaps, so a
+		// longer segment further on in span.steps starts early enough and also contains the skipped changes.
 		if s := span.steps[i]; s.segment.After <= p.Revision {
 			p.Point, p.Segments, reached = s.Point, append(p.Segments, *s.segment), i
 		}

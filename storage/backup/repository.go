@@ -272,8 +272,8 @@ func (r *Repository) Newest(ctx context.Context) (*Manifest, error) {
 	for _, id := range slices.Backward(ids) {
 		// Skip a damaged manifest. In a local directory, also skip a manifest that has vanished since the listing.
 		//
-		// In a bucket, a vanished manifest is an error, because falling back is unsafe. The next backup reuses the
-		// files of the backup that we return, and a concurrent Prune may be deleting the older backups.
+		// In a bucket, a vanished manifest is an error, because it is unsafe to return an older backup instead. The
+		// next backup would reuse the older backup's files, which a concurrent Prune may be deleting.
 		if m, err := r.Manifest(ctx, id); !isDamage(err) && (!errors.Is(err, fs.ErrNotExist) || r.store.LocksExpire()) {
 			return m, err
 		}

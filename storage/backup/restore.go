@@ -78,7 +78,7 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 type Restore struct {
 	Repository *Repository
 	DB         *engine.DB
-	// Keep reports whether the restore keeps one of the checkpoint's records, such as a user or an alarm. See
+	// Keep reports whether to restore the given row of cluster data, such as a user or an alarm. See
 	// mvcc.Adoption.Keep.
 	Keep func(table, row string) bool
 	// Bump is added to the restored revision. If Bump is not 0, the state is also compacted at the new revision.

@@ -76,7 +76,7 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// If l has segments inside the retention period, keep l's last backup from before that period. A restore needs
+		// If l has segments inside the retention period, keep l's last backup that predates the period. A restore needs
 		// that backup as the base for those segments.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {

@@ -86,8 +86,8 @@ func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mar
 	}
 	segments, err := r.Segments(ctx, line)
 	for _, s := range slices.Backward(segments) {
-		// Stop at the first segment that sorts before m. As in a restore, a segment at m's revision counts unless it is
-		// older than m.
+		// Stop at the first segment that sorts before m. If a segment ends at m's revision, the timestamps decide the
+		// order, as they do in a restore.
 		if m != nil && m.Point().Compare(Point{s.To, s.Time}) > 0 {
 			break
 		}

@@ -11,7 +11,7 @@ import (
 type Store interface {
 	// String names the store in messages. It contains no credentials.
 	String() string
-	// List calls fn for every object below dir, at any depth and in any order. An empty dir means the root.
+	// List calls fn for every object below dir, at any depth and in any order. If dir is "", it lists all objects.
 	// List returns nil only if it has listed every object.
 	List(ctx context.Context, dir string, fn func(name string, size int64) error) error
 	// Get opens an object, or returns fs.ErrNotExist.
