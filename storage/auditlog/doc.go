@@ -1,6 +1,6 @@
 // Package auditlog stores the write requests that kube-apiserver reports through its audit webhook. Each request names
-// its user. gateway/authors adds the requests to the log. It later matches them with the versions of keys in the
-// history (storage/history), to show which user made a change.
+// its user. Package gateway/authors adds the requests to the log, and later matches them with the versions of keys in
+// the history (storage/history), to show which user made a change.
 //
 // The log is a separate Pebble database in the history's directory, and is not part of raft's state. kube-apiserver
 // reports a request to only one member. That member stores the request, and also adds it to a table called the outbox.

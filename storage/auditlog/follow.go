@@ -37,8 +37,8 @@ func (l *Log) Outbox(cursor []byte) ([]byte, error) {
 		}
 		defer func() { err = errors.Join(err, it.Close()) }()
 		if it.Last() && bytes.Compare(it.Key()[1:1+cursorLen], cursor) < 0 {
-			// The cursor is past the newest entry: this member has restarted with an empty outbox and an earlier clock.
-			// Start from the beginning.
+			// The cursor is past the newest entry. So this member must have lost its outbox, and restarted with its
+			// clock set back. Start from the beginning.
 			next = numberKey(tableOutbox, 0)
 		}
 		for ok := it.SeekGE(next); ok && len(answer) < maxEntryBytes; ok = it.Next() {

@@ -20,7 +20,7 @@ const (
 	undatedEntries = 100
 )
 
-// maybeTrim trims the audit log if that log may have outgrown Config.MaxBytes.
+// maybeTrim trims the audit log if it may have outgrown Config.MaxBytes.
 func (l *Log) maybeTrim(ctx context.Context) {
 	if l.bytesSinceTrim.Load() > l.cfg.MaxBytes/8 {
 		l.tryTrim(ctx)

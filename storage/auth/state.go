@@ -164,7 +164,7 @@ func (st *State) permittedKeys(a *account) (read, write spans) {
 			}
 			for _, p := range role.Permissions {
 				if !p.isValid() {
-					continue // An old etcd may have stored a permission with an empty key. It grants nothing in etcd.
+					continue // An old etcd may have stored a permission with an empty key, which grants nothing.
 				}
 				s := spanOf(p)
 				if p.Type == ReadOnly || p.Type == ReadWrite {

@@ -73,7 +73,7 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 				continue // The backup was probably pruned after it was listed.
 			}
 			if now, err := r.IDs(ctx); err == nil && len(now) > 0 && now[len(now)-1] > id {
-				return r.Catalog(ctx) // A newer backup was added meanwhile, so this one may have been pruned too.
+				return r.Catalog(ctx) // This backup is no longer the newest, so it may have been pruned.
 			}
 			c.Damaged[id] = err // Otherwise Latest would silently select an older backup.
 		case isDamage(err):
@@ -188,9 +188,9 @@ func (l *Line) HoleAfter(span Span) *Hole {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
-		// Missing revisions count as a hole only if they make later segments unusable. The segments from the next
-		// backup onward can be restored from that backup, so ignore them. Prune may have removed the earlier segments
-		// on purpose.
+		// Prune may have removed segments on purpose, so missing revisions count as a hole only if they make later
+		// segments unusable. Ignore the segments from the next backup onward, because a restore can start from that
+		// backup.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

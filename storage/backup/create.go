@@ -31,8 +31,8 @@ type Creation struct {
 	// generations maps the checksum of each file in the previous backup to its [File.Generation]. A stored file is
 	// named "<checksum>_<generation>", so both parts are needed to find and reuse the file.
 	generations map[Sum]string
-	// earliest is the first point at which the new backup sorts after Previous, and after the segments of Previous's
-	// line that existed when the backup began.
+	// earliest is the lowest Point that the new backup can have and still sort last in Previous's line. Segments that
+	// were added after the backup began are not considered.
 	earliest Point
 	// next is the manifest of the backup that is being created.
 	next Manifest
@@ -66,7 +66,7 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	return c, nil
 }
 
-// pointAfter returns the first point at which a new backup sorts after m, and after all segments of m's line.
+// pointAfter returns the lowest Point that a new backup can have and still sort after m and all segments of m's line.
 func (r *Repository) pointAfter(ctx context.Context, m *Manifest) (Point, error) {
 	// At equal points, a new backup sorts after other backups, but before segments.
 	p := m.Point()
@@ -83,7 +83,7 @@ func (r *Repository) pointAfter(ctx context.Context, m *Manifest) (Point, error)
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		// A generation protects a file from a concurrent Prune, but this store's locks already rule that out. Omit the
+		// This store's locks prevent a concurrent Prune, so the file needs no generation to protect it. Omit the
 		// generation, so that older releases can read the backup.
 		return ""
 	case ok:
