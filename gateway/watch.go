@@ -63,7 +63,7 @@ type watchServer struct {
 	streams map[*watchStream]struct{}
 }
 
-// init sets up the stream set, the semaphores and the progress interval. s.cfg and s.log must already be set.
+// init initializes s.streams, the semaphores and the progress interval. s.cfg and s.log must already be set.
 func (s *watchServer) init() {
 	s.streams = map[*watchStream]struct{}{}
 	s.largeResponse = make(chan struct{}, 1)

@@ -50,7 +50,7 @@ func (s *Call) unbudgetedBytesLocked() int {
 	return min(s.queued, maxCharge) // One huge message must not use up maxUnreadBytes on its own.
 }
 
-// unreadForLocked returns how many clock ticks have passed since the client last read data of call s.
+// unreadForLocked returns how many clock ticks have passed since the client last read any of the response to call s.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
 	sent, moved := s.lastDataEnd, s.movedAt
 	if s.lineElem != nil {

@@ -77,8 +77,8 @@ func (a *Authority) IdentifyLatest(ctx context.Context) (Caller, error) {
 	return a.identify(ctx, st)
 }
 
-// Recheck repeats a permission check if the users or roles may have changed since the caller was identified. A
-// token that merely expires during the request stays valid.
+// Recheck repeats a permission check if the users or roles may have changed since the caller was identified. The
+// check does not fail just because the caller's token has expired during the request.
 //
 // A request that has blocked for any reason must call Recheck before sending data, because the permission may have been
 // revoked in the meantime.

@@ -8,9 +8,9 @@
 //
 // # Files
 //
-//	authority.go  the cache of users and roles, their changes, and reads and writes that repeat a stale check
+//	authority.go  caching and changing users and roles; retrying reads and writes after a stale permission check
 //	caller.go     identification of a gRPC caller by token or certificate, and Caller.Recheck
-//	http.go       identification of an HTTP caller, and its access to values
+//	http.go       identification of an HTTP caller, and whether the caller may see stored values
 //	logins.go     the cache of HTTP password logins
 //	password.go   password hashes, logins, and the secret for tokens
 //	rules.go      the permissions that ranges, writes, leases and streams need

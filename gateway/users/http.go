@@ -53,7 +53,8 @@ func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
 	return by, err
 }
 
-// IsLoginUnavailable reports whether err means that the member could not check the credentials. They may be correct.
+// IsLoginUnavailable reports whether err means that the member could not check the credentials. In that case
+// the credentials may still be valid.
 func IsLoginUnavailable(err error) bool {
 	switch status.Code(err) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.ResourceExhausted, codes.Internal:

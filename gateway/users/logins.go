@@ -10,8 +10,8 @@ import (
 const (
 	// maxLogins limits the number of cached tokens. If a user's token is evicted, the next request logs in again.
 	maxLogins = 256
-	// maxWrongPasswords is the number of wrong passwords that evict a user's token. Without a limit, an attacker could
-	// test passwords against the cache, which is much faster than bcrypt.
+	// maxWrongPasswords limits the failed attempts per user. At the limit, the user's token is evicted. Otherwise an
+	// attacker could test passwords against the cache, which is much faster than bcrypt.
 	maxWrongPasswords = 10
 )
 

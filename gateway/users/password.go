@@ -81,7 +81,8 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 	}
 }
 
-// logFailedLogin logs a failed login. Any client can cause one, so the rate and the length of the lines are limited.
+// logFailedLogin logs a failed login. It limits the rate of these log lines and truncates long user names, because any
+// client can cause a failed login.
 func (a *Authority) logFailedLogin(name string, err error) {
 	skipped, ok := a.failedLogins.Allow(a.cfg.Clock.Now())
 	if !ok {
