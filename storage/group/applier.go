@@ -104,8 +104,8 @@ func (a *applier) applyQueued(spare []task) (work []task, closed bool) {
 // maxInlineBytes is the size of the largest entry that may be applied on the goroutine of the group's loop.
 const maxInlineBytes = 256 << 10
 
-// applyNow tries to apply a raft message on the loop's goroutine, and reports whether it did. It declines if earlier
-// messages are not applied yet.
+// applyNow tries to apply the committed entries in m on the loop's goroutine, and reports whether it did. It declines
+// if the applier has unfinished tasks.
 func (a *applier) applyNow(m *raftpb.Message) bool {
 	for _, e := range m.GetEntries() {
 		// Decline large entries, because they would stall the loop. Decline configuration changes, because applying one
@@ -171,8 +171,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	var note appliedNote
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			// Start a new batch. A very large entry does not fit in this one, and Line.Applied requires a fence to come
-			// first in its batch.
+			// Leave this entry for the next batch. If it is very large, it does not fit in the current batch. If it is
+			// a fence, Line.Applied requires it to be the first entry of a batch.
 			break
 		}
 		if err := a.add(batch, entries[n], &note); err != nil {
@@ -202,7 +202,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	// Call the observer before Line.Applied, which wakes the goroutines that are waiting for this index.
 	a.g.cfg.Observer.Applied(last.GetIndex(), &out)
 	a.g.cfg.Line.Applied(a.g.cfg.ID, a.g.cfg.Store.Applied(), &out)
-	// Report compactions only now. Otherwise a read could see a compaction, but miss a write that preceded it.
+	// Report compactions after Line.Applied. Otherwise a read could see a compaction, but miss an earlier write.
 	for _, rev := range out.Compactions {
 		a.g.cfg.Observer.Compacted(rev)
 	}

@@ -101,7 +101,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	if epoch, _, _ := batch.EpochPosition(); !forced && (guard.epoch != epoch || guard.confDigest != replicasOf(a.conf).digest()) {
 		cc.NodeId = nil // tells raft to ignore the change
 	} else if _, err := nextConf(a.conf, cc); err != nil {
-		// Raft would panic on this change, now and after every restart.
+		// Ignore the invalid change. Otherwise raft would panic, now and after every restart.
 		a.g.cfg.Logger.Error("ignored an invalid configuration change", "index", e.GetIndex(), "error", err)
 		cc.NodeId = nil
 	}

@@ -58,7 +58,7 @@
 //	lagging.go        rules for elections and transfers with lagging replicas
 //	replicas.go       the list of voters and learners
 //	conf.go           proposing, encoding and applying configuration changes
-//	force_sole.go     forced reduction of a group to one replica, and the scan of unapplied entries for it
+//	force_sole.go     forcibly reducing a group to one replica; scanning the unapplied entries beforehand
 //
 //	metrics.go        counters, their accessors, and the Collector
 //	trace.go          marking steps in request traces

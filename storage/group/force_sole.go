@@ -17,8 +17,8 @@ import (
 // ErrNoReplica means that a member has no replica of a group.
 var ErrNoReplica = errors.New("group: this member has no replica of the group")
 
-// forcedGuard makes a configuration change unconditional: it is applied whatever the group's current epoch and
-// membership.
+// forcedGuard makes a configuration change unconditional: the change is applied regardless of the group's current epoch
+// and membership.
 var forcedGuard = confGuard{epoch: ^uint64(0)}
 
 // OtherReplicas returns all members that might have a replica of the group, except the given member. It takes unapplied

@@ -63,7 +63,7 @@ type Observer interface {
 	// Applied is called for each batch of applied entries, in order, with the index of the batch's last entry. The
 	// batch is readable by then, but its requests are not answered yet.
 	Applied(index uint64, out *mvcc.Outcome)
-	// Compacted is called for each compaction of a batch, after Line.Applied and before the requests are answered.
+	// Compacted is called for each compaction in a batch, after Line.Applied and before the requests are answered.
 	Compacted(rev int64)
 	// Restoring is called before a received snapshot becomes readable. From then on, the observer must refuse reads
 	// below floorRev.
