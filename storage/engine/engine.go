@@ -130,7 +130,7 @@ func Open(cfg Config) (*DB, error) {
 		if cfg.handleCorruption == nil || !pebble.IsCorruptionError(err) || !cfg.handleCorruption(err) {
 			stop.fail(err)
 			if stop.excises.Load() > 0 {
-				select {} // Pebble mishandles a corrupt block as it does a failed read (see failStop).
+				select {} // During an excise, Pebble would take a corrupt block for the end of a table (see failStop).
 			}
 		}
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// maxBackgroundErrors is how many flushes and LSM compactions may fail in a row before the database fails. Pebble would
-// retry forever, without a pause.
+// maxBackgroundErrors is how many flushes and LSM compactions may fail in a row before the database fails. Without this
+// limit, Pebble would retry forever in a tight loop.
 const maxBackgroundErrors = 10
 
 func listener(cfg Config) *pebble.EventListener {

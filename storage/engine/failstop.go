@@ -143,7 +143,8 @@ func (fs *failStop) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) 
 	if err == nil && fs.opening.Load() && (strings.HasSuffix(name, logSuffix) || strings.HasPrefix(fs.PathBase(name), manifestPrefix)) {
 		return &rereadFile{File: f, name: name}, nil
 	}
-	// Pebble passes no options for a table that it has yet to ingest, and handles its read errors correctly.
+	// Empty opts mean that Pebble is about to ingest the table. Such a table needs no wrapper, because ingestion
+	// handles read errors correctly.
 	if err != nil || !strings.HasSuffix(name, tableSuffix) || len(opts) == 0 {
 		return f, err
 	}

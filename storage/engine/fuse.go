@@ -89,7 +89,8 @@ func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
 	// Use no blob files. Pebble 2.1.7 panics if it opens a corrupt one, and a Fuse cannot recover from a panic in an
 	// LSM compaction.
 	cfg.noBlobFiles = true
-	// Do not block Pebble's goroutines on corruption before this method returns, or the method could hang.
+	// Until Open returns, keep the database running even if it finds corrupt data. Stopping it could block Pebble's
+	// goroutines, and Open could then hang.
 	var returned atomic.Bool
 	defer returned.Store(true)
 	cfg.handleCorruption = func(err error) bool {

@@ -27,9 +27,9 @@ type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
-	// hasLog is set if the database has a write-ahead log. Open then checks the manifest for damage, because Pebble
-	// would drop tables but still replay the log's newer rows. A database without a log only returns to an earlier
-	// state, which its owner must detect.
+	// hasLog is set if the database has a write-ahead log. Open then checks the manifest for damage. Given a
+	// damaged manifest, Pebble drops the tables listed after the damage, but still replays the log's newer rows.
+	// Without a log, such damage only rolls the database back to an earlier state. The caller must detect that.
 	hasLog bool
 	// opened is set once the database is open. Manifests are then no longer shortened, because Pebble's checkpoints
 	// must copy the original file.
