@@ -72,8 +72,8 @@ func callAt(ctx context.Context, rate float64, length time.Duration, call apiser
 	var n atomic.Int64
 	begin := time.Now()
 	openloop.Run(ctx, rate, 1, begin, begin.Add(length), func(i int, _ time.Time) {
-		// Add the start time, so that each run writes different values. kube-apiserver skips a write that changes
-		// nothing.
+		// Offset i by the start time, so that each run writes different values. kube-apiserver skips a write that
+		// changes nothing.
 		if err := call(ctx, int(begin.UnixMilli())+i); err != nil {
 			fail(err)
 		}

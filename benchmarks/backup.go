@@ -20,8 +20,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// Between two backups, the benchmark rewrites every 101st key. The number is prime, so that the writes reach all
-// resources and namespaces.
+// backupEvery selects the keys that are rewritten between two backups: every 101st. It is prime, so that the writes
+// reach all resources and namespaces.
 const backupEvery = 101
 
 // followEvery selects the keys that are rewritten during "backup follow": every 11th.
@@ -159,7 +159,7 @@ func (r backupRun) measureFollow(ctx context.Context) error {
 	return r.addRow("writes of 9%, alone", nil, write)
 }
 
-// awaitFollower waits until the repository has the newest revision.
+// awaitFollower waits until "backup follow" has stored the server's current revision in the repository.
 func (r backupRun) awaitFollower(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, storeSettle)
 	defer cancel()

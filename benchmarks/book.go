@@ -105,7 +105,7 @@ func (b *book) write(w io.Writer) error {
 	return nil
 }
 
-// writeRow prints a line for each server, and then the ratios of each server's results to the last server's.
+// writeRow prints a line of results for each server. It then prints the ratios between each server and the last server.
 func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
 	first, last := r.name, len(b.peers)-1
 	for i, samples := range r.samples {

@@ -34,8 +34,8 @@ const (
 	bulkKeepAlive = 2 * time.Second
 	// bulkPoll is how often the benchmark checks whether the keys are deleted.
 	bulkPoll = 20 * time.Millisecond
-	// bystanderTime is how long the [bystander] writes before the deletion. It writes for the same time afterwards, when
-	// the server may be cleaning up in the background.
+	// bystanderTime is how long the [bystander] writes before the deletion, and again after it. The second period
+	// covers any cleanup that the server does in the background.
 	bystanderTime = 5 * time.Second
 	bulkTimeout   = time.Hour
 )

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/workload"
 )
 
-// runCompare runs each load against all servers, at the same time or in short alternating runs. A shared machine's
-// speed varies too much to give each server one long run.
+// runCompare runs each load against all servers, at the same time or in short alternating runs. One long run per server
+// would be unfair, because the speed of a shared machine varies over time.
 func runCompare(ctx context.Context, turns []*turn) (err error) {
 	p := turns[0].plan
 	var servers []contender

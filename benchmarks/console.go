@@ -112,7 +112,7 @@ func consolePages() []consolePage {
 	}
 }
 
-// searchPages returns searches over all objects: by key, by label, and by value.
+// searchPages returns the console pages that search all objects: by key, by label, and by value.
 func searchPages() []consolePage {
 	find := func(name, query string) consolePage {
 		return consolePage{"find " + name, "find?q=" + url.QueryEscape(query)}
@@ -218,8 +218,8 @@ func askPage(ctx context.Context, server process.Cluster, at string) (sample, er
 // placeholder is the HTML attribute that marks a page whose content is not ready. A browser reloads that page.
 const placeholder = "data-again"
 
-// firstContent fetches a page until it has content. It returns the time from the first request to the last response's
-// headers.
+// firstContent requests a page repeatedly until the response is no longer a placeholder. It returns the time from
+// sending the first request to receiving the headers of the last response.
 func firstContent(ctx context.Context, at string) (time.Duration, error) {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, at, http.NoBody)
 	if err != nil {

@@ -96,7 +96,7 @@ func killLeader(ctx context.Context, cluster process.Cluster, leader *process.Se
 		kvs = append(kvs, kv)
 	}
 	acknowledged := make(chan time.Time, 1)
-	killed := time.Now() // Start timing before Kill, because its wait for the process to exit is part of the outage.
+	killed := time.Now() // Start timing now. Kill waits for the process to exit, and that time is part of the outage.
 	if err := leader.Kill(); err != nil {
 		return 0, err
 	}

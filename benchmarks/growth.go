@@ -171,7 +171,8 @@ func growWatchers(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// growGroups spreads the keys over more raft groups at each step. etcd has only one, so it is measured once.
+// growGroups spreads the keys over more raft groups at each step. etcd has only one raft group, so it runs only the
+// first step.
 func growGroups(ctx context.Context, t *turn) error {
 	const resources = 15
 	numbers := []int{1, 2, 4, 8, resources}

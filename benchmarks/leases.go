@@ -112,7 +112,7 @@ func grantAll(ctx context.Context, t *turn, server process.Cluster, conns []*grp
 // aliveStream is a keep-alive stream. Responses arrive in request order.
 type aliveStream struct {
 	stream pb.Lease_LeaseKeepAliveClient
-	mu     sync.Mutex // held while a request is sent and its scheduled time is queued, to keep both in the same order
+	mu     sync.Mutex // makes sending a request and queuing its due time atomic, so the queue is in request order
 	due    chan time.Time
 }
 
@@ -131,8 +131,8 @@ func keepAlive(ctx context.Context, t *turn, server process.Cluster, conns []*gr
 		if err != nil {
 			return err
 		}
-		// The channel holds one entry for each unanswered keep-alive. A lease rarely has more than one, so room for two
-		// per lease is enough.
+		// The channel holds one entry for each unanswered keep-alive. A lease rarely has more than one unanswered
+		// keep-alive, so two entries per lease are enough.
 		streams[i] = &aliveStream{stream: s, due: make(chan time.Time, 2*len(ids)/leaseStreams+1024)}
 		go func() { errs <- streams[i].receive(recorder) }()
 	}

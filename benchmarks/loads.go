@@ -97,7 +97,7 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	if leftOut {
-		delete(one, wholeBytes) // A load has failed, and the bytes that it wrote would distort the bytes per write.
+		delete(one, wholeBytes) // Omit the bytes per write, because the writes of the failed load distort that figure.
 	}
 	t.add(wholeSheet(t.plan), "", one)
 	return nil

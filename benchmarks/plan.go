@@ -38,8 +38,8 @@ type plan struct {
 
 	turns           int
 	warmup, measure time.Duration
-	// rounds is the number of times that the "compare" benchmark measures the servers one after another. 0 means that
-	// it measures them once, all at the same time.
+	// rounds is the number of rounds in the "compare" benchmark. Each round measures the servers one after another. If
+	// rounds is 0, the benchmark measures all servers at the same time.
 	rounds int
 
 	// overloadKinds lists the kinds of clients that the "overload" benchmark runs.
@@ -62,7 +62,7 @@ type plan struct {
 	leases int
 	// watchers restricts the mode "fanout" to the loads with this many watchers. If it is 0, all loads run.
 	watchers int
-	// revisions is how many puts the mode "compaction" makes before it compacts their versions.
+	// revisions is the number of versions that the mode "compaction" writes and then compacts.
 	revisions int
 	// puts is how many puts the mode "compaction" sends to measure write amplification.
 	puts int

@@ -27,8 +27,8 @@ func (p *plan) filling() string {
 	return fmt.Sprintf("%d MiB of values of %d B, put %s", p.fill>>20, p.value, order)
 }
 
-// fillStore writes the benchmark's keys to the server. With every=1 it writes all keys, and with every=10 one key in
-// ten.
+// fillStore writes the benchmark's keys to the server. The last argument selects the share of keys to write: 1 means
+// all keys, and 10 means every tenth key.
 func (t *turn) fillStore(ctx context.Context, server process.Cluster, every int) error {
 	return fill.Run(ctx, fill.Config{
 		Address: server[0].Address, To: int(t.fill/t.value) / every, Stride: len(families),
@@ -41,7 +41,8 @@ func (t *turn) fillStore(ctx context.Context, server process.Cluster, every int)
 func storeKey(i int, scatter bool) []byte {
 	name := uint64(i)
 	if scatter {
-		// Scramble the number. Both operations are reversible, so different numbers never get the same name.
+		// Scramble the number. Multiplying by an odd constant and reversing the bits are both one-to-one, so the names
+		// stay unique.
 		name = bits.Reverse64(name * 0x9E3779B97F4A7C15)
 	}
 	return fmt.Appendf(nil, "%snamespace-%d/%020d", families[i%len(families)], i%50, name)

@@ -24,8 +24,8 @@ type admitter struct {
 	stalls   *stallMonitor
 }
 
-// admit acquires seats for a unary call, and then runs the handler. The seats are released when the handler returns. A
-// wide list keeps its seats until the answer is sent.
+// admit acquires seats for a unary call, and then runs the handler. The seats are released when the handler returns,
+// except that a wide list keeps its seats until the answer is sent.
 func (a *admitter) admit(ctx context.Context, method string, req any, handler grpc.UnaryHandler) (any, error) {
 	if a.cfg.Admission == nil {
 		return handler(ctx, req)

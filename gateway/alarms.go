@@ -163,7 +163,7 @@ func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alar
 // raiseTimeout bounds a call of raise, including its wait for earlier calls.
 const raiseTimeout = 10 * time.Second
 
-// raise raises an alarm, unless it is raised already. It returns false if the alarm could not be raised.
+// raise activates an alarm, unless the alarm is already active. It returns false on failure.
 func (a *alarms) raise(ctx context.Context, al alarm.Alarm) bool {
 	ctx, cancel := context.WithTimeout(ctx, raiseTimeout)
 	defer cancel()
@@ -225,7 +225,8 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 		s.alarms.load() // The caller's next request must see the change.
 		resp.Alarms = (&alarmSet{list: changed}).members()
 	default:
-		// Refuse an unknown action. etcd instead appends it to its raft log, and then fails at every restart.
+		// Refuse an unknown action. In contrast, etcd appends such a request to its raft log, and then fails at every
+		// restart.
 		return nil, errNoSuchAlarmAction
 	}
 	resp.Header = s.header(0)

@@ -52,7 +52,7 @@ func (s *backupServer) Create(stream backupStream) error {
 }
 
 func (s *backupServer) backup(by Caller, b *backupSender) (err error) {
-	// Read the alarms first, so that the backup records an alarm even if it is disarmed during the checkpoint.
+	// Read the alarms first, so that the backup also records any alarm that is disarmed during the checkpoint.
 	alarms := s.activeAlarms()
 	if b.Checkpoint, err = s.store.Checkpoint(b.stream.Context()); err != nil {
 		return err

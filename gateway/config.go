@@ -21,8 +21,8 @@ import (
 
 // Config configures a Server. A zero field selects the default. Defaults match etcd's where etcd has the same setting.
 type Config struct {
-	// MaxRequestBytes limits the size of a write request. For compatibility, the size is that of the raft entry that
-	// etcd would create for the request.
+	// MaxRequestBytes limits the size of a write request. For compatibility, a request is measured by the size of the
+	// raft entry that etcd would create for it.
 	MaxRequestBytes int
 	// MaxTxnOps limits the number of operations in each branch of a transaction.
 	MaxTxnOps int
@@ -83,8 +83,8 @@ type Config struct {
 	// CompactHashCheckTime is like CorruptCheckTime, but compares the data only if there has been a new compaction.
 	CompactHashCheckTime time.Duration
 
-	// Hub fans out the store's events. The caller creates the hub, because the store needs it before the Server
-	// exists.
+	// Hub fans out the store's events. The caller creates the hub, because the store needs the hub and is opened before
+	// the Server is created.
 	Hub *watchcache.Hub
 	// Prefix is kube-apiserver's --etcd-prefix, such as /registry. Setting it speeds up kube-apiserver's consistent
 	// reads: when kube-apiserver reads a key such as /registry/pods, the watches on pods report their progress at once.

@@ -12,8 +12,8 @@ import (
 // down would cause endless retries, each reading all keys.
 const maxComparisons = 3
 
-// corruptionMonitor checks that all members have the same data. If a member's data differs, it raises the CORRUPT alarm
-// for that member. Only the leader of the core group performs the checks.
+// corruptionMonitor checks that all members have the same data, and raises the CORRUPT alarm for a member whose data
+// differs. Only the leader of the core group performs the checks.
 type corruptionMonitor struct{ *serviceBase }
 
 // run compares the members' data periodically, until ctx ends. It uses two timers. The first (CorruptCheckTime)

@@ -11,13 +11,13 @@ import (
 // This file decodes the most common requests without copying: puts, single-key reads, and kube-apiserver's
 // transactions. Others are left to protobuf.
 
-// errNeedsGoroutine means that decoding a request would copy more than maxAsyncBytes, and so hold up the connection's
-// reader.
+// errNeedsGoroutine means that decoding a request would copy more than maxAsyncBytes. Such a copy would delay the
+// goroutine that reads the connection.
 var errNeedsGoroutine = errors.New("gateway: the request is too large to decode inline, and needs its own goroutine")
 
-// decodeShort decodes a Put, DeleteRange, Txn or Range request from b. The result may share memory with b. For a Put,
-// it fills in and returns the caller's put argument. It rejects any input that protobuf rejects, and may also return
-// errNeedsGoroutine.
+// decodeShort decodes a Put, DeleteRange, Txn or Range request from b. The result may share memory with b. A Put
+// request is decoded into *put, which the caller provides. decodeShort rejects any input that protobuf rejects, and may
+// also return errNeedsGoroutine.
 func decodeShort(method string, b []byte, put *pb.PutRequest) (req any, err error) {
 	f := fieldDecoder{b: b}
 	switch method {

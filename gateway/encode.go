@@ -17,7 +17,8 @@ import (
 const (
 	// listChunk is the size of the buffers into which a list response is encoded.
 	listChunk = 64 << 10
-	// Values of at least minAliasBytes are passed to gRPC without a copy, so that readers of a cached list share them.
+	// minAliasBytes is the size from which a value is passed to gRPC without a copy. All responses that come from the
+	// same cached list then share the value's memory.
 	minAliasBytes = 1 << 10
 )
 

@@ -128,7 +128,7 @@ func toGRPC(err error) error {
 // unchanged. ctx is the call's context, without that timeout.
 func translateTimeout(ctx context.Context, err error) error {
 	if codeOf(err) == codes.DeadlineExceeded && ctx.Err() == nil {
-		return rpctypes.ErrGRPCTimeout // After DeadlineExceeded, etcd's client would retry the write.
+		return rpctypes.ErrGRPCTimeout // DeadlineExceeded would make etcd's client retry the write.
 	}
 	return err
 }

@@ -122,7 +122,8 @@ func (s *Server) History(ctx context.Context, by Caller, r *member.VersionsReque
 	}
 	return s.history.readVersions(ctx, &req, func(h *historypb.Head) error {
 		if s.users.PredatesUsers(by) {
-			// The first users or roles were created during this request, so its permission check is out of date.
+			// The cluster got its first users or roles during this request, so the permission check above is out of
+			// date.
 			return rpctypes.ErrGRPCPermissionDenied
 		}
 		return begin(h)

@@ -47,8 +47,8 @@ func (s *Server) initHTTP() {
 	s.http.ConnState = s.mux.ConnState
 	s.http.HTTP2 = &http.HTTP2Config{MaxConcurrentStreams: int(min(cfg.MaxConcurrentStreams, math.MaxInt32))}
 
-	// Set up the pages for --listen-metrics-urls. Unlike the client ports, these ports serve no JSON API. They add
-	// /healthz, and their /readyz runs extra checks of the store.
+	// Set up the pages for --listen-metrics-urls. Unlike the client ports, the metrics ports serve no JSON API. They do
+	// serve /healthz, and their /readyz runs extra checks of the store.
 	s.opsPages = pages.NewMux(etcd)
 	checker.Install(s.opsPages, s.storeChecks()...)
 	checker.InstallHealthz(s.opsPages)

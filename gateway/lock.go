@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/lockpb"
 )
 
-// lockServer serves etcd's Lock service. It uses clientv3's concurrency.Mutex, so its locks are compatible with those
-// that clients take with that type.
+// lockServer serves etcd's Lock service. It uses clientv3's concurrency.Mutex, so it is compatible with clients that
+// use concurrency.Mutex directly.
 type lockServer struct {
 	lockpb.UnsafeLockServer
 	clients loopbackClients

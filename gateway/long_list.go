@@ -22,7 +22,8 @@ import (
 // A gRPC message begins with its length, so the store first measures the range. It may overestimate by a few bytes for
 // each key, and the server pads the message to match.
 
-// maxInMemoryBytes limits the total size of the keys and values in an answer that is built in memory.
+// maxInMemoryBytes limits the total size of the keys and values in an answer that is built in memory. The limit applies
+// only if the answer can be sent in parts instead (see [mayBeLong]).
 const maxInMemoryBytes = 256 << 10
 
 // grpcDefaultLimit is the default message size limit of gRPC clients. etcd's clients accept 2 GiB.

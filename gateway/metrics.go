@@ -351,5 +351,5 @@ func onlyRanges(req any) bool {
 	return true
 }
 
-// streamFailures counts the streams of one API that failed to receive or to send.
+// streamFailures counts the receive failures and the send failures on the streams of one API.
 type streamFailures struct{ receive, send prometheus.Counter }

@@ -47,8 +47,8 @@ type migrationServer struct {
 	mirrors chan struct{}
 }
 
-// retry checks that the client is an administrator, and then calls fn with the current migrations. If fn fails because
-// the migrations have changed meanwhile, fn is called again.
+// retry checks that the client is an administrator, and then calls fn with the current migration records. If fn fails
+// because the records have changed meanwhile, retry reads them again and repeats the call.
 func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, migrations) error) error {
 	if err := s.users.CheckLatest(ctx, users.Admin); err != nil {
 		return toGRPC(err)
@@ -336,8 +336,8 @@ func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.R
 			writes = append(writes, mvcc.RecordWrite{Key: row.Key, Value: append([]byte{}, row.Value...)})
 		}
 	}
-	// Ignore the token-signing secret when comparing the tables. The source never sends it, but any login here can
-	// create it.
+	// Ignore the token-signing secret when comparing the tables. The source never sends a secret, but any login to this
+	// cluster can create one.
 	isSurplus := func(key string) bool { _, ok := next[key]; return !ok && !auth.IsSecret(key) }
 	if len(writes) == 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(there)), isSurplus) {
 		return nil

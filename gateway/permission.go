@@ -57,8 +57,8 @@ func (s *Server) logIn(ctx context.Context, remoteAddr, name, password string) (
 	if err != nil {
 		return "", rpctypes.ErrGRPCStopped
 	}
-	// Attach the HTTP client's address, because admission control queues logins by address. Without it, all HTTP
-	// clients would share their queues, and one client could block the others with a flood of wrong passwords.
+	// Attach the HTTP client's address, because admission control queues logins by address. Otherwise all HTTP clients
+	// would share the same queues, and one client could block the others with a flood of wrong passwords.
 	ctx, release := s.loopback.FromAddress(ctx, remoteAddr)
 	defer release()
 	resp, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: name, Password: password})

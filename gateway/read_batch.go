@@ -54,7 +54,7 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff collects the queued calls that must be woken because this batch has freed seats for them.
+	// handoff collects the queued calls that have received the seats freed by this batch. These calls must be woken.
 	handoff admission.Handoff
 }
 

@@ -16,8 +16,8 @@ func (s *Server) RecordsChanged(table string) {
 	}
 }
 
-// ReloadRecords refreshes the cached alarms and users. At startup, first connect [Server.RecordsChanged] to the store.
-// Then call ReloadRecords to pick up any changes that were missed until then.
+// ReloadRecords refreshes the cached alarms and users. At startup, first register [Server.RecordsChanged] with the
+// store. Then call ReloadRecords to pick up any earlier changes.
 func (s *Server) ReloadRecords() {
 	s.alarms.load()
 	s.users.Invalidate()

@@ -57,7 +57,8 @@ func (ss *serverStream) end(err *error) {
 	if p := recover(); p != nil {
 		*err = s.panicError(ss.metrics.method, p)
 	}
-	// The handler reports only that its context has ended. Replace that error with the real cause.
+	// If the stream was canceled for lack of a leader, the handler returns only a context error. Return the real cause
+	// instead.
 	if *err != nil && context.Cause(ss.ctx) == rpctypes.ErrGRPCNoLeader { //nolint:errorlint // The cause is never wrapped.
 		*err = rpctypes.ErrGRPCNoLeader
 	}

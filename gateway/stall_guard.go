@@ -46,7 +46,7 @@ type stallMonitor struct {
 	lines   throttle.Throttle
 }
 
-// count records that a call of method was ended because its client stalled.
+// count records that a call of the given method was ended because its client stalled.
 func (m *stallMonitor) count(method string) {
 	m.stalled.Inc()
 	if skipped, ok := m.lines.Allow(m.clock.Now()); ok {
@@ -61,8 +61,8 @@ type stallGuard struct {
 	method  string
 	// left holds the remaining time that the call may spend waiting for its client.
 	left time.Duration
-	// stopping is closed when the server begins to shut down, which aborts the call. It is nil if the call may keep
-	// running during a graceful shutdown.
+	// stopping is closed when the server begins to shut down. The guard then aborts the call. The channel is nil if the
+	// call may keep running during a graceful shutdown.
 	stopping <-chan struct{}
 }
 

@@ -41,8 +41,8 @@ type Store interface {
 	// has been applied here.
 	ReadIndex(ctx context.Context) (revision int64, err error)
 
-	// RequestProgress asks the other members to send progress notifications to their watches of the resource at key,
-	// such as /registry/pods. It does not block.
+	// RequestProgress asks the other members to send progress notifications on their watches of a resource. The key is
+	// the resource's root key, such as /registry/pods. RequestProgress does not block.
 	RequestProgress(key []byte, revision int64)
 
 	// Revision returns the current revision, as reported to clients.
@@ -92,8 +92,8 @@ type Store interface {
 	Snapshot(ctx context.Context, begin func(size int64) io.Writer) error
 	// Checkpoint pins the state's files for a backup. It includes the same writes as Snapshot.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
-	// WriteChanges writes all changes after mark.Revision to w. If some changes have been compacted, it fails,
-	// unless allowGap is set. With allowGap, it skips the compacted changes.
+	// WriteChanges writes all changes after mark.Revision to w. It fails if some changes have been compacted. If
+	// allowGap is set, it skips the compacted changes instead of failing.
 	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error
 	// CheckMark checks that mark identifies a revision of this cluster. A restore can invalidate a mark.
 	CheckMark(ctx context.Context, mark backup.Mark) error

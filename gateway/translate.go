@@ -48,7 +48,8 @@ func toDelete(r *pb.DeleteRangeRequest) evaluate.DeleteRange {
 // translating one takes a single allocation.
 type translatedTxn struct {
 	txn evaluate.Txn
-	// serializable is set if a read-only transaction consists of one or more serializable ranges.
+	// serializable matters only for a read-only transaction. It is set if the transaction has at least one operation,
+	// and every operation is a serializable range.
 	serializable bool
 
 	compares [1]evaluate.Compare
@@ -170,7 +171,7 @@ func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 		if c.Target != pb.Compare_VALUE {
 			return cmp, true
 		}
-		// In etcd, a value comparison with an unknown operator is true exactly if the key exists (version > 0).
+		// Value comparisons are the exception: etcd treats them as true if the key exists (version > 0), else false.
 		return evaluate.Compare{
 			Target: evaluate.CompareVersion, Result: evaluate.CompareGreater, Key: c.Key, End: c.RangeEnd,
 		}, false

@@ -163,9 +163,9 @@ func (c *changes) check() error {
 	slices.SortFunc(c.puts, func(a, b putKey) int { return bytes.Compare(a.key, b.key) })
 	slices.SortFunc(c.dels, func(a, b span) int { return bytes.Compare(a.start, b.start) })
 
-	// Sweep through the puts and the deleted ranges in key order. Track the range that reaches farthest so far. That
-	// range cannot conflict with a put from its own operation, so also track runnerUp, the farthest-reaching range of
-	// the other operations.
+	// Sweep through the puts and the deleted ranges in key order. Of the ranges seen so far, track the one that ends
+	// last (farthest). A put cannot conflict with a range from the same operation. So also track the range that ends
+	// last among all other operations (runnerUp).
 	var farthest, runnerUp *span
 	dels, puts := c.dels, c.puts[:0]
 	for _, put := range c.puts {

@@ -86,8 +86,8 @@ func servedByLearner(req any) bool {
 	return false
 }
 
-// refusedWhenCorrupt reports whether the CORRUPT alarm forbids a request. As in etcd, the alarm forbids writes.
-// Unlike in etcd, a member also refuses reads if the alarm names that member.
+// refusedWhenCorrupt reports whether the CORRUPT alarm forbids a request. As in etcd, the alarm forbids writes. Unlike
+// in etcd, it also forbids reads on the member for which it was raised.
 func (s *Server) refusedWhenCorrupt(req any) bool {
 	switch r := req.(type) {
 	case *pb.RangeRequest:

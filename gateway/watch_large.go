@@ -169,8 +169,8 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	return ws.sendAssembled(ctx, w, d, head)
 }
 
-// sendInParts streams one response to the client, without holding the whole response in memory. The size argument is
-// its total length.
+// sendInParts streams one response to the client, without holding the whole response in memory. size is the response's
+// total length in bytes.
 func (ws *watchStream) sendInParts(
 	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage, size int,
 ) (compacted int64, err error) {
@@ -238,7 +238,8 @@ func (ws *watchStream) sendAssembled(
 	return 0, ws.sendAndWait(ctx, r)
 }
 
-// sendAndWait sends r, and waits until gRPC has freed all of r's buffers. A client that stops reading delays this.
+// sendAndWait sends r, and waits until gRPC has freed all of r's buffers. The wait can be long if the client stops
+// reading.
 func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error {
 	left := len(r.parts)
 	r.taken = make(chan struct{}, left)

@@ -17,17 +17,17 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// watchStream is the state of one Watch call. It belongs to the goroutine that runs serve, except for the channels and
-// atomics.
+// watchStream is the state of one Watch call. It belongs to the goroutine that runs ws.serve. The channels and atomic
+// fields are shared with other goroutines.
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// underlying is the call's gRPC stream, used when polling for requests. It is nil if the transport cannot poll, or
-	// if the client has finished sending.
+	// underlying is the call's gRPC stream, for use with ws.arrivals. It is nil if ws.arrivals is nil, or if the client
+	// has finished sending.
 	underlying *serverStream
 	// arrivals is used to receive requests without blocking. It is nil if the transport does not support this.
 	arrivals transport.AsyncReceiver
-	// requests and recvErr are fed by the receive goroutine, which runs only if arrivals is nil.
+	// requests and recvErr carry the results of the goroutine ws.receive, which runs only if ws.arrivals is nil.
 	requests chan *pb.WatchRequest
 	recvErr  chan error
 	// corker lets the streams of one connection share a socket write. It is nil with grpc-go.

@@ -42,8 +42,8 @@ func (a *About) Machine() {
 	a.Add("kernel", "%s", strings.TrimSpace(read("/proc/sys/kernel/osrelease")))
 }
 
-// Load adds a row with the machine's load average. Pass "before" or "after", depending on whether the measurement
-// has run.
+// Load adds a row with the machine's load average. Pass "before" at the start of the measurement, and "after" at its
+// end.
 func (a *About) Load(when string) {
 	words := strings.Fields(read("/proc/loadavg"))
 	a.Add("load "+when, "%s", strings.Join(words[:min(3, len(words))], " "))
@@ -73,7 +73,7 @@ func Versions(ctx context.Context, binary string) (string, error) {
 	return versions(string(text)), nil
 }
 
-// versions returns the lines of --version that identify the program.
+// versions extracts the lines that identify a program from its --version output.
 func versions(text string) string {
 	var told []string
 	for line := range strings.SplitSeq(text, "\n") {

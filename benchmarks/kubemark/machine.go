@@ -36,5 +36,5 @@ func command(args []string) string {
 	return about.Command("benchmarks/kubemark/run.sh", args, map[string]string{"bin": "", "commit": "", "dir": "", "save": "-save"})
 }
 
-// kubeVersion returns the version at the end of a binary's name, where peers/build.sh puts it.
+// kubeVersion returns the version that peers/build.sh appends to a binary's name.
 func kubeVersion(binary string) string { return binary[strings.LastIndex(binary, "-v")+1:] }

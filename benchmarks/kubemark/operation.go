@@ -39,8 +39,8 @@ func (t *turn) step(name string, do func() error) error {
 	_, failed := t.ledger.counts()
 	began := time.Now()
 	err := do()
-	// Start the step's failure count at minus the current total. Later, settleFailures adds the new total, which leaves
-	// the number of failures since the step began.
+	// A step's failure count is the total at its end minus the total at its start. Store the negated starting total
+	// here; settleFailures adds the final total.
 	t.result.steps = append(t.result.steps, step{name, time.Since(began), -failed})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -74,8 +74,8 @@ func (t *turn) settleFailures() {
 	}
 }
 
-// operate waits until a quarter of the steady load's time has passed. It then runs the operation chosen with the
-// -during flag, such as a rolling restart.
+// operate runs the operation chosen with the -during flag, such as a rolling restart. The operation begins a quarter of
+// the way through the steady load.
 func (t *turn) operate(ctx context.Context) error {
 	if t.plan.during == "" {
 		return nil
@@ -136,7 +136,8 @@ func grow(ctx context.Context, t *turn) error {
 	return nil
 }
 
-// join adds member i to the cluster through the endpoints in others, and waits until it serves as a voter.
+// join adds member i to the cluster, and waits until it is a voter and serves requests. The membership changes are sent
+// to the given endpoints of the other members.
 func (t *turn) join(ctx context.Context, i int, others []string) error {
 	s := t.cluster.store
 	name := memberName(i)

@@ -39,7 +39,7 @@ type store struct {
 	mu sync.Mutex
 	// stoppedUsage is the total usage of the processes that have been stopped.
 	stoppedUsage process.Usage
-	// stoppedPeak remembers each member's peak memory use from before the member was last stopped.
+	// stoppedPeak holds, for each member, the peak memory use of its stopped processes.
 	stoppedPeak [maxMembers]int64
 }
 
@@ -50,7 +50,7 @@ func memberName(i int) string { return fmt.Sprintf("m%d", i+1) }
 
 func memberURL(port, i int) string { return fmt.Sprintf("http://127.0.0.1:%d", port+i*portStep) }
 
-// initialCluster returns --initial-cluster for the first n members.
+// initialCluster returns the value of --initial-cluster for the first n members.
 func initialCluster(n int) string {
 	var initial []string
 	for i := range n {
@@ -144,7 +144,7 @@ func fetch(ctx context.Context, url string) (io.ReadCloser, error) {
 	return resp.Body, nil
 }
 
-// begin starts a member, and returns when it serves.
+// begin starts member i, and waits until it serves requests.
 func (s *store) begin(ctx context.Context, i int) error {
 	if err := s.launch(i); err != nil {
 		return err

@@ -161,7 +161,8 @@ func (t *turn) phases(ctx context.Context) error {
 	return nil
 }
 
-// idleMeter returns a function that reports the average number of idle CPUs since this call, or NaN if unknown.
+// idleMeter starts measuring idle CPU time. The returned function reports the average number of idle CPUs so far, or
+// NaN if that number is unknown.
 func idleMeter() func() float64 {
 	began := time.Now()
 	before, beforeErr := process.IdleCPU()
@@ -214,7 +215,7 @@ func (t *turn) note(before, after reading) error {
 	r.own, r.failures = t.ledger.latencies(), t.ledger.failures
 	r.startup, r.lag = t.load.watch.startups(), t.load.lag.sorted()
 	r.groups = map[string]float64{}
-	// Skip the rates if a maintenance operation ran (flag -during), because restarts reset the counters.
+	// Compute the raft groups' request rates only if no -during operation ran. Restarting a member resets its counters.
 	if t.plan.during == "" {
 		for group, n := range after.groups {
 			r.groups[group] = (n - before.groups[group]) / r.took.Seconds()
@@ -228,7 +229,8 @@ func (t *turn) note(before, after reading) error {
 	return err
 }
 
-// delta returns the growth of the named histogram between two readings, summed by the key that groupBy returns.
+// delta returns the increase of the named histogram between two readings. It sums the series for which groupBy returns
+// the same key.
 func delta(
 	before, after []exposition.Sample, name string, groupBy func(map[string]string) string,
 ) map[string]exposition.Histogram {

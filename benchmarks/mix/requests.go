@@ -131,7 +131,7 @@ func (r *run) put(ctx context.Context, one *resource, key, value []byte, lease i
 // errNotSent means that there was no pod to delete.
 var errNotSent = errors.New("mix: no request was sent")
 
-// delete removes the oldest pod that the create method has added, if there is one.
+// delete removes the oldest of the pods created during the run. It returns errNotSent if none is left.
 func (r *run) delete(ctx context.Context, _ int, due time.Time) error {
 	r.mu.Lock()
 	if len(r.made) == 0 {
@@ -169,8 +169,8 @@ func (r *run) grant(ctx context.Context) error {
 	return nil
 }
 
-// compact compacts each server once, as kube-apiserver does every five minutes. The versions of about the last second
-// are kept.
+// compact compacts each server once, as kube-apiserver does every five minutes. It keeps the revisions written in
+// roughly the last second.
 func (r *run) compact(ctx context.Context) error {
 	done := map[string]bool{}
 	for name, one := range r.resources {

@@ -35,7 +35,7 @@ type resource struct {
 	made atomic.Int64
 }
 
-// object is an object that is updated repeatedly.
+// object holds the client's state for one Kubernetes object that the benchmark updates repeatedly.
 type object struct {
 	key []byte
 	mu  sync.Mutex // held during a request; guards the fields below

@@ -25,7 +25,7 @@ type Puts struct {
 const (
 	// valueOffsets is the number of distinct values. Each starts at a different offset in one random buffer.
 	valueOffsets = 1 << 16
-	// keyStep is a prime, which spreads the puts over all keys.
+	// keyStep is the distance between the key numbers of successive puts. It is prime, so that the puts reach all keys.
 	keyStep = 7919
 	// farOff stands for "forever". RunUntil uses it as the duration of a run that is ended by its context.
 	farOff = 24 * time.Hour

@@ -8,7 +8,7 @@ import (
 // Until is like Sleep, but waits until t.
 func Until(ctx context.Context, t time.Time) error { return Sleep(ctx, time.Until(t)) }
 
-// Sleep waits for d. If ctx ends first, it returns the cause.
+// Sleep waits for the duration d. If ctx is done first, Sleep returns context.Cause(ctx).
 func Sleep(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

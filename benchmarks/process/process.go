@@ -49,8 +49,8 @@ type Server struct {
 // place holds a member's name, its addresses, and its --initial-cluster.
 type place struct{ name, client, peer, initial string }
 
-// Start starts the server, and returns once it responds. The server keeps any data from earlier runs. Its output goes
-// to s.dir/log.
+// Start starts the server, and returns once the server responds. The server keeps any data from earlier runs, and
+// appends its output to s.dir/log.
 func (s *Server) Start(ctx context.Context) error {
 	log, err := os.OpenFile(s.log(), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
@@ -115,7 +115,7 @@ func Launch(cmd *exec.Cmd) (exited chan struct{}, err error) {
 	exited = make(chan struct{})
 	started := make(chan error)
 	go func() {
-		// Keep this thread alive, because Pdeathsig kills the child when the thread that started it ends.
+		// Keep this thread alive. With Pdeathsig, the kernel kills the child process as soon as this thread exits.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()

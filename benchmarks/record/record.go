@@ -22,7 +22,7 @@ type File struct {
 	Name string `json:"-"`
 	// Mode is the name of the benchmark, such as "quick" or "compare".
 	Mode string `json:"mode"`
-	// Last is the name of the last server in the run. It is the baseline for the printed ratios.
+	// Last is the name of the last server in the run. That server is the baseline for the printed ratios.
 	Last string `json:"last"`
 	// About describes the machine, the versions and the time.
 	About [][2]string `json:"about"`
@@ -38,7 +38,7 @@ type Row struct {
 	// Row is the label in the first column.
 	Row  string `json:"row"`
 	Peer string `json:"peer"`
-	// Values holds one value for each repetition, by column title.
+	// Values maps each column's title to its measurements, one for each repetition.
 	Values Values `json:"values"`
 }
 

@@ -45,7 +45,8 @@ func goalDots(verdicts []Verdict) string {
 	return s.Done("goals")
 }
 
-// share returns the measurement relative to the goal's bound. Less than 1 is better than the bound.
+// share returns the ratio of the measurement to the goal's bound, or the inverse if the bound is a lower limit. So a
+// result below 1 always means that the goal is met.
 func (v Verdict) share() float64 {
 	if v.AtLeast {
 		return v.Bound / v.Measured.Median

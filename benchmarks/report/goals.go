@@ -11,7 +11,7 @@ import (
 // Goal is a performance target.
 type Goal struct {
 	What string
-	// Modes are the benchmark modes that measure the goal. The latest result of any of them counts.
+	// Modes lists the benchmark modes that measure the goal. Only the latest result among these modes counts.
 	Modes []string
 	// These fields select one number in the results: Sheet is the table, Row the row, Peer the server, and Metric the
 	// column.
@@ -23,8 +23,8 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself, without dividing it by a baseline.
 	Absolute bool
-	// Against selects the baseline. If it names a row, the server is compared with its own result in that row. If it is
-	// empty, the server is compared with the server named "etcd".
+	// Against names the row that holds the baseline: the server is compared with its own result in that row. If Against
+	// is empty, the baseline is the result of the server named "etcd".
 	Against string
 }
 

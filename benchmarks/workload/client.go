@@ -125,8 +125,8 @@ func (c *client) create(ctx context.Context, size, i int) error {
 	return err
 }
 
-// beginTxn reads the mod revisions of the client's existing keys, because each transaction must compare against the
-// key's current mod revision.
+// beginTxn reads the mod revisions of the client's existing keys. Each transaction needs the current mod revision of
+// its key for the comparison.
 func (c *client) beginTxn(ctx context.Context) error {
 	for _, key := range c.keys {
 		prefix := key[:len(key)-keyDigits]

@@ -47,8 +47,8 @@ var Loads = []Load{
 	{Name: "get1k-serializable", Title: "get, serializable, 1 KiB", kind: serializableGet, valueBytes: readValueBytes},
 }
 
-// Grouped contains the workloads that spread their writes evenly over four raft groups. They write config maps, events,
-// leases and pods.
+// Grouped lists the loads that spread their writes evenly over four raft groups. They write config maps, events, leases
+// and pods.
 var Grouped = []Load{
 	{
 		Name: "put256-groups", Title: "put, 256 B, keys of four groups",
@@ -81,8 +81,7 @@ var Huge = []Load{
 // All returns every benchmark load, including those that do not run by default.
 func All() []Load { return slices.Concat(Loads, Large, Huge, Grouped) }
 
-// Reads returns true if there is a read workload in the list. In that case, the caller must first create the keys with
-// [Prepare].
+// Reads reports whether any of the loads reads keys. If so, the caller must first create the keys with [Prepare].
 func Reads(loads []Load) bool {
 	return slices.ContainsFunc(loads, func(l Load) bool { return !l.Writes })
 }
@@ -90,7 +89,7 @@ func Reads(loads []Load) bool {
 // Full reports whether the load needs the full etcd API, which kine lacks.
 func (l Load) Full() bool { return l.kind == put || l.kind == serializableGet }
 
-// folders returns the prefixes of a load's keys.
+// folders returns a key prefix for each of the load's resources. In a key, the load's folder follows this prefix.
 func (l Load) folders() []string {
 	if len(l.resources) == 0 {
 		return []string{"/registry/benchmark/"}

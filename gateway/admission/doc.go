@@ -61,7 +61,7 @@
 // passwords class always has a limit, regardless of the flags.
 //
 // A resource, such as pods, can be given a limit of its own, which is an additional gate. A request passes the
-// resource's gate first, so it holds no seat of its class while it waits there.
+// resource's gate before the class's gate, so it holds no seat of its class while it waits for the resource.
 //
 // # Processors
 //
@@ -75,7 +75,7 @@
 // # Invariants
 //
 //  1. A gate never has more seats in use than its limit.
-//  2. A request can overtake another that waits at the same gate only if the fair queues choose it first.
+//  2. Only the fair queues can let a request overtake an earlier request that waits at the same gate.
 //  3. Every admitted request releases its seats, even after a panic, a cancellation or a timeout.
 //  4. A request that does not have to wait is admitted without a lock or an allocation. The exception is the first
 //     request for each resource.

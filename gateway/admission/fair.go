@@ -19,8 +19,8 @@ const (
 	queueLength = 128
 	// initialDurationEstimate is the assumed duration of a request before any has been measured.
 	initialDurationEstimate = time.Millisecond
-	// maxDurationEstimate caps the expected duration of a request, which is an average of recent requests. The cap
-	// keeps one server stall from distorting the order in which queues are served.
+	// maxDurationEstimate caps the estimated duration of a request. The estimate is an average over recent requests, so
+	// without the cap one server stall would distort the order in which queues are served.
 	maxDurationEstimate = 20 * time.Millisecond
 )
 

@@ -13,8 +13,8 @@ import (
 const (
 	// maxWaitingBytes bounds the total size of the requests that wait at one gate.
 	maxWaitingBytes = 64 << 20
-	// reservedBytes is the part of maxWaitingBytes that is reserved for requests that join an empty queue. So a flood
-	// in a few queues cannot lock out the other queues.
+	// reservedBytes is the part of maxWaitingBytes that a request may use only if it joins an empty queue. This reserve
+	// keeps a flood in a few queues from locking out the other queues.
 	reservedBytes = 16 << 20
 )
 
@@ -106,8 +106,8 @@ func (g *gate) seatLocked(now time.Time, h *Handoff) {
 type arrival struct {
 	// bytes is the size of the request.
 	bytes int64
-	// flow is a hash of the request's resource and client. It selects the queues that the request may join. The
-	// fields resource and client are kept for the debug page.
+	// flow is a hash of the request's resource and client. It selects the queues that the request may join. The next
+	// two fields hold the unhashed values, for the debug page.
 	flow     uint64
 	resource string
 	client   *peer.Peer

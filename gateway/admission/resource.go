@@ -22,9 +22,9 @@ type resource struct {
 	name string
 	// gate enforces the resource's own limit. It is nil if the resource has no limit.
 	gate *gate
-	// whole estimates the size of a list of the whole resource.
+	// whole is the size estimate for lists that cover the entire resource.
 	whole estimate
-	// part estimates the size of a list of a subset of the resource, such as one namespace.
+	// part is the size estimate for lists that cover a subset of the resource, such as one namespace.
 	part estimate
 
 	counts [numClasses]counts

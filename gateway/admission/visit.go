@@ -101,8 +101,8 @@ func (v *Visit) LeaveTo(h *Handoff) {
 // IsWideList reports whether the request is a list that takes more than one seat.
 func (v *Visit) IsWideList() bool { return v.list != nil && v.width > 1 }
 
-// AcquireProcessor waits for a CPU slot. The slots limit wide lists to half of GOMAXPROCS, to leave room for urgent
-// requests. On success, the caller must call ReleaseProcessor before sending data to the client.
+// AcquireProcessor waits for a CPU slot. At most GOMAXPROCS/2 wide lists can hold a slot at a time, which leaves CPUs
+// free for urgent requests. On success, the caller must call ReleaseProcessor before sending data to the client.
 //
 // REQUIRES: v.IsWideList().
 func (v *Visit) AcquireProcessor(ctx context.Context) error {

@@ -192,9 +192,9 @@ func (e *event) isDryRun(query url.Values) bool {
 	case len(e.RequestObject) > 0:
 		return len(decodeBody[options](e.RequestObject).DryRun) > 0
 	}
-	// kube-apiserver honours ?dryRun only if a delete request has no body. This event shows no request body, but the
-	// audit policy might omit bodies. A policy that records response bodies also records request bodies. So if the
-	// event has a response body, the request really had no body.
+	// For a delete request, kube-apiserver honours ?dryRun only if the request has no body. This event shows no request
+	// body, but the audit policy might have omitted it. A policy that records response bodies also records request
+	// bodies. So if the event has a response body, the request really had no body.
 	return query.Has("dryRun") && len(e.ResponseObject) > 0
 }
 

@@ -133,8 +133,8 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 		return noMatch
 	case !c.allowsManager(r):
 		// managedFields credits the change to a different field manager, which normally rules out r. The exception is a
-		// change that only removes fields. kube-apiserver records no manager for such a change, so r's client could
-		// have put a false name into managedFields.
+		// change that only removes fields. kube-apiserver records no manager for such a change. So r's client could
+		// have made the change, and forged the other manager's entry in managedFields.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
@@ -226,16 +226,16 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 	hadFinalizers := c.prev != nil && (len(c.prev.GetFinalizers()) > 0 || hasNamespaceFinalizers(c.prev))
 	switch r.Verb {
 	case auditlog.Finalize:
-		// Finalize stands for an update that left a terminating object without finalizers. If the object had finalizers
-		// before, then this update cleared them and so caused the removal.
+		// The verb Finalize denotes an update after which a terminating object has no finalizers. If the object had
+		// finalizers before, then this update cleared them and so caused the removal.
 		if hadFinalizers {
 			return certainMatch
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// The match is certain if the revisions are equal, or if the UID matches and r was not a dry run. If c.prev is
-		// known, change.match has already checked the UID. If r.HadBodies is set, event.requests has already ruled out
-		// a dry run.
+		// The match is certain if the revisions are equal. It is also certain if r names this object's UID and was not
+		// a dry run. When c.prev is known, change.match has already checked the UID. When r.HadBodies is set,
+		// event.requests has already ruled out a dry run.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

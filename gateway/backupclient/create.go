@@ -56,7 +56,7 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 			return nil, err
 		}
 	}
-	// A single backup (onBegin == nil) may use a member without a quorum. "backup follow" must not.
+	// "backup create" (onBegin == nil) may use a member that has no quorum. "backup follow" must not.
 	cfg.AllowNoQuorum = c.onBegin == nil
 	conn, err := dial.First(ctx, cfg, c.beginInTime)
 	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {

@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing limits how often extra backups are taken. An extra backup is needed when a compaction discards changes
-	// that were not copied yet. It starts at least minSpacing*FollowConfig.Interval after the last successful backup
-	// started.
+	// minSpacing limits how often unscheduled backups are taken. Such a backup is needed when a compaction discards
+	// changes that were not copied yet. After a successful backup, the next one is delayed until their start times are
+	// minSpacing*FollowConfig.Interval apart, unless the schedule calls for it sooner.
 	minSpacing = 5
 )
 
@@ -54,7 +54,7 @@ type Follower struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// next is where the next segment starts. If it is nil, no segments are stored until a backup begins.
 	next *position
-	// restorable is true if a completed backup and the segments after it reach Follower.next without a gap.
+	// restorable is true if a completed backup and the segments after it cover every revision up to Follower.next.
 	restorable bool
 	// baseID is the ID of a backup that the segments build on. It is valid while restorable is true.
 	baseID string
@@ -134,7 +134,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	return nil
 }
 
-// sleep waits until d has passed or the given channel delivers a signal. It returns false if ctx has ended.
+// sleep waits until d has passed or a signal arrives on the wake channel. It returns false if ctx has ended.
 func (f *Follower) sleep(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	timer := f.cfg.Clock.NewTimer(d)
 	defer timer.Stop()
@@ -174,7 +174,8 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 	now := f.cfg.Clock.Now()
 	f.coveredAt, f.backedUpAt = now.Add(-max(now.Sub(end.Time), 0)), now.Add(-max(now.Sub(newest.Time), 0))
 	f.next, f.baseID, f.end = &position{newest.Line, tip}, newest.ID, end
-	// A damaged segment makes a restore fail even if the segment adds no revision.
+	// Check for damage even if the revisions match. A damaged segment makes a restore fail, whether or not the segment
+	// contains a new revision.
 	f.restorable = end.Revision == tip.Revision && len(damage) == 0
 	if !f.restorable {
 		return 0, nil
@@ -201,8 +202,9 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last full backup is about FullEvery old. The clock may jump, so do not read it.
-		// Instead, assume that to.Interval has passed since the previous backup p. Add half an interval for jitter.
+		// Take a full backup if the last full backup is about FullEvery old. Do not compute its age from the current
+		// time, because the clock may jump. Instead, assume that to.Interval has passed since the previous backup p.
+		// Add half an interval for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)

@@ -39,8 +39,9 @@ func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.
 // askHash asks the member for its HashKV at the backup's revision, so that the restored data can be verified later. It
 // returns nil if no suitable hash is available.
 func askHash(ctx context.Context, conn *grpc.ClientConn, head *backuppb.Head) *backup.Hash {
-	// Discard the hash if its compact revision is older than the backup's, because the hash then covers versions that
-	// the backup lacks. As in etcd, this happens if the store was compacted at exactly head.Revision.
+	// Discard the hash if its compact revision is older than the backup's compact revision. Such a hash covers versions
+	// that the backup lacks. This happens if the store was compacted at exactly head.Revision: as in etcd, HashKV then
+	// returns the hash from before the compaction.
 	if hash, err := hashKV(ctx, conn, head.Revision); err == nil && hash.Compacted >= head.Compacted {
 		return &hash
 	}

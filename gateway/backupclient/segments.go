@@ -36,7 +36,7 @@ type segmenter struct {
 	*Follower
 	repository *backup.Repository
 
-	// conn is nil after a failure. token is the metadata that authenticates the calls on conn.
+	// conn is the connection to a member, or nil after a failure. The token field authenticates the calls on conn.
 	conn  *grpc.ClientConn
 	token metadata.MD
 	// firstEndpoint selects the endpoint to try first. It grows without bound, so use it modulo the number of

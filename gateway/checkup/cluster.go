@@ -96,7 +96,8 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 		}
 	}
 	asking.Wait()
-	// Read the local revision after the reports have arrived, or this member would seem to lag.
+	// Read the local revision only after the reports have arrived. If it were read earlier, this member would seem to
+	// lag.
 	closed, newest := source.Closed(), int64(0)
 	for _, one := range c.Members {
 		if one.Report != nil {
@@ -136,7 +137,8 @@ func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 		// Nothing to do here: Member.addFindings will later note that the health report is missing.
 	default:
 		other.Report, other.Behind = &r, max(0, closed-r.Revision)
-		// If the clocks agreed, r.Time would lie between the request and the reply.
+		// If the clocks agree, r.Time lies between the time of the request and the time of the reply. The offset is how
+		// far r.Time lies outside this interval.
 		other.Offset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
 	}
 }

@@ -143,8 +143,8 @@ func (m *Monitor) measure(r *Report) {
 	}
 }
 
-// redate corrects t if the system time was set back since t was read. A Report needs this, because JSON drops the
-// monotonic clock reading.
+// redate adjusts t if the system time was set back after t was recorded. The times in a Report need this adjustment,
+// because JSON drops the monotonic clock reading.
 func (m *Monitor) redate(t time.Time) time.Time {
 	if t.IsZero() {
 		return t

@@ -145,8 +145,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands c, in its wrapped form, to the HTTP server. It always returns an error, so that gRPC abandons its
-// handshake.
+// passToHTTP hands a connection to the HTTP server. The server receives the wrapped argument, which must wrap c.
+// passToHTTP always returns an error, so that gRPC abandons its handshake.
 func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	c.passedToHTTP = true
 	c.slot.MarkEstablished()
@@ -170,7 +170,7 @@ func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	}
 }
 
-// handshakeFailed logs the cause of a failed TLS handshake, because the client is told little about the cause.
+// handshakeFailed logs the cause of a failed TLS handshake, because the client's error message gives few details.
 func (m *Mux) handshakeFailed(c net.Conn, err error) {
 	if errors.Is(err, io.EOF) {
 		return // The client hung up. It was probably only probing the port.

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// connKey is the context key under which a TLS handshake finds its *conn.
+// connKey is the context key for the *conn on which a TLS handshake is running.
 type connKey struct{}
 
 // ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1 with each client. Call it for listeners that do

@@ -43,7 +43,7 @@ type changesPage struct {
 	Of, From, To string
 	Status       bool
 	Changes      []versionRow // the newest first
-	// Left counts the changes that the page omits because they affect only an object's status.
+	// Left is the number of changes that are left out of the page because they affect only an object's status.
 	Left int64
 	// Older is the revision at which the next, older page starts. It is 0 if there is no next page.
 	Older int64
@@ -186,8 +186,7 @@ func (p *pairs) sortAndTrim() {
 	}
 }
 
-// isWanted reports whether the page should show a key. It assumes that the key is in the range that p.scope.keys
-// returns.
+// isWanted reports whether the page should show a key. The key must lie in the range returned by p.scope.keys().
 func (c *console) isWanted(p *changesPage, key []byte) bool {
 	hidesHeartbeats := p.Of == "" || p.scope.Namespace != ""
 	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.root(), string(key)))
@@ -222,7 +221,8 @@ func (c *console) readByRevision(ctx context.Context, ask *member.VersionsReques
 	return all, nil
 }
 
-// loadPrevious fills in change.before, which readByRevision omits, if the store still has that version.
+// loadPrevious loads the key's previous version into change.before, if the store still has that version. This is needed
+// because readByRevision leaves the field nil.
 func (c *console) loadPrevious(change *pair) error {
 	if change.before != nil || change.after.Version == 1 || change.after.Revision <= c.Source.Compacted() {
 		return nil
@@ -304,8 +304,8 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 	return nil
 }
 
-// continueAt makes the next page of older changes start at nextRev. The newest revision on the current page is
-// newestRev.
+// continueAt makes the next page of older changes start at nextRev. The caller passes the newest revision on the
+// current page as newestRev.
 func (p *changesPage) continueAt(nextRev, newestRev int64) {
 	if p.Older = nextRev; nextRev == newestRev {
 		// A single revision fills the whole page. If the next page started at that revision, it would repeat this page.

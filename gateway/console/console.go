@@ -179,7 +179,7 @@ func (c *console) guard(next http.Handler) http.Handler {
 		h.Set("Referrer-Policy", "no-referrer")
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Cache-Control", "no-store")
-		// Refuse cross-site requests, except when the user follows a link from another site.
+		// Refuse cross-site requests. A user can still follow a link from another site; see isForeign.
 		if isForeign(r) {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 			return
@@ -203,7 +203,7 @@ func (c *console) guard(next http.Handler) http.Handler {
 	})
 }
 
-// isForeign reports whether a request comes from a page of another site.
+// isForeign reports whether a request comes from a page of another site. Following a link does not count.
 func isForeign(r *http.Request) bool {
 	site := r.Header.Get("Sec-Fetch-Site")
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {

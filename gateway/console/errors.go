@@ -100,7 +100,8 @@ type problem struct {
 	code    int
 }
 
-// capture stores err in p if the user can correct it. Otherwise it returns err.
+// capture stores err in p and returns nil if err is a mistake that the user can correct. It returns any other error
+// unchanged.
 func (p *problem) capture(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
 		p.Problem, p.code = failureOf(err).Text, code

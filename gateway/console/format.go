@@ -67,7 +67,7 @@ func asYAML(v any) string {
 	return string(text)
 }
 
-// textOrHexDump returns up to limit bytes of a value as text, or as a hex dump if they are not text.
+// textOrHexDump formats the start of a value, up to limit bytes. It returns a hex dump if these bytes are not text.
 func textOrHexDump(value []byte, limit int) (text string, cut bool) {
 	if len(value) > limit {
 		value, cut = value[:limit], true

@@ -122,7 +122,7 @@ func (e *entry) describe(value []byte, create, mod int64) {
 	}
 }
 
-// fillTimes derives e.Changed, and e.Created if it is missing, from the entry's revisions.
+// fillTimes computes e.Changed from e.mod. If e.Created is not set, it also computes e.Created from e.create.
 func (c *console) fillTimes(ctx context.Context, e *entry) (err error) {
 	if e.mod > 0 {
 		e.Changed, err = c.revisionTime(ctx, e.mod)

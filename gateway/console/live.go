@@ -77,8 +77,8 @@ type changes struct {
 	Missed bool `json:"missed,omitempty"`
 	// Cut is set if the response reached maxChanges in the middle of a revision. The rest of that revision is skipped.
 	Cut bool `json:"cut,omitempty"`
-	// OlderFrom and OlderTo give a range of older revisions whose changes did not fit on the page when it was first
-	// loaded. They are 0 if there is no such range.
+	// OlderFrom and OlderTo are the range of older revisions whose changes did not fit on the newly opened page. Both
+	// are 0 if there is no such range.
 	OlderFrom, OlderTo int64 `json:"-"`
 }
 

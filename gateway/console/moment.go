@@ -47,7 +47,8 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 
 // momentOf parses a time or a revision. It returns the zero Moment for "now".
 //
-// NB: use parseStart for the start of a period, where the zero Moment means the beginning of the history, not "now".
+// NB: to parse the start of a period, use parseStart instead. As a start, the zero Moment means the beginning of the
+// history, not "now".
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil

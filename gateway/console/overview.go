@@ -20,7 +20,7 @@ type overview struct {
 	Now       state
 }
 
-// Percent returns the used share of the quota.
+// Percent returns the percentage of the quota that is in use.
 func (o overview) Percent() share { return percent(o.Now.Bytes, o.Quota) }
 
 // placedCell is a table cell that the page's JavaScript keeps up to date.

@@ -77,8 +77,8 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 		return scope{Prefix: of}, nil
 	}
 	resource, rest, hasSlash := strings.Cut(of, "/")
-	// The input is ambiguous. If it contains a slash, try it as a key relative to kube-apiserver's prefix. Otherwise
-	// try it as a namespace. If nothing matches, look up its first segment as a resource name.
+	// The input is ambiguous. First try it as a namespace or, if it contains a slash, as a key relative to
+	// kube-apiserver's prefix. If nothing matches, look up the part before the first slash as a resource name.
 	guess, at := scope{Prefix: c.root(), Namespace: of}, search.ObjectRefOf(c.Prefix, []byte(c.root()+of))
 	if hasSlash {
 		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}

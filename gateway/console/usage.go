@@ -22,7 +22,7 @@ const replacedSpan = 24 * time.Hour
 // resourceRow is the table row for one stored resource.
 type resourceRow struct {
 	v1alpha1.StoredResource
-	// Percent is this row's share of the total in the column by which the table is sorted.
+	// Percent is this row's value in the sort column, as a percentage of that column's total.
 	Percent share
 	Prefix  string // common prefix of the resource's keys
 	// Plot is a line chart, as an SVG path. It shows how much data was overwritten or deleted. It may be empty.
@@ -189,7 +189,7 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	if p.Of != "" && len(p.Rows) == 0 {
 		return "", nil, errNoResource
 	}
-	// c.Shares does not check permissions. So pass it only the resources in p.Rows, which the user may read.
+	// c.Shares does not check permissions, so pass it only the resources in p.Rows. The user may read all of those.
 	var names []string
 	for i := range p.Rows {
 		names = append(names, p.Rows[i].Name)

@@ -75,8 +75,8 @@ func allowed(list []string, one string) bool {
 // AllowsOrigin reports whether web pages of an origin may send requests.
 func (p *Policy) AllowsOrigin(origin string) bool { return allowed(p.origins, withoutPort(origin)) }
 
-// CheckOrigin sets the CORS headers, and reports whether the request should be served. If not, it has already
-// responded.
+// CheckOrigin sets the CORS headers, and reports whether the request should be served. If CheckOrigin returns false, it
+// has already written the response.
 func (p *Policy) CheckOrigin(w http.ResponseWriter, r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	if p.AllowsOrigin(wildcard) {

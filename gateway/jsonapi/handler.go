@@ -28,7 +28,8 @@ const (
 	alias = "/v3beta/"
 )
 
-// jsonGrowth is the assumed maximum ratio of JSON size to protobuf size. Base64 needs 4/3, and the rest is a margin.
+// jsonGrowth is the assumed maximum ratio of JSON size to protobuf size. Base64 accounts for a ratio of 4/3, and the
+// rest is a safety margin.
 const jsonGrowth = 2
 
 // errTooLargeJSON means that a JSON request exceeds the server's size limit.

@@ -82,8 +82,8 @@ func (l *Loopback) RestorePeer(ctx context.Context, header metadata.MD) context.
 	switch {
 	case !ok:
 	case !info.trusted && len(addresses) > 0:
-		// Trust only the last address in X-Forwarded-For, which grpc-gateway has appended. gateway/admission needs it
-		// to tell clients apart.
+		// Trust only the last address in X-Forwarded-For, because grpc-gateway itself appended it. gateway/admission
+		// uses this address to tell clients apart.
 		list := addresses[len(addresses)-1]
 		address := strings.TrimSpace(list[strings.LastIndexByte(list, ',')+1:])
 		return peer.NewContext(ctx, &peer.Peer{Addr: &net.IPAddr{IP: net.ParseIP(address)}, LocalAddr: p.LocalAddr, AuthInfo: info})

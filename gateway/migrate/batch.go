@@ -166,7 +166,7 @@ func (b *batch) revoke(id int64) {
 }
 
 // flushLeases sends the batch if its lease grants and revocations have reached the size of one gRPC message. A batch
-// can span several messages, but all its lease changes must fit in the first.
+// can span several messages, but all its lease changes must fit in the first message.
 func (b *batch) flushLeases() error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil
@@ -209,15 +209,16 @@ func (b *batch) drain() error {
 	return nil
 }
 
-// receive reads one acknowledgment from the destination. If sendErr is not nil, it reads to the end of the stream
-// instead, because gRPC reports the cause of a failed Send there.
+// receive reads one acknowledgment from the destination. If sendErr is not nil, receive instead reads until Recv fails,
+// because gRPC reports the cause of a failed Send through Recv.
 func (b *batch) receive(sendErr error) error {
 	for {
 		r, err := b.stream.Recv()
 		// Check whether the destination refused a batch as too large. Match only the word "batch", because the rest of
 		// the message differs between releases.
 		if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "batch") {
-			// Only the batch's last revision can be the oversized one, because a full batch takes no more revisions.
+			// The oversized revision must be the batch's last. It alone fills the batch, and a full batch takes no more
+			// revisions.
 			revision := b.sent[0].lastRevision
 			return fmt.Errorf("source revision %d: %w; if that revision deletes many keys, compact the source at "+
 				"revision %d or later (etcdctl compact --physical), then run this command again; "+

@@ -111,7 +111,8 @@ const (
 	maxTimeouts = 6
 	// answerLimit is how long a member may take to answer. It catches hung disks, which keepalives miss.
 	answerLimit = 2 * time.Minute
-	// scanLimit replaces answerLimit for hash and snapshot requests, because the member first reads its whole store.
+	// scanLimit replaces answerLimit for hash and snapshot requests, because the member reads its whole store before it
+	// answers them.
 	scanLimit = 30 * time.Minute
 )
 

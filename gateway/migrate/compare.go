@@ -82,9 +82,9 @@ func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (u
 
 // hash returns the hash of the cluster's stored versions up to the given revision.
 func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.HashKVResponse, err error) {
-	// NB: never pass the compacted revision to HashKV. It would return a hash from before the compaction, which can
-	// differ between the clusters. So if revision <= compacted, ask for the hash of the current state. That hash is
-	// usable only if the cluster has not moved past the requested revision.
+	// NB: never pass the compacted revision to HashKV. HashKV would return a hash from before the compaction, and that
+	// hash can differ between the clusters. So if revision <= compacted, ask for the hash of the current state. The
+	// result is usable only if the cluster is still at the requested revision.
 	switch {
 	case revision > compacted:
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
@@ -110,8 +110,8 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	ids := slices.Collect(maps.Keys(leases))
-	// Read the destination first. Otherwise a lease that expires between the two reads would look as if it had
-	// never been copied.
+	// Read the destination's TTLs before the source's. Otherwise a lease that expires between the two reads would look
+	// as if it had never been copied.
 	has, err := m.dst.ttls(ctx, ids)
 	if err != nil {
 		return 0, fmt.Errorf("destination: %w", err)

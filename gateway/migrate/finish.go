@@ -19,8 +19,8 @@ var ErrSourceWritten = errors.New("clients may still be writing to the source: s
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash on which both clusters agreed. Compared is the revision at which they were hashed. It can be
-	// below the final revision, if leases expired after the comparison.
+	// Hash is the hash on which both clusters agreed. Compared is the revision at which they were hashed. Compared can
+	// be below the final revision if leases expired after the comparison.
 	Hash     uint32
 	Compared int64
 	Leases   int
@@ -86,8 +86,8 @@ func notRunningError(ctx context.Context, cfg Config, st *migrationpb.StatusResp
 	return cmp.Or(err, reason)
 }
 
-// checkSource runs the callback against the source's members in turn, until it succeeds. Each member gets only one try,
-// because the source may have been shut down for good.
+// checkSource runs the callback against the source's members in turn, until one call succeeds. It tries each member
+// only once, because the source may have been shut down permanently.
 func checkSource(ctx context.Context, cfg Config, revision int64, check func(context.Context, *mirror) error) (failed error) {
 	for n := range cfg.From.URLs {
 		m, ctx, err := openSource(ctx, cfg, n)

@@ -43,7 +43,8 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 		}
 		m.head = head.Revision
 		if m.src.runsPebbledash && m.head > m.batch.lastAcked {
-			// Pebbledash may skip revisions. Only a progress notification shows that the watch has passed them.
+			// Pebbledash may skip revision numbers, so m.head may have no event. In that case only a progress
+			// notification shows that the watch has reached m.head.
 			err := m.watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{}})
 			if err != nil {
 				return err
@@ -96,9 +97,9 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 	}
 }
 
-// refreshHeadIfOld keeps m.head, the source's latest revision, up to date for the progress display. The source is not
-// polled while the migration works through a backlog. So if the current work has been pending (since queuedAt) for
-// longer than pollInterval, m.head is updated from the newest response in the spool.
+// refreshHeadIfOld keeps m.head, the source's latest revision, up to date for the progress display. Polling normally
+// does this, but it pauses while the migration works through a backlog. So if queuedAt is more than pollInterval ago,
+// refreshHeadIfOld takes the revision from the newest response in the spool.
 func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
 	if m.cfg.Clock.Since(queuedAt) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())

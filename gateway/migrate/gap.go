@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// minDeletions is the smallest chunk size for deleting keys in a [gap]. Each chunk gets its own revision. The chunks
-// are larger if the gap has too few revisions.
+// minDeletions is the default number of keys to delete at each revision of a [gap]. If the gap has too few revisions,
+// each revision deletes more keys.
 const minDeletions = 1000
 
 // A gap is a range of revisions that the source compacted before the destination received them.
@@ -92,7 +92,7 @@ func (g *gap) plan(have map[string]int64) {
 	}
 	slices.Sort(g.toDelete)
 	// Try to fit all deletions into the revisions below g.end, so that the compaction at g.end drops their tombstones.
-	// The source has already compacted its own tombstones, so any left at the destination would make the hashes differ.
+	// The source no longer has these tombstones. If the destination kept any, the clusters' hashes would differ.
 	g.perRevision = max(minDeletions, int(int64(len(g.toDelete))/max(g.end-g.nextRev, 1))+1)
 }
 
@@ -109,8 +109,8 @@ func (g *gap) advance(ctx context.Context, revision int64) error {
 
 // replan checks which keys remain to be deleted at the destination. It schedules their deletion for the given revision.
 //
-// The check is needed because the destination may have ignored some of our deletions. It ignores revisions that it
-// already has, and an earlier or concurrent migration attempt may have written those revisions first.
+// The check is needed because the destination may have ignored some of our deletions. The destination ignores revisions
+// that it already has, and an earlier or concurrent attempt may have written the revisions that we chose.
 func (g *gap) replan(ctx context.Context, revision int64) error {
 	err := g.deleteBefore(ctx, revision)
 	if err == nil && g.batch.lastAdded < revision-1 {

@@ -45,7 +45,7 @@ type mirror struct {
 	sentCompacted int64
 	lag           time.Duration
 	// needsSnapshot makes this attempt catch up from a snapshot of the source instead of a watch. It is set if the
-	// previous attempt's watch skipped revisions, because a new watch might do the same.
+	// previous attempt's watch skipped revisions, because a new watch might skip them too.
 	needsSnapshot bool
 }
 

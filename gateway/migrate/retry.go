@@ -25,8 +25,8 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 	var err error
 	for n := 0; ; n++ {
 		err = attempt(ctx, cfg, n, errors.Is(err, errSkipped), fn)
-		// The destination may suddenly require a login, because the migration copies the source's auth settings at the
-		// end. If so, retry, because a new attempt logs in.
+		// The destination may suddenly require a login, because the migration's last step copies the source's auth
+		// settings. In that case retry: the next attempt will log in.
 		needsLogin := cfg.To.User != "" && err != nil &&
 			strings.HasSuffix(err.Error(), rpctypes.ErrorDesc(rpctypes.ErrGRPCUserEmpty))
 		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {

@@ -19,7 +19,7 @@ type users struct {
 	revision uint64
 }
 
-// authRevision returns the source's auth revision, or 0 if it does not report one.
+// authRevision returns the source's auth revision, or 0 if the source is too old to report it.
 func (m *mirror) authRevision(ctx context.Context) (uint64, error) {
 	st, err := m.src.auth.AuthStatus(ctx, &pb.AuthStatusRequest{})
 	if status.Code(err) == codes.Unimplemented { // etcd before 3.5 has no AuthStatus.

@@ -23,8 +23,8 @@ type writeGuard struct {
 	head int64
 }
 
-// check returns an error if a client has written to the source since the first call. On success it saves the source's
-// current revision in g.head. If g.force is set, writes are not an error.
+// check returns an error if a client has written to the source since the first call to check. On success it saves the
+// source's current revision in g.head. If g.force is set, writes are not an error.
 func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	if g.force || g.head == 0 {
 		head, err := m.src.head(ctx)

@@ -86,9 +86,8 @@ func (b *protobufBudget) check(typ reflect.Type, content []byte, depth int) erro
 	return nil
 }
 
-// pathBytes returns the total length of all field paths in v. An example of a path is "spec.replicas". The length of
-// v's own path is passed as pathLen. If v is nested too deeply, the result exceeds maxPathBytes, so that the caller
-// rejects the object.
+// pathBytes returns the total length of all field paths in v, such as "spec.replicas". pathLen is the length of the
+// path to v itself. If v is nested too deeply, the result exceeds maxPathBytes, so that the caller rejects the object.
 func pathBytes(v any, pathLen, depth int64) int64 {
 	if depth > maxDepth {
 		return maxPathBytes + 1

@@ -46,7 +46,7 @@ func Losses(value []byte) []Loss {
 
 type losses []Loss
 
-// message records a Loss for each protobuf field that is unknown to the given Go struct type.
+// message checks an encoded protobuf message, and records a Loss for each field that the Go struct type lacks.
 func (l *losses) message(path string, typ reflect.Type, message []byte) {
 	fields := protobufFields(typ)
 	if len(fields) == 0 {

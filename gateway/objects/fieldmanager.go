@@ -111,8 +111,8 @@ func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstruc
 	return changedIn(&owned, before.Object, after.Object)
 }
 
-// changedIn compares two versions of a value, and reports whether any leaf field in the given set has changed. The set
-// holds the fields of one field manager.
+// changedIn compares two versions of a value, and reports whether a leaf field of one field manager has changed. The
+// given set holds that manager's fields.
 func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	old, _ := before.([]any)
 	items, _ := after.([]any)

@@ -155,7 +155,7 @@ func dropToken(in map[string]any, list string) {
 	}
 }
 
-// IsAutoCreated reports whether Kubernetes recreates the object automatically after a deletion.
+// IsAutoCreated reports whether Kubernetes automatically recreates the object if it is deleted.
 func IsAutoCreated(obj *unstructured.Unstructured) bool {
 	// An object with a controlling owner is recreated by that owner. An object without a name is internal to
 	// kube-apiserver.
@@ -168,8 +168,9 @@ func IsAutoCreated(obj *unstructured.Unstructured) bool {
 	case "APIService/apiregistration.k8s.io":
 		return obj.GetLabels()["kube-aggregator.kubernetes.io/automanaged"] != ""
 	case "Endpoints/":
-		// Detect Endpoints that the endpoints controller manages. Check both its annotation and its label, because the
-		// annotation is sometimes missing and the label exists only since Kubernetes 1.33.
+		// Detect an Endpoints object that is managed by the endpoints controller. The controller sets an annotation and
+		// a label. Check both, because the annotation is sometimes missing and the label exists only since Kubernetes
+		// 1.33.
 		_, triggered := obj.GetAnnotations()["endpoints.kubernetes.io/last-change-trigger-time"]
 		return triggered || obj.GetLabels()["endpoints.kubernetes.io/managed-by"] != ""
 	case "ClusterTrustBundle/certificates.k8s.io":

@@ -76,8 +76,8 @@ var builtinResources = sync.OnceValue(func() map[string]schema.GroupResource {
 		if err != nil {
 			continue
 		}
-		// If a resource exists in two API groups, avoid "extensions", and otherwise take the first in alphabetical
-		// order.
+		// If a resource exists in two API groups, choose the group that comes first alphabetically, but rank
+		// "extensions" last.
 		if other, ok := all[path]; !ok || other.Group == "extensions" || r.Group != "extensions" && r.Group < other.Group {
 			all[path] = r
 		}
@@ -92,7 +92,7 @@ func IsBuiltin(path string) bool {
 }
 
 // IsExperimental reports whether a built-in resource has only alpha and beta versions. Kubernetes disables such
-// resources by default. So a user who types the name of one probably means a custom resource with the same name.
+// resources by default, so a user who types such a name probably means a custom resource with the same name.
 func IsExperimental(path string) bool {
 	r, ok := builtinResources()[path]
 	for kind := range scheme.Scheme.AllKnownTypes() {

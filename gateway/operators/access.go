@@ -31,8 +31,8 @@ type directAuthenticator struct{ *Config }
 // proxiedUser is the header that holds the client's user name in a request that kube-apiserver has proxied.
 const proxiedUser = "X-Remote-User"
 
-// errAnonymous refuses a direct request without credentials if Config.Kubeconfig is set. Serving it would circumvent
-// kube-apiserver's RBAC.
+// errAnonymous is returned for a direct request without credentials if Config.Kubeconfig is set. Serving such a request
+// would bypass kube-apiserver's RBAC.
 var errAnonymous = errors.New("credentials are required because --operators-kubeconfig is set: connect through " +
 	"kube-apiserver, present a client certificate, or log in as a Pebbledash user")
 
@@ -68,8 +68,8 @@ var errLoginUnavailable = errors.New("this member cannot check credentials now; 
 // badLoginKey marks the context of a request whose login has failed, so that the slow password check is not repeated.
 type badLoginKey struct{}
 
-// withLogin answers 503 if a request's password cannot be checked. Otherwise k8s.io/apiserver would answer 401, as
-// for a wrong password.
+// withLogin answers 503 if a request's password cannot be checked. Without this filter, k8s.io/apiserver would answer
+// 401, as if the password were wrong.
 func (d directAuthenticator) withLogin(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, _, hasPassword := r.BasicAuth(); hasPassword {

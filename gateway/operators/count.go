@@ -68,7 +68,7 @@ func (c *counter) load(context.Context) ([]object, error) {
 	now := c.clock.Now()
 	c.last, c.err = nil, err
 	if err != nil {
-		// Pause in proportion to the time spent, so that a quick failure can be retried quickly.
+		// Do not apply minRest here, so that a count that failed quickly can be retried quickly.
 		c.again = now.Add(restFactor * now.Sub(began))
 		return nil, err
 	}
@@ -162,8 +162,8 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	return tallies, err
 }
 
-// tally finds or creates the entry in tallies for the resource that key belongs to. It also returns the key's
-// namespace, or "" if there is none.
+// tally returns the entry of the tallies map for the key's resource, creating the entry if needed. It also returns the
+// key's namespace, or "" if there is none.
 func (c *counter) tally(tallies map[string]*tally, key []byte, since int64) (t *tally, namespace string) {
 	path := c.prefix.ResourcePath(key)
 	if t = tallies[string(path)]; t == nil {

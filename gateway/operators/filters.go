@@ -20,7 +20,7 @@ import (
 const (
 	// maxRequests bounds the concurrent requests, not counting watches.
 	maxRequests = 100
-	// requestTimeout limits each request. It must be long enough to count all keys of a large store.
+	// requestTimeout limits the duration of a request. It must allow enough time to count all keys of a large store.
 	requestTimeout = time.Minute
 	// writeGrace is the extra time for sending a response after the request's deadline.
 	writeGrace = time.Second
@@ -30,11 +30,11 @@ const (
 
 // withFilters returns a handler that checks and limits requests, and then passes them to h.
 func withFilters(h http.Handler, g *gate, codecs runtime.NegotiatedSerializer, log *slog.Logger) http.Handler {
-	// A request passes the filters from the bottom up.
+	// A request passes through these filters in reverse order: the last one listed runs first.
 	h = filters.WithAuthorization(h, g.authorizer, codecs)
-	h = impersonation.WithImpersonation(h, g.authorizer, codecs) // g refuses "kubectl --as", which must not be ignored.
+	h = impersonation.WithImpersonation(h, g.authorizer, codecs) // Refuse "kubectl --as" instead of ignoring it.
 	h = filters.WithWarningRecorder(h)
-	h = withPanicLog(h, log) // withLimits starts a goroutine, whose stack withRecovery cannot log.
+	h = withPanicLog(h, log) // withLimits runs h in a new goroutine. withRecovery cannot log that goroutine's stack.
 	h = withLimits(h, maxRequests)
 	h = filters.WithAuthentication(h, g.authenticator, filters.Unauthorized(codecs), nil, nil)
 	h = filters.WithRequestDeadline(h, nil, nil, isWatch, codecs, requestTimeout)
@@ -49,8 +49,8 @@ func withFilters(h http.Handler, g *gate, codecs runtime.NegotiatedSerializer, l
 
 func isWatch(_ *http.Request, info *request.RequestInfo) bool { return info.Verb == "watch" }
 
-// withPanicLog logs a panic once, and then continues it as http.ErrAbortHandler. The panic must go on, so that
-// withLimits discards the partial response.
+// withPanicLog logs a panic, and then panics again with http.ErrAbortHandler, which is not logged. The second panic
+// makes withLimits discard the partial response.
 func withPanicLog(next http.Handler, log *slog.Logger) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {

@@ -72,11 +72,12 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	p.list.Items = []v1alpha1.ObjectVersion{}
 	r := p.span()
 	if q.after != nil {
-		// First finish the key at which the previous page stopped.
+		// The previous page may have ended among the versions of a key. Read that key's remaining versions first.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
 			// h describes a single key, but p.begin applies h to the whole list. If the history is off for that key
-			// (h.Partly), then h.Since is too recent for a list that covers all resources. Clear it in that case.
+			// (h.Partly), h.Since is too recent for the other resources. So clear h.Since if the list covers all
+			// resources.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
@@ -112,16 +113,15 @@ func (p *page) span() member.VersionsRequest {
 	case p.path == "":
 		r.Namespace, at = p.namespace, objectRef{}
 	case p.namespace == "" && objects.ScopeOf(p.path) != objects.ClusterWide:
-		// The query gives no namespace, and any namespace may have an object with the requested name. Scan the whole
-		// resource.
+		// Without a namespace, the name does not identify a single key. Scan the whole resource.
 		at.name = ""
 	}
 	r.Key, r.End = at.keys(p.cfg.Prefix)
 	return r
 }
 
-// visible reports whether key matches the query and the user may read it. The scan skips all other keys, so they cannot
-// leak through the page's continue token.
+// visible reports whether key matches the query and is readable by the user. The scan skips all other keys, so they
+// cannot leak through the page's continue token.
 func (p *page) visible(key []byte) (bool, error) {
 	if at := objectRefOf(p.cfg.Prefix, key); at == nil || !p.wants(at) {
 		return false, nil

@@ -39,7 +39,7 @@ type continueToken struct {
 	From int64  `json:"from"`
 	To   int64  `json:"to"`
 	Key  []byte `json:"key"`
-	// Revision is the revision of the last version that the previous page read. Key is that version's key.
+	// Key and Revision identify the last version that was read for the previous page.
 	Revision int64 `json:"revision"`
 }
 

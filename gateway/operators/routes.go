@@ -126,10 +126,11 @@ func (rt *router) addOpenAPI(version string) {
 	schemas.InstallV3(rt.services, rt.PathRecorderMux)
 }
 
-// addProbes adds /healthz, /livez and /readyz. They describe only this API. gateway/health checks the member.
+// addProbes adds /healthz, /livez and /readyz, which report only the health of this API. The member's health is
+// reported by gateway/health.
 func (rt *router) addProbes(ctx context.Context) {
 	checks := []healthz.HealthChecker{healthz.PingHealthz, healthz.LogHealthz}
-	// Earlier releases had these two checks, so the checks' URLs must keep working.
+	// These two checks always pass. They exist only to keep the URLs of earlier releases working.
 	for _, name := range []string{"max-in-flight-filter", "storage-object-count-tracker-hook"} {
 		checks = append(checks, healthz.NamedCheck("poststarthook/"+name, healthz.PingHealthz.Check))
 	}

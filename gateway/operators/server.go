@@ -39,9 +39,9 @@ type Config struct {
 	AcquireHistorySlot func(context.Context) (done func(), err error)
 	// Authors is a function that finds the Kubernetes users who may have made a change. It may be nil.
 	Authors historyclient.AuthorsFunc
-	// Search finds current objects. search.Searcher.Find implements it.
+	// Search is the function that finds current objects. It is implemented by search.Searcher.Find.
 	Search gateway.SearchFunc
-	// Caller is the function that authenticates a request. gateway.Server.Caller implements it.
+	// Caller is the function that authenticates a request. It is implemented by gateway.Server.Caller.
 	Caller func(*http.Request) (gateway.Caller, error)
 	// Verify checks the client certificate of a direct request, which is one that bypasses kube-apiserver.
 	Verify func(*http.Request) error

@@ -145,7 +145,7 @@ func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, err
 	return false, nil
 }
 
-// attributes describes a read of the given scope to kube-apiserver's authorizer.
+// attributes returns the input for kube-apiserver's authorizer: a request by the user to read the given scope.
 func (u *kubeUser) attributes(at objectRef) authorizer.AttributesRecord {
 	resource := u.resource(at.path)
 	a := authorizer.AttributesRecord{

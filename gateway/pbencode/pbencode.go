@@ -47,7 +47,7 @@ func SizeKV(kv *mvccpb.KeyValue) int {
 		SizeNum(uint64(kv.Version)) + SizeBytes(len(kv.Value)) + SizeNum(uint64(kv.Lease))
 }
 
-// AppendNum appends a varint field, unless it is 0.
+// AppendNum appends a varint field, unless v is 0.
 func AppendNum(b []byte, tag byte, v uint64) []byte {
 	if v == 0 {
 		return b

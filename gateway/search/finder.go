@@ -26,7 +26,7 @@ type finder struct {
 	responseBytes, explainedBytes int
 	// ref is the parsed form of the current key.
 	ref ObjectRef
-	// kv holds the current key's value after consider has read the value from the cursor.
+	// kv holds the current key's value, once finder.consider has read it from the cursor.
 	kv mvccpb.KeyValue
 }
 
@@ -160,7 +160,8 @@ func (t *tally) add(name []byte) {
 	t.counts[string(name)] = new(int64(1))
 }
 
-// largest returns up to maxShares names with the most matches, or nil if the tally has exceeded maxTallyBytes.
+// largest returns the names with the most matches, at most maxShares of them. It returns nil if the tally has exceeded
+// maxTallyBytes.
 func (t *tally) largest(display func(string) string) (all []*searchpb.Share) {
 	if t.bytes > maxTallyBytes {
 		return nil

@@ -26,8 +26,8 @@ type matcher struct {
 	namespace string
 	name      []byte
 	selector  labels.Selector
-	// required holds the keys and values of the selector's key=value terms. An object is decoded only if it contains
-	// them all.
+	// required holds the label names and values from the selector's key=value terms. An object is decoded only if its
+	// raw bytes contain all these strings.
 	required [][]byte
 	words    []word
 
@@ -73,7 +73,7 @@ func (m *matcher) wants(at ObjectRef) bool {
 	return bytes.Contains(m.folded, m.name)
 }
 
-// needsValue reports whether the match depends on the value of key. It also sets m.missingWords.
+// needsValue reports whether the key's value must be read to decide the match. It also sets m.missingWords.
 func (m *matcher) needsValue(key []byte) bool {
 	m.folded, m.missingWords = lowerASCII(m.folded, key), m.missingWords[:0]
 	for _, w := range m.words {

@@ -88,7 +88,7 @@ func (a *Answers) Add(s *Call, answer any, err error) {
 	}
 }
 
-// Send writes the added answers to their connections. It does not block.
+// Send writes the queued answers to their connections. It does not block.
 func (a *Answers) Send() {
 	for i, c := range a.conns {
 		c.mu.Lock()

@@ -23,7 +23,7 @@ const (
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
 	// uploadStallTicks is how many clock ticks an upload may take to deliver its next 16 KiB. A slower upload loses its
-	// turn. Waiting for two ticks ensures that at least one full tick interval has passed.
+	// turn. The value is 2 because the first tick may come at once.
 	uploadStallTicks = 2
 	// callBytes estimates how much memory a call uses, excluding its message.
 	callBytes = 1 << 10
@@ -44,7 +44,7 @@ const (
 	// Writes can push a budget past maxUnreadBytes. The server can drop the answer to a read and repeat the read later,
 	// but a write must not run twice, so its answer is kept.
 	maxOverdrawn = 4 * maxUnreadBytes
-	// streamQueue is the number of queued bytes at which a stream's handler blocks.
+	// streamQueue limits a stream's send queue. The stream's handler blocks once this many bytes are queued.
 	streamQueue = 16 << 10
 	// maxIdleFrames guards against floods of useless frames, such as empty DATA frames. A client that sends more than
 	// this many in a row within idleTime is disconnected.

@@ -47,7 +47,7 @@ var errUnread = status.Error(codes.Unknown,
 func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 	switch {
 	case s.budget != nil:
-		// The call has already waited once, and room for its answer was reserved then.
+		// The call has already waited once, and room for its answer was reserved when it resumed.
 		return s.budget, false
 	case !repeatable || s.headerSent:
 		return &s.conn.budgets[keptAnswers], false

@@ -57,7 +57,7 @@ type Call struct {
 	hasUploadTurn bool
 	// uploadBytes is the announced length of a large request.
 	uploadBytes int32
-	// headerSent is set once the answer has begun.
+	// headerSent is set once the server has begun to send the answer.
 	headerSent bool
 	// ending is set once the call has its status. The status and the trailer are sent when the queue is empty.
 	ending          bool
@@ -78,7 +78,7 @@ type Call struct {
 	budgetElem *list.Element
 	// charge is the number of bytes that the call's answer takes from the memory budget.
 	charge int32
-	// lineElem is the call's element in conn.line, or nil.
+	// lineElem is the call's element in conn.line, or nil if the call is not waiting for its turn to send.
 	lineElem *list.Element
 	// sendWindow is the stream's send window.
 	sendWindow int64
@@ -86,7 +86,7 @@ type Call struct {
 	lastDataEnd int64
 	// movedAt is when the call last received or sent data, on the server's coarse clock (Server.ticks).
 	movedAt uint32
-	// heldBytes is the memory that buffers the request while it is arriving, or while the call waits to run.
+	// heldBytes is the size of the memory held for the request while it is arriving, or while the call waits to run.
 	heldBytes int32
 	// neededWindow is how many bytes of flow-control window the server has yet to grant for the rest of the request.
 	neededWindow int
@@ -224,7 +224,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 		}
 	}
 	c.mu.Unlock()
-	data.Free() // Free after unlocking, because the buffers' pool may take c.mu.
+	data.Free() // Do this after unlocking, because the buffer pool may lock c.mu.
 	return again
 }
 
@@ -325,7 +325,7 @@ func (s *Call) finishLocked() {
 		out.b = c.encoder.trailer(out.b, s, !s.headerSent)
 	}
 	if !s.complete {
-		// Tell the client that it may stop sending.
+		// Tell the client that it can stop sending the request.
 		out.b = appendReset(out.b, s.id, codeNone)
 		c.forgotten.add(s.id)
 	}

@@ -115,7 +115,8 @@ func (c *conn) registerLocked(s *Call) {
 	if s.over {
 		return
 	}
-	// Add initialWindow only now, because a SETTINGS frame may have changed it since the stream was opened.
+	// Add initialWindow here rather than when the stream is opened, because a SETTINGS frame may change initialWindow
+	// in between.
 	s.sendWindow += c.initialWindow
 	var code errorCode
 	switch most := c.server.cfg.MaxStreams; {

@@ -58,7 +58,7 @@ type conn struct {
 	pings     pings
 	// newCalls holds the calls whose headers arrived in the latest read from the socket.
 	newCalls []*Call
-	// ready holds the calls that have received enough to start.
+	// ready holds the calls that have received enough of their request to start.
 	ready []*Call
 	// heardClosing is set once the client has acknowledged the ping that starts a graceful close.
 	heardClosing bool
@@ -68,7 +68,8 @@ type conn struct {
 	calls map[uint32]*Call
 	// err is the reason why the connection ended, or nil while it is open.
 	err error
-	// room wakes the reader goroutine, which pauses while too much output or too many canceled calls are pending.
+	// room is the condition on which the reader goroutine waits while there is too much unsent output, or while too
+	// many canceled calls are still running.
 	room sync.Cond
 	// orphans counts the canceled calls that are still running.
 	orphans int
@@ -84,8 +85,8 @@ type conn struct {
 	closing    closing
 	// pingedAt is when the unanswered keepalive ping was sent, in Server.ticks. It is 0 if there is no such ping.
 	pingedAt uint32
-	// lastAnswers is the batch of answers that last scheduled a flush of this connection, or nil. [Answers.Add] checks
-	// it to avoid scheduling the flush twice.
+	// lastAnswers is the batch of answers that most recently scheduled a flush of this connection, or nil.
+	// [Answers.Add] checks this field, so that a batch schedules only one flush.
 	lastAnswers *Answers
 
 	sender
@@ -244,8 +245,8 @@ func (c *conn) abandon(s *Call, err error) {
 	s.cancelHandler(err)
 }
 
-// recentStreams holds the latest streams that the server has ended early. Late frames for them are not a protocol
-// error.
+// recentStreams holds the IDs of the last few streams that the server ended early. A frame that still arrives for such
+// a stream is not a protocol error.
 type recentStreams struct {
 	ids  [64]uint32
 	next int

@@ -60,8 +60,8 @@ func (x *callContext) Value(key any) any {
 	return x.base.Value(key)
 }
 
-// AfterFunc arranges to run f when x ends. context.WithCancel and similar functions use this method, which saves them
-// from starting a goroutine to watch x.
+// AfterFunc arranges to run f when x ends. Functions such as context.WithCancel use this method, so they need no
+// goroutine to watch x.
 func (x *callContext) AfterFunc(f func()) (stop func() bool) {
 	x.ctxMu.Lock()
 	defer x.ctxMu.Unlock()

@@ -124,8 +124,9 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 		return errFrameSize
 	}
 	if stream > c.lastID {
-		// Tolerate the reset of a stream that was never opened, because gRPC's C library sends one if a call is
-		// canceled early. Each such reset must name a higher stream ID than the last, or it counts as flooding.
+		// Tolerate the reset of a stream that was never opened. gRPC's C library sends such a reset if a call is
+		// canceled early. The reset counts toward the flood limit unless its stream ID is higher than in all earlier
+		// resets of this kind.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil
@@ -143,7 +144,7 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	return c.countIdle()
 }
 
-// drop ends a call that either side has reset.
+// drop ends a call that was reset by the client or by the server.
 func (c *conn) drop(s *Call) {
 	if c.isNew(s) {
 		// Setting s.over needs no lock. The call is not in c.calls yet, so no other goroutine can see it.

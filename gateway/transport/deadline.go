@@ -7,7 +7,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// deadlines enforces the deadlines of a connection's calls with one timer, which is set to the earliest of them.
+// deadlines cancels a connection's calls when they expire. It uses one timer, which is set to the earliest deadline.
 type deadlines struct {
 	// next is the time at which the timer fires. It is zero if the timer is not set.
 	next time.Time
@@ -17,7 +17,7 @@ type deadlines struct {
 	stopped bool
 }
 
-// now returns the system time. Contexts and sockets measure their deadlines by it.
+// now returns the system time, because the deadlines of contexts and sockets refer to the system clock.
 func now() time.Time { return time.Now() } //nolint:forbidigo // Deadlines need the real clock.
 
 // scanPause keeps deadline scans from hogging conn.mu. After a scan of n calls, the next scan waits at least

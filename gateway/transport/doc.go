@@ -151,7 +151,7 @@
 //     handlerReturnedLocked wakes the reader. TestReaderWaitsForOrphans.
 //  12. The reader waits for the socket. If the client never sends, Config.HandshakeTimeout or an
 //     unanswered ping closes the connection. TestSilentClient.
-//  13. The ack of a ping waits for other output, to save a write. A timer ends the wait. TestLonePingIsAnswered.
+//  13. The ack of a ping waits to share a write with other output. A timer ends the wait. TestLonePingIsAnswered.
 //     grpc-go also sends pings to measure bandwidth, and pings again right after each ack. To slow these pings down,
 //     their acks wait for 32 KiB of output, or for a tick. TestWindowProbe.
 //  14. A draining connection waits for the answer to its ping, for its calls, and for the client to close.

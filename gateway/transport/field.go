@@ -137,7 +137,7 @@ func parseTimeout(s string) time.Duration {
 // binarySuffix is the suffix of metadata keys that have binary values.
 const binarySuffix = "-bin"
 
-// decodeValue returns a field's value as handlers see it.
+// decodeValue decodes the base64 value of a binary header field. It returns other values unchanged.
 func decodeValue(name, value string) (string, error) {
 	if !strings.HasSuffix(name, binarySuffix) {
 		return value, nil

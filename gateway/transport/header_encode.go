@@ -69,8 +69,8 @@ func endBlock(b []byte, at int) []byte {
 	return b
 }
 
-// appendCommon appends a frequent field. The first time, it inserts the field into the client's table and sets
-// *position.
+// appendCommon appends a frequently used header field. On first use, it inserts the field into the client's HPACK
+// dynamic table, and stores the field's position in *position.
 func (e *encoder) appendCommon(b []byte, position *int, name, value string) []byte {
 	if e.literalsOnly {
 		return appendField(b, name, value)
@@ -135,8 +135,8 @@ func (e *encoder) httpHeader(b []byte, stream uint32, status int, fields metadat
 // of content-type and grpc-message vary in length, so they are counted separately.
 const ownFieldsBytes = len(":status200"+"content-type"+"grpc-status16"+"grpc-message") + 4*entryOverhead
 
-// headerRoomLocked returns how many bytes remain under the client's header size limit once md is included. The limit
-// matters because some clients close the connection if it is exceeded.
+// headerRoomLocked returns how many more bytes fit in a header that contains md. The client sets the size limit, and
+// some clients close the connection if a header exceeds it.
 func (s *Call) headerRoomLocked(md metadata.MD) int {
 	room := s.conn.headerList - ownFieldsBytes - len(s.request.contentType)
 	for name, values := range md {

@@ -20,7 +20,7 @@ import (
 func (s *Call) serveHTTP() {
 	w := &responseWriter{call: s, header: http.Header{}}
 	defer func() {
-		// As in net/http, a panic ends only its request.
+		// As in net/http, a panic in the handler ends only this request.
 		s.endStream(nil, recover() != nil || w.err != nil)
 	}()
 	if r, err := s.httpRequest(); err != nil {

@@ -8,7 +8,8 @@ import (
 // Pings detect dead connections. Clients may ping at a limited rate, and the server pings clients that have
 // been silent for a long time.
 
-// maxStrikes is how many early pings the server tolerates. One more closes the connection.
+// maxStrikes is how many times a client may ping sooner than Config.KeepaliveMinTime allows. If the client exceeds this
+// limit, the server closes the connection.
 const maxStrikes = 2
 
 // maxAckDelay is how long a ping ack may wait to share a socket write with other data. This saves many writes, because
@@ -86,7 +87,8 @@ func (c *conn) answerProbeLocked() {
 	c.probePending, c.probeAckEnd = false, c.submitted+int64(out.len())
 }
 
-// flushBatch flushes the output caused by one socket read. It delays output that holds only ping acks.
+// flushBatch flushes the output after a batch of incoming frames has been handled. If the output holds only ping acks,
+// the flush is delayed by maxAckDelay.
 func (c *conn) flushBatch() {
 	c.mu.Lock()
 	wait := !c.writing && c.acks > 0 && c.outputLen() == c.acks*ackBytes

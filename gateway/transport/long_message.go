@@ -25,7 +25,7 @@ type LongMessage struct {
 	left int
 }
 
-// CanSendLong reports whether the handler of ctx may call SendLong.
+// CanSendLong reports whether the call that ctx belongs to supports SendLong.
 func CanSendLong(ctx context.Context) bool { return longCall(ctx) != nil }
 
 // longCall returns the call that ctx belongs to. It returns nil if the call is compressed, or is not served by this

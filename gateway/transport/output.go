@@ -54,8 +54,8 @@ func (o *output) len() int { return len(o.b) + o.referenced }
 
 // add appends p.data to the output, and takes ownership of p.buffer.
 //
-// Pass a piece without data to free a buffer that earlier output points into. The buffer is then freed after the output
-// has been written to the socket.
+// If p has no data, add just arranges for p.buffer to be freed after the output has been written to the socket. This is
+// useful if earlier output still points into that buffer.
 func (o *output) add(p piece, forceCopy bool) {
 	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)

@@ -14,8 +14,8 @@ type headerBlock struct {
 	b      []byte
 }
 
-// read processes the client's input until the connection ends. The calls from one socket read are started together, and
-// their immediate answers are written together.
+// read processes the client's input until the connection ends. Calls that arrive in the same socket read are started
+// together. Any answers that are ready at once are then sent in one write.
 func (c *conn) read(onReady func()) error {
 	if err := c.readPreface(); err != nil {
 		return err

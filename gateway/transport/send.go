@@ -25,13 +25,13 @@ type sender struct {
 	out *output
 	// writing is set while a goroutine writes. That goroutine also writes any output that is added meanwhile.
 	writing bool
-	// flushPending is set while flushSoon yields to other goroutines, before it writes the pending output.
+	// flushPending is set while flushSoon is yielding to other goroutines and has yet to write the output.
 	flushPending bool
 	// writeClosed is set once the socket is shut down for writing. Later output must be dropped: writing it would fail,
 	// and a failed write closes the connection while the client may still be reading.
 	writeClosed bool
-	// progressAt is the value of Server.ticks when sending to the client last made progress. Config.WriteTimeout is
-	// measured from it.
+	// progressAt is the last time, in Server.ticks, that the output made progress toward the client.
+	// Config.WriteTimeout is measured from this time.
 	progressAt uint32
 	// backlog is used to measure the socket's send queue in the kernel.
 	backlog backlog
@@ -88,8 +88,8 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may send right away, ahead of any waiting calls. If calls are waiting, this
-// is allowed only until the output buffer is half full, so that they do not starve.
+// maySkipLineLocked reports whether a call may send right away, without waiting for its turn in c.line. To keep the
+// calls in c.line from starving, a call may overtake them only while the output buffer is less than half full.
 func (c *conn) maySkipLineLocked() bool {
 	if c.line.Len() > 0 {
 		return c.outputLen() < maxOutput/2
@@ -173,7 +173,8 @@ func (c *conn) unscheduleSendLocked(s *Call) {
 	}
 }
 
-// sentLocked wakes blocked senders or finishes the call, as needed. It must be called after s has sent data.
+// sentLocked must be called after s has sent data. It wakes blocked senders if s's queue has room again. It finishes s
+// if the call is ending and its queue is empty.
 func (c *conn) sentLocked(s *Call) {
 	if s.drained != nil && s.queued < streamQueue {
 		s.drained.Broadcast()

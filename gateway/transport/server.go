@@ -30,8 +30,9 @@ import (
 type Config struct {
 	// Credentials perform the handshake; nil means no handshake.
 	//
-	// NB: if the resulting net.Conn implements syscall.Conn, the server bypasses it after the HTTP/2 preface, and uses
-	// the socket directly. So a net.Conn that transforms the bytes, as TLS does, must not implement syscall.Conn.
+	// NB: if the handshake returns a net.Conn that implements syscall.Conn, the server reads only the HTTP/2 preface
+	// through that net.Conn. Afterwards the server uses the socket directly. So a net.Conn that transforms the bytes,
+	// as TLS does, must not implement syscall.Conn.
 	Credentials credentials.TransportCredentials
 	// HandshakeTimeout limits the time until the client's first SETTINGS. The default is two
 	// minutes.
@@ -354,7 +355,7 @@ func (s *Server) tick() {
 	}
 }
 
-// Stop closes all connections, and returns when they have ended. Handlers may still be running then.
+// Stop closes all connections, and waits until they have ended. It does not wait for handlers to return.
 func (s *Server) Stop() { s.stop(false) }
 
 // GracefulStop refuses new connections and calls, and returns when all running calls are answered. Calling Stop

@@ -2,7 +2,8 @@ package transport
 
 import "context"
 
-// shortTimeoutDivisor shortens the timeout for stalled calls when the connection is low on memory.
+// When a connection is low on memory, its stalled calls time out sooner: after Config.WriteTimeout divided by
+// shortTimeoutDivisor, but not before uploadStallTicks.
 const shortTimeoutDivisor = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them.
@@ -50,7 +51,8 @@ func (s *Call) unbudgetedBytesLocked() int {
 	return min(s.queued, maxCharge) // One huge message must not use up maxUnreadBytes on its own.
 }
 
-// unreadForLocked returns how many clock ticks have passed since the client last read any of the response to call s.
+// unreadForLocked returns how long the client has left the answer to call s unread, in clock ticks. Any progress in
+// reading the answer restarts the count.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
 	sent, moved := s.lastDataEnd, s.movedAt
 	if s.lineElem != nil {

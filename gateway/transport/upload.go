@@ -118,7 +118,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	if !s.hasUploadTurn {
 		s.uploadBytes = int32(length)
 	}
-	// The request needs a wider flow-control window. Such requests are granted their windows in turns (see [uploads]).
+	// The request needs a larger flow-control window. Only a few requests at a time get one (see [uploads]).
 	switch u := &c.large; {
 	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):
 		u.grantLocked(c, s)
@@ -179,7 +179,7 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 type uploads struct {
 	// active counts the large requests that are allowed to upload now. bytes is the sum of their declared lengths.
 	active, bytes int
-	// waiting is the queue of the calls that wait for a turn.
+	// waiting is the queue of the calls that wait for their turn to upload.
 	waiting list.List
 }
 

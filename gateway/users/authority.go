@@ -50,7 +50,7 @@ type Authority struct {
 
 	// state caches the users and roles. It is nil if they must be read again. Hold stateMu to set this field.
 	state atomic.Pointer[auth.State]
-	// invalidations counts the calls of Invalidate. Writers hold stateMu.
+	// invalidations counts the calls of Invalidate. Hold stateMu to change this field.
 	invalidations atomic.Uint64
 	// stateMu serializes Invalidate and maybeCache. Its holder must not read the store or take another lock.
 	stateMu sync.Mutex
@@ -96,8 +96,8 @@ func (a *Authority) Current() *auth.State {
 	}
 }
 
-// maybeCache caches st, unless Invalidate has been called since the caller sampled a.invalidations. It reports whether
-// st was cached.
+// maybeCache caches st and returns true, unless Invalidate was called after the read of st began. The caller passes the
+// value that a.invalidations had before that read.
 func (a *Authority) maybeCache(st *auth.State, invalidations uint64) bool {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()

@@ -105,8 +105,8 @@ func (c Caller) Recheck(may Rule) error {
 	return may(c)
 }
 
-// PredatesUsers reports whether this member had never seen any users or roles when it identified the caller, but may
-// have some now. If so, the caller's permission must be checked again.
+// PredatesUsers reports whether this member may have learned of its first users or roles since it identified the
+// caller. If so, the caller's permission must be checked again.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && mayBeNewer(a.Current(), by.State)
 }

@@ -47,7 +47,8 @@ func (a *Authority) IdentifyHTTP(r *http.Request, logIn LogIn) (Caller, error) {
 		_, err = by.State.User(by.User()) // Check that the user still exists: a certificate or JSON Web Token can outlive its user.
 	}
 	if err == nil && by.State.Enabled() && by.Identity.Revision < by.State.Revision() {
-		// An outdated token has no permissions. Without this error, the user would just see empty lists.
+		// Refuse an outdated token explicitly. Such a token grants no permissions, so the user would otherwise just see
+		// empty lists.
 		err = auth.ErrAuthOldRevision
 	}
 	return by, err
@@ -60,7 +61,8 @@ func IsLoginUnavailable(err error) bool {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.ResourceExhausted, codes.Internal:
 		return true
 	default:
-		// A learner's refusal has the same code as "user not found", so compare the whole error.
+		// A learner cannot check credentials. Its error has the same gRPC code as "user not found", so compare the
+		// whole error and not just the code.
 		return errors.Is(err, rpctypes.ErrGRPCNotSupportedForLearner)
 	}
 }

@@ -8,7 +8,8 @@ import (
 )
 
 const (
-	// maxLogins limits the number of cached tokens. If a user's token is evicted, the next request logs in again.
+	// maxLogins limits the number of cached tokens. A full cache is emptied, and each user's next request then logs in
+	// again.
 	maxLogins = 256
 	// maxWrongPasswords limits the failed attempts per user. At the limit, the user's token is evicted. Otherwise an
 	// attacker could test passwords against the cache, which is much faster than bcrypt.
@@ -56,6 +57,6 @@ func (l *logins) put(name, password, token string) {
 	if l.byUser == nil || len(l.byUser) >= maxLogins {
 		l.byUser = map[string]*login{}
 	}
-	// name may share its memory with the password, which the cache must not keep.
+	// Copy the name, because it may share memory with the password. The cache must not keep the password in memory.
 	l.byUser[strings.Clone(name)] = fresh
 }

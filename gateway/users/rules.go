@@ -14,7 +14,7 @@ import (
 //   - write permission for the keys that it changes;
 //   - write permission for all keys of a lease, if it attaches a key to that lease.
 
-// A Rule returns an error unless it permits the caller's request.
+// A Rule is a permission check. It returns nil if the caller's request is permitted.
 type Rule func(by Caller) error
 
 // Authenticated is a Rule that permits every identified user.
@@ -34,8 +34,8 @@ func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.
 // MayRead reports whether CheckRange returns nil.
 func (c Caller) MayRead(key, end []byte) bool { return c.CheckRange(key, end) == nil }
 
-// Visible reports whether the caller may read key. It returns an error if the caller lost that permission during the
-// request, so that the request fails instead of silently omitting keys.
+// Visible reports whether the caller may read key. If the caller has lost that permission during the request, Visible
+// returns an error. The request then fails instead of silently omitting keys.
 func (c Caller) Visible(key []byte) (bool, error) {
 	if !c.MayRead(key, nil) {
 		return false, nil

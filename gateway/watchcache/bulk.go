@@ -23,8 +23,8 @@ import (
 // If the events exceed Config.MaxRevisionBytes, or if loading fails, each watcher reads them from the store instead
 // (large_revision.go).
 //
-// NB: the hub keeps the view only for watchers that are up to date. A compaction can cancel any other watcher,
-// including one that is still waiting for an earlier bulk delete.
+// NB: the view protects only the watchers that are up to date when the hub reaches the delete. A compaction can still
+// cancel a watcher that is behind, even if that watcher is only waiting for an earlier bulk delete to load.
 
 // view gives access to one revision's events in the store, and protects them from compaction.
 type view struct {
@@ -194,7 +194,8 @@ func (h *Hub) load(b *bulk, s *Stream) {
 func (h *Hub) loadNow(ctx context.Context, b *bulk) {
 	events, size, err := h.readBulk(ctx, b)
 	if err != nil {
-		// Each watcher will read the store itself, and get its own error if the store still fails.
+		// Leave it to each watcher to read the events from the store. If the store still fails then, the watcher gets
+		// the error.
 		events, size = nil, 0
 	}
 	h.window.grow(b, int64(size), int64(len(events)))
@@ -248,7 +249,8 @@ func bulkOf(seg *segment, batches []batch) *bulk {
 	return seg.bulk
 }
 
-// readBulk adds a bulk delete's events to w's next delivery. It returns false if they are not loaded yet or do not fit.
+// readBulk adds a bulk delete's events to w's next delivery. It returns false if the events are not loaded yet, or do
+// not fit in the delivery.
 func (s *Stream) readBulk(w *Watcher, b *bulk) bool {
 	switch {
 	case s.fullAt(b.revision, 0):

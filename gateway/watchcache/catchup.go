@@ -46,9 +46,8 @@ func (s *Stream) catchUp(ctx context.Context, w *Watcher) (revision, compacted i
 	return s.finishStep(w), 0, nil
 }
 
-// lostPrevious checks whether a compaction has removed the PrevKv of an event that is about to be delivered. If so, and
-// if the watcher asked for PrevKv, it returns the compacted revision. The caller must then end the watch, as etcd
-// would. Otherwise it returns 0.
+// lostPrevious checks whether a compaction has removed a PrevKv that w needs for its next delivery. It returns the
+// compacted revision if so, and 0 otherwise. If the result is not 0, the caller must end the watch, as etcd would.
 func (s *Stream) lostPrevious(w *Watcher) (compacted int64) {
 	if !w.previous {
 		return 0
@@ -168,7 +167,8 @@ func (s *Stream) readBuffer(w *Watcher) bool {
 	most := 4 * h.cfg.ChunkEvents
 	events, ok := r.buffer.read(w.next, most, s.recent[:0])
 	if ok && len(events) == most {
-		// The read hit its limit, so its last revision may be incomplete. Leave that revision for the next read.
+		// The read stopped at its limit, so the events of the last revision may be incomplete. Leave that revision for
+		// the next read.
 		next = events[most-1].revision
 		ok = events[0].revision < next
 	}

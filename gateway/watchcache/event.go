@@ -28,8 +28,8 @@ type Event struct {
 	prev atomic.Pointer[mvccpb.KeyValue]
 	// wireWithPrev caches the event's encoding for watchers that want PrevKv.
 	wireWithPrev atomic.Pointer[[]byte]
-	// attached is the number of bytes that are charged for this event against the memory limit for previous values.
-	// It is guarded by attachments.mu.
+	// attached is how many bytes this event counts toward the memory limit for previous values. It is guarded by
+	// attachments.mu.
 	attached int64
 }
 

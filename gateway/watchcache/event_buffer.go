@@ -88,7 +88,8 @@ func (b *eventBuffer) reset(revision int64) {
 	b.start = revision
 }
 
-// prepend inserts the events of the revisions (base, to] before the oldest event in b, unless that would leave a gap.
+// prepend adds older events at the front of b. The events cover the revisions (base, to]. prepend does nothing unless
+// this range ends exactly at b.start.
 func (b *eventBuffer) prepend(base, to int64, events []*Event) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

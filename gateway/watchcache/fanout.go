@@ -55,8 +55,8 @@ func (h *Hub) skipToTailLocked() {
 	}
 }
 
-// pass is one iteration of the hub's goroutine. It distributes new events and wakes their watchers. It reports whether
-// more events are waiting.
+// pass runs one iteration of the hub's main loop. It distributes new events and wakes their watchers. It reports
+// whether more events are waiting.
 func (h *Hub) pass() (more bool) {
 	h.recent.update(h.source.Bytes())
 	more = h.advance()
@@ -110,7 +110,7 @@ func (h *Hub) wakeStreams() {
 	}
 }
 
-// minFanOut is the number of simultaneous wake-ups at which it pays to combine the streams' socket writes.
+// minFanOut is how many watchers must be woken at once before it is worth combining their streams' socket writes.
 const minFanOut = 8
 
 // announce calls the [Stream.OnFanOut] callbacks of the watchers that are about to be woken.
@@ -139,8 +139,8 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// Deliver the events collected so far before handling this bulk delete. The call below detaches the
-				// watchers of the deleted keys, so the hub could not deliver to them afterwards.
+				// Deliver the events collected so far before handling this bulk delete. Afterwards would be too late,
+				// because detachWatchersLocked stops live delivery to the watchers of the deleted keys.
 				break
 			}
 			h.detachWatchersLocked(at.seg.bulk)

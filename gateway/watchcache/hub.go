@@ -69,8 +69,8 @@ type Config struct {
 	// ChunkEvents and ChunkBytes limit the chunk that Stream.Next returns, but a revision is never split. The defaults
 	// are 1000 and 1 MiB.
 	ChunkEvents, ChunkBytes int
-	// ChunkRevisions limits how much a lagging watcher reads in one step. It counts revisions when reading from the
-	// store, and events when reading from the window. The default is 10,000.
+	// ChunkRevisions limits how much a lagging watcher reads in one step. The limit is in revisions for a read from the
+	// store, and in events for a read from the window. The default is 10,000.
 	ChunkRevisions int64
 	// MaxRevisionBytes limits the memory for the events of one revision. A larger revision is read in parts with
 	// Stream.ReadLarge. The default is 16 MiB.

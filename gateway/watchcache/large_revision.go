@@ -44,7 +44,7 @@ func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 func (s *Stream) ReadLarge(ctx context.Context, d *Delivery, fn func([]*Event) error) (compacted int64, err error) {
 	return s.PeekLarge(ctx, d, func(events []*Event) error {
 		if len(d.Events) == 0 {
-			// Count only events that were read from the store. Stream.Next counts those in d.Events.
+			// Count only events that were read from the store. Stream.Next is responsible for counting d.Events.
 			s.hub.sent.Add(int64(len(events)))
 		}
 		return fn(events)

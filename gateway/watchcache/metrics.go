@@ -116,7 +116,8 @@ func (rs *resources) Collect(metrics chan<- prometheus.Metric) {
 	}
 }
 
-// maxLabelBytes limits a resource name in a metric label. Any Kubernetes group and plural name fits.
+// maxLabelBytes limits the length of a resource name in a metric label. It is large enough for any valid Kubernetes
+// resource name, including the API group.
 const maxLabelBytes = 320
 
 // resourcesToReport returns the resources whose metrics are exported. If there are more than maxReported, it prefers

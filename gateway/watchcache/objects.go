@@ -163,7 +163,7 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	return true
 }
 
-// forgetLocked frees the n oldest of the superseded versions that are kept for reads at past revisions.
+// forgetLocked drops the n oldest versions from o.replaced.
 func (o *objects) forgetLocked(n int) {
 	for _, was := range o.replaced[:n] {
 		o.growLocked(-objectBytes(was))

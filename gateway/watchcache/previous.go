@@ -12,14 +12,14 @@ import (
 )
 
 // previousValues caches the latest version of recently changed keys. When a key changes again, the cached version
-// becomes the new event's PrevKv. If the hub skips an event, it must clear the cache, because an entry may now be
-// stale. Hub.mu guards the cache.
+// becomes the new event's PrevKv. If the hub skips an event, a cached version may be stale, so the hub must clear the
+// cache. Hub.mu guards the cache.
 type previousValues struct {
 	// maxBytes limits the size of the cache.
 	maxBytes int64
 	recent   *recentLimit
 	bytes    int64
-	// young and old are the cache's two generations. When young is full, it replaces old.
+	// These maps are the cache's two generations. When the young generation is full, it replaces the old generation.
 	young map[string]*lastVersion
 	old   map[string]*lastVersion
 }

@@ -55,7 +55,7 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 }
 
 // Reached reports whether w can send a progress notification for minRevision or later. If so, it returns the revision
-// to send. If not, try again after Stream.Next returns or Stream.Wake fires.
+// to send. If not, the caller should try again after Stream.Next returns or Stream.Wake fires.
 //
 // REQUIRES: minRevision is at least w's start revision.
 func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {

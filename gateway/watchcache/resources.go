@@ -32,8 +32,8 @@ const (
 	// objectsShare keeps large resources out of the cache. The size limit for loading a resource's objects is
 	// Config.MaxBytes/objectsShare. Once loaded, the objects may grow to twice that limit.
 	objectsShare = 8
-	// unusedAfter is how many cache hits must go to other resources, with no hit for a resource r, before r counts as
-	// unused. An unused resource's objects may be evicted to make room for another resource.
+	// unusedAfter defines when a resource counts as unused: other resources have had this many cache hits since its own
+	// last hit. An unused resource's objects may be evicted to make room for another resource.
 	unusedAfter = 100
 )
 
@@ -64,7 +64,8 @@ type resources struct {
 	of       Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recentLimit
-	// events is the default capacity of an event buffer. The sizes map overrides it for individual resources.
+	// events is the default capacity of an event buffer. The field resources.sizes overrides it for individual
+	// resources.
 	events int
 	sizes  map[string]int
 
@@ -92,7 +93,8 @@ type resources struct {
 	// ctx is canceled when the hub closes.
 	ctx    context.Context //nolint:containedctx // It is the hub's lifetime.
 	cancel context.CancelFunc
-	// loads is used to wait for the goroutines that load objects or the events of bulk deletes from the store.
+	// loads tracks the goroutines that read from the store in the background. They load a resource's objects or a bulk
+	// delete's events.
 	loads sync.WaitGroup
 	// startMu serializes startLoad with resources.close, so that no load starts once the hub is closing.
 	startMu sync.Mutex
@@ -118,7 +120,8 @@ func (rs *resources) close() {
 // get returns the resource with the given key prefix, such as "/registry/pods/", or nil if there is none.
 func (rs *resources) get(path []byte) *resource { return (*rs.byPath.Load())[string(path)] }
 
-// getOrCreate returns the resource of a path, creating it if needed, or nil if the path cannot be cached.
+// getOrCreate returns the resource with the given key prefix, and creates the resource if needed. It returns nil if the
+// resource cannot be cached.
 func (rs *resources) getOrCreate(path []byte) *resource {
 	if path == nil || len(path) > maxPathBytes {
 		return nil

@@ -20,8 +20,8 @@ type span struct {
 
 	// mu guards the fields below, and Watcher.place. No other lock is taken while it is held.
 	mu sync.Mutex
-	// log[head:] holds the span's recent events. base is the sequence number of log[head]. Old events are dropped
-	// without waiting for slow watchers.
+	// log[head:] holds the span's recent events, and span.base is the sequence number of log[head]. Old events are
+	// dropped without waiting for slow watchers.
 	log  []*Event
 	head int
 	base int64

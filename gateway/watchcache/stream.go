@@ -134,7 +134,8 @@ func (s *Stream) unlockAndWake() {
 	}
 }
 
-// Add starts a watch and returns the current revision. A watch without a Start receives everything above that revision.
+// Add starts a watch and returns the current revision. If watch.Start is 0, the watcher receives all events after that
+// revision.
 func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 	h := s.hub
 	// NB: increment h.watchers before reading the current revision. Otherwise a Publish between the two steps could see
@@ -325,9 +326,9 @@ func (s *Stream) beginCycle() bool {
 	s.work, s.nextWork, s.workAt = s.nextWork, s.work[:0], 0
 	if s.barrier != 0 || s.hasWaiters {
 		s.hasWaiters = false
-		// Postpone two kinds of watchers. The first kind is waiting for the hub to read a bulk delete's events from the
-		// store. The second kind has reached revision s.barrier, and must let the slower watchers catch up. A progress
-		// notification needs all watchers at the same revision.
+		// Postpone the watchers that are waiting for the hub to read a bulk delete's events from the store. Also
+		// postpone the watchers that have reached revision s.barrier. The slower watchers must catch up first, because
+		// a progress notification needs all watchers at the same revision.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
 			waits := w.isWaiting()
 			s.hasWaiters = s.hasWaiters || waits

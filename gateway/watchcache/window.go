@@ -115,7 +115,7 @@ type window struct {
 	last *segment
 	// onEvents, if set, is called with each new batch of events, just before the batch is published.
 	onEvents func(events []*Event)
-	// onBulk, if set, is called after onEvents and before a bulk delete is published.
+	// onBulk, if set, is called just before a bulk delete is published. It runs after onEvents.
 	onBulk func(b *bulk)
 
 	// mu guards the field window.segments. The lock is held only briefly, and no other lock is taken meanwhile.
@@ -240,8 +240,8 @@ func (w *window) reset(base int64) {
 	w.last = seg
 }
 
-// prepend inserts the revisions (base, lastRevision] at the front of the window, if the window begins right after
-// lastRevision. It reports whether the revisions were inserted.
+// prepend inserts the revisions (base, lastRevision] at the front of the window, and reports whether it did so. It does
+// nothing unless the window begins right after lastRevision.
 //
 // REQUIRES: Hub.publishMu is held.
 func (w *window) prepend(base, lastRevision int64, revisions []batch) (done bool) {

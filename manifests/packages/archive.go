@@ -84,7 +84,7 @@ func (t *tarWriter) copy(name, source string, mode int64) {
 	}
 }
 
-// tree writes all files below a folder, in order.
+// tree adds everything under folder to the archive, sorted by path.
 func (t *tarWriter) tree(folder string) {
 	var names []string
 	err := filepath.WalkDir(folder, func(path string, d os.DirEntry, err error) error {

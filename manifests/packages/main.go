@@ -25,7 +25,7 @@ type release struct {
 	version string
 	// ldflags are the linker flags that set the program's version.
 	ldflags string
-	// time is the Git commit's timestamp. All packaged files get it as their modification time.
+	// time is the modification time of all packaged files. It comes from [commitTime].
 	time  time.Time
 	archs []string
 }
@@ -141,7 +141,7 @@ func (r *release) build(p *program) error {
 	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-pgo=cmd/pebbledash/cpu.pgo", "-tags=static",
 		"-ldflags="+r.ldflags+" -s -w -linkmode=external -extldflags=-static", "-o", p.binary, "./cmd/pebbledash")
 	cmd.Dir = r.root
-	// With cgo, Pebble keeps memtables and blocks outside Go's heap.
+	// Enable cgo, so that Pebble keeps memtables and blocks outside Go's heap.
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=1", "GOOS=linux", "GOARCH="+p.arch)
 	cc := cmp.Or(os.Getenv("CC"), "gcc")
 	if p.arch != runtime.GOARCH {

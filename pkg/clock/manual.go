@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// Manual is a clock that stands still until a test moves it. To wake a goroutine, first wait until it sleeps:
+// Manual is a clock that stands still until a test moves it. To wake a goroutine, the test must wait for the
+// goroutine's timer to start, and then advance the clock:
 //
 //	c.WaitForTimers(1)
 //	c.Advance(5 * time.Second)

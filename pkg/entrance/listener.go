@@ -26,8 +26,8 @@ func (l listener) Accept() (net.Conn, error) {
 // conn wraps a net.Conn, and records whether any data has been read from it.
 type conn struct {
 	Wrapper
-	// gotData is set once Read has returned data. Reading the socket through SyscallConn does not set the flag. That is
-	// harmless, because the handshake comes first and uses Read, so the flag is already set.
+	// gotData is set once Read has returned data. Reads through SyscallConn need not set the flag, because they come
+	// after the handshake, which uses Read.
 	gotData atomic.Bool
 }
 
@@ -48,7 +48,7 @@ func underlying(c net.Conn) net.Conn {
 	return c
 }
 
-// hasSentData reports whether data has arrived on c. It returns false if c does not come from Listen.
+// hasSentData reports whether data has been read from c. It returns false if c does not come from Listen.
 func hasSentData(c net.Conn) bool {
 	known, ok := underlying(c).(*conn)
 	return ok && known.gotData.Load()

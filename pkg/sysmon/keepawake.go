@@ -60,8 +60,8 @@ func CPUTime() time.Duration {
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }
 
-// hold keeps Go's monitor thread awake for holdMillis. It waits in a system call, which uses no CPU but counts as
-// activity.
+// hold keeps Go's monitor thread awake for holdMillis. It waits in a system call. The wait uses no CPU, but the monitor
+// thread sees the process as busy.
 func hold() {
 	_, _ = unix.Poll(nil, holdMillis) // An interruption only shortens the wait, which is harmless.
 	// Yield to avoid being preempted. After a preemption, Go's monitor thread polls rapidly, which wastes CPU time.

@@ -17,7 +17,8 @@ type Throttle struct {
 	skipped int
 }
 
-// Allow reports whether a line may be logged now, and if so, how many were suppressed since the last one.
+// Allow reports whether a line may be logged now. If so, it also returns the number of lines that were suppressed since
+// the last logged line.
 func (t *Throttle) Allow(now time.Time) (skipped int, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

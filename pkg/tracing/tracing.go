@@ -32,9 +32,9 @@ const (
 	Committed
 	// Applied is when the entry's effects can be read.
 	Applied
-	// Confirming and Confirmed apply to a write that changes nothing, such as the delete of a missing key. Between
-	// these two steps, the write waits for earlier writes to be applied, and for raft to confirm the sequencer's
-	// leadership.
+	// Confirming and Confirmed are the steps of a write that changes nothing, such as the delete of a missing key.
+	// Between these two steps, the write waits for earlier writes to be applied, and for raft to confirm the
+	// sequencer's leadership.
 	Confirming
 	Confirmed
 

@@ -67,8 +67,7 @@ func (l *Log) runFollower(ctx context.Context) {
 		case <-ticker.C():
 		}
 		for _, member := range l.cfg.Peers() {
-			// Errors are only logged, because the next poll tries again. They are normal if the other member has no
-			// audit log.
+			// The next poll tries again, so just log the error. Errors are normal if the other member has no audit log.
 			if err := l.follow(ctx, member); err != nil {
 				l.cfg.Logger.Debug("cannot copy audit events from a member", "member", fmt.Sprintf("%x", member), "error", err)
 			}
@@ -121,7 +120,7 @@ func (l *Log) decodeAnswer(answer []byte) (rows []row, err error) {
 		if err := json.Unmarshal(line, &r); err != nil {
 			return nil, fmt.Errorf("auditlog: %w", err)
 		}
-		// Skip keys outside the prefix: the other member may have a different --etcd-prefix.
+		// Skip keys that do not start with l.cfg.Prefix. The other member may have a different --etcd-prefix.
 		if row, err := newRow(l.cfg.Prefix, &r); err == nil && !time.UnixMilli(r.End).Before(l.cfg.Horizon([]byte(r.Key))) {
 			rows = append(rows, row)
 		}

@@ -31,7 +31,7 @@ type Config struct {
 	CatchUp time.Duration
 	// MaxBytes limits the size on disk. The oldest requests are deleted first.
 	MaxBytes int64
-	// Peers returns the IDs of the connected members. Fetch asks one of them for its audit events after the cursor.
+	// Peers returns the IDs of the connected members. The Fetch function calls [Log.Outbox] on one of these members.
 	Peers   func() []uint64
 	Fetch   func(ctx context.Context, member uint64, cursor []byte) ([]byte, error)
 	Metrics *Metrics
@@ -55,7 +55,7 @@ const (
 )
 
 var (
-	// ErrTooMany means that Find matched more than maxFound requests.
+	// ErrTooMany means that Find matched more than maxFound requests, or had to decode more than maxDecoded.
 	ErrTooMany = errors.New("auditlog: the query matches too many audit events")
 
 	errClosed    = errors.New("auditlog: closed")
@@ -75,7 +75,8 @@ type Log struct {
 	warned  throttle.Throttle
 	// bytesSinceTrim counts the bytes written since the last trim.
 	bytesSinceTrim atomic.Int64
-	// floor is a Unix time in minutes. Requests that ended before floor may have been deleted because the log was full.
+	// floor is a Unix time in minutes. Requests that ended before that time may have been deleted to keep the log
+	// within Config.MaxBytes.
 	floor atomic.Int64
 	// sequence identifies the newest batch of audit events that other members can copy from this member. After startup,
 	// only the writer goroutine uses this field.

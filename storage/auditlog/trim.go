@@ -88,8 +88,8 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 	return oldest, l.trimOutbox(ctx, time.Unix(floor*60, 0))
 }
 
-// trimOutbox deletes old entries from the outbox, the table from which other members copy audit events. The cutoff is
-// the given time or Config.CatchUp ago, whichever is later.
+// trimOutbox deletes old entries from the outbox, the table from which other members copy audit events. An entry is old
+// if it was added before the given time, or if its age exceeds Config.CatchUp.
 func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	now := l.cfg.Clock.Now()
 	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.CatchUp).UnixNano()))
@@ -98,8 +98,8 @@ func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 		return err
 	}
 	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
-		// Sequence numbers are timestamps, and this one lies in the future. So the clock must have been set back, which
-		// makes ages unreliable. Keep a fixed number of entries instead.
+		// Sequence numbers are timestamps, and the newest entry's number lies in the future. So the clock must have
+		// been set back, and the ages of entries are unreliable. Keep a fixed number of entries instead.
 		keep = last + 1 - undatedEntries
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))

@@ -77,7 +77,7 @@ func newJWTs(c *TokenConfig, options map[string]string) (*jwts, error) {
 // publicKey is the interface that all of Go's public key types implement.
 type publicKey interface{ Equal(crypto.PublicKey) bool }
 
-// keys parses a key pair. One of the two keys may be missing.
+// keys parses a key pair, and stores it in j. Either the public or the private key may be missing.
 func keys[Public, Private any](
 	j *jwts, public, private []byte,
 	parsePublic func([]byte) (Public, error), parsePrivate func([]byte) (Private, error),

@@ -83,7 +83,8 @@ func (s spans) merge() spans {
 // endsBefore reports whether s.end is strictly less than key. It returns false for an unbounded span.
 func (s span) endsBefore(key []byte) bool { return s.end != nil && bytes.Compare(s.end, key) < 0 }
 
-// contain reports whether s covers [key, end). If end is omitted or the range is empty, only key is checked.
+// contain reports whether s covers the range [key, end). If end is unboundedEnd, the range has no upper bound.
+// Otherwise, if end is empty or end <= key, contain checks just the single key.
 func (s spans) contain(key, end []byte) bool {
 	i := sort.Search(len(s), func(i int) bool { return bytes.Compare(s[i].begin, key) > 0 }) - 1
 	if i < 0 || s[i].end != nil && bytes.Compare(s[i].end, key) <= 0 {

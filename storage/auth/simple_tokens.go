@@ -28,7 +28,8 @@ type simpleTokens struct {
 	// lastSharedAt is the last time that the cluster was seen using the old token format (versionShared), in Unix
 	// nanoseconds, or 0 if never. Tokens in the old format are accepted until one TTL after this time.
 	lastSharedAt atomic.Int64
-	// member is this member's ID. processID is chosen at random on each start. Every issued token contains both.
+	// These fields hold this member's ID, and a random number that is chosen on each start. Every issued token contains
+	// both.
 	member, processID uint64
 	serial            atomic.Uint64
 	seen              tokenCache[*seenToken]
@@ -133,7 +134,7 @@ func sign(key []byte, secret string, b []byte) []byte {
 func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:
-		// Always accept the newer format, because another member may start to issue it before this one does.
+		// Always accept the newer format, because other members may start to issue it earlier than the local member.
 		return true
 	case versionShared:
 		return t.version() == versionShared || now.UnixNano()-t.lastSharedAt.Load() <= int64(t.ttl)

@@ -123,7 +123,7 @@ func (st *State) Version() int64 { return st.version }
 // Enabled reports whether authentication is on.
 func (st *State) Enabled() bool { return st.enabled }
 
-// Revision returns the auth revision, which counts the changes.
+// Revision returns the auth revision, which counts the changes to users, roles, permissions and passwords.
 func (st *State) Revision() uint64 { return st.revision }
 
 // User returns the named user, or ErrUserNotFound. The caller must not modify the result.

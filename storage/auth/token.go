@@ -24,12 +24,13 @@ type Members interface {
 	// TokenKeys returns a member's recent signing keys, newest first, or nil if they are unknown. The local member's
 	// keys are always known. Keys exist only in memory, and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys reports whether all members support per-member signing keys. Once it is true, older releases cannot
-	// rejoin.
+	// HaveTokenKeys reports whether all members support per-member signing keys. Once it returns true, a member that
+	// runs an older release cannot rejoin the cluster.
 	HaveTokenKeys() bool
 }
 
-// DefaultTokenTTL is how long an unused token stays valid.
+// DefaultTokenTTL is the default lifetime of a token. It counts from a simple token's last use, or from the time when a
+// JSON web token was issued.
 const DefaultTokenTTL = 5 * time.Minute
 
 // noTokens issues no tokens, as etcd does for an empty --auth-token.

@@ -147,7 +147,7 @@ func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {
 	return w.err
 }
 
-// Version adds a version of a key, with the TTL of its lease.
+// Version writes a key version to the change set, together with the TTL of the key's lease.
 //
 // REQUIRES: the calls are in revision order, and come after any calls of [ChangesWriter.AddKept].
 func (w *ChangesWriter) Version(v *mvcc.Version, leaseTTL int64) error {

@@ -112,7 +112,7 @@ func (r *ChangesReader) Versions(fn func(v *mvcc.Version, leaseTTL int64) error)
 	if r.kind != kindEnd || r.number() != int64(r.sum) || r.err != nil {
 		return errors.New("the backed-up changes do not match their checksum")
 	}
-	// Read to the end, so that zstd and age verify their own checksums.
+	// Read to the end, so that the decompressor and the decrypter verify their own checksums.
 	if _, err := r.in.ReadByte(); !errors.Is(err, io.EOF) {
 		return errors.Join(errMalformed, err)
 	}

@@ -31,8 +31,8 @@ type Creation struct {
 	// generations maps the checksum of each file in the previous backup to its [File.Generation]. A stored file is
 	// named "<checksum>_<generation>", so both parts are needed to find and reuse the file.
 	generations map[Sum]string
-	// earliest is the lowest Point that the new backup can have and still sort last in Previous's line. Segments that
-	// were added after the backup began are not considered.
+	// earliest is the lowest Point at which the new backup sorts last in the previous backup's [Line]. It ignores
+	// segments that were added after the new backup began.
 	earliest Point
 	// next is the manifest of the backup that is being created.
 	next Manifest
@@ -66,7 +66,7 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 	return c, nil
 }
 
-// pointAfter returns the lowest Point that a new backup can have and still sort after m and all segments of m's line.
+// pointAfter returns the lowest Point at which a new backup sorts after m and after all segments of m's line.
 func (r *Repository) pointAfter(ctx context.Context, m *Manifest) (Point, error) {
 	// At equal points, a new backup sorts after other backups, but before segments.
 	p := m.Point()
@@ -191,8 +191,8 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	m.Time = now
 	m.SteadyTime, m.Interval = nextSteadyTime(c.Previous, now, c.Interval)
 	if p := c.Previous; p != nil && p.Line == m.Line && c.earliest.Revision == m.Revision && m.MemberTime.Before(c.earliest.Time) {
-		// Backups and segments of one revision are ordered by time. Advance m's time so that m sorts last, because it
-		// has the newest users and leases.
+		// Backups and segments with the same revision are ordered by time. The new backup m has the newest users and
+		// leases, so it must sort last. Advance its time accordingly.
 		m.MemberTime = c.earliest.Time
 	}
 	m.NewBytes, m.Files, m.Full, m.Increments = c.next.NewBytes, slices.Clone(c.next.Files), c.next.Full, c.next.Increments
@@ -218,8 +218,8 @@ func (c *Creation) Finish(ctx context.Context, m *Manifest) error {
 	return c.checkAfterLockLoss(ctx, m)
 }
 
-// checkAfterLockLoss returns an error if Prune has deleted, or might delete, files of the new backup m. It is called if
-// the repository lock expired during the final write of the backup.
+// checkAfterLockLoss returns an error if Prune has deleted, or might delete, files of the new backup m. Finish calls it
+// if the repository lock expired while the manifest was being written.
 func (c *Creation) checkAfterLockLoss(ctx context.Context, m *Manifest) error {
 	switch err := c.checkStored(ctx, m); {
 	case errors.Is(err, errRemoved):

@@ -137,7 +137,7 @@ func (u *fileUpload) Commit() error {
 		err = d.fs.Rename(u.temp, to)
 		u.renamed = err == nil
 	}
-	// Sync even the parents that existed already. A killed writer may have left them unsynced.
+	// Sync all parent directories, even those that already existed. A killed writer may have left them unsynced.
 	for name := u.name; err == nil && name != "."; {
 		name = path.Dir(name)
 		err = engine.SyncDir(d.fs, d.path(name))
@@ -183,7 +183,8 @@ func (d *directory) Clean(context.Context) error {
 	}
 	ownNames := ownNamesPattern()
 	for _, name := range temps {
-		// Keep files that this repository did not create. A REPOSITORY file may mean that tmp/ is itself a repository.
+		// Keep files that this repository did not create. Also keep a file named REPOSITORY, because tmp/ may be a
+		// separate repository.
 		if name == labelName || !ownNames.MatchString(path.Join(tempName, name)) {
 			continue
 		}

@@ -42,7 +42,7 @@
 //	scratch.go         Restored: a temporary restore, for reading a backup's keys and hash
 //	verify.go          verification of backups and segments by trial restores
 //	retention.go       the age of backups, and the choice of those to keep
-//	prune.go           removal of the other backups, and of unneeded files and segments
+//	prune.go           removal of expired backups, and of unneeded files and segments
 //
 // # Layout
 //
@@ -69,8 +69,8 @@
 //  4. Segments need no lock. If two processes store the same changes, a restore skips the duplicates.
 //  5. A clock jump cannot expire all backups. Backups age only when a new one is added, and by a limited amount. With
 //     hourly backups, for example, each new backup makes the others at most one hour older (nextSteadyTime).
-//  6. A repository cannot be created in a place that holds unrelated files. Such files are not deleted if they are
-//     added later (ownNamesPattern).
+//  6. A repository cannot be created in a place that holds unrelated files. If unrelated files appear later, this
+//     package does not delete them (ownNamesPattern).
 //
 // A [Repository] is safe for concurrent use. A backup in progress ([Creation]) or a [Restore] is not.
 package backup

@@ -64,8 +64,8 @@ type Manifest struct {
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 	// Hash is the member's HashKV at Revision, or nil.
 	Hash *Hash `json:"hash,omitempty"`
-	// SteadyTime is the timestamp from which retention rules compute the backup's age. Its distance from the previous
-	// backup's SteadyTime is capped, so that a clock jump cannot make all backups expire.
+	// SteadyTime is the timestamp from which retention rules compute the backup's age. It advances by a limited amount
+	// from one backup to the next, so that a clock jump cannot make all backups expire.
 	SteadyTime time.Time `json:"steady_time,omitzero"`
 	// Interval is the time since the previous backup.
 	Interval time.Duration `json:"interval,omitempty"`

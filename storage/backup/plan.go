@@ -76,8 +76,8 @@ func (c *Catalog) lines(name string) ([]*Line, error) {
 	return nil, fmt.Errorf("repository %s has no backup line named %q; run \"pebbledash backup list\" to see the names", c.repository, name)
 }
 
-// Newest returns the plan that restores the most recent state in the repository. A non-empty line argument limits the
-// search to the [Line] of that name. Newest fails if changes that the restore needs are missing.
+// Newest returns the plan that restores the most recent state in the repository. If a line name is given, Newest
+// searches only that [Line]. It fails if the repository lacks changes that the restore needs.
 func (c *Catalog) Newest(line string) (*Plan, error) {
 	if n := len(c.IDs); line == "" && n > 0 && c.Damaged[c.IDs[n-1]] != nil {
 		return nil, fmt.Errorf("cannot restore the latest state, because the newest backup is unreadable: %w; "+
@@ -98,7 +98,7 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 }
 
 // newestEnd returns the end of the [Line] that holds the cluster's latest data. This is normally the line that was
-// backed up last. But a backup of a lagging member holds stale data, so a line that looks stale is skipped.
+// backed up last. But newestEnd skips a line that seems to come from a lagging member, because its data is stale.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -207,8 +207,7 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 // their timestamps are more than minJump apart.
 const minJump = time.Minute
 
-// jumpsOver reports whether the member's clock jumped forward past time t. It examines the interval between the i-th
-// backup or segment of the span and the next one.
+// jumpsOver reports whether the member's clock jumped forward past time t between span.steps[i] and span.steps[i+1].
 func (span *Span) jumpsOver(i int, t time.Time) bool {
 	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
 	if from.Equal(t) || to.Sub(from) <= minJump {
@@ -255,7 +254,8 @@ func (span *Span) segmentAfter(i int) *Segment {
 
 // plan returns the [Plan] that restores revision rev.
 //
-// REQUIRES: rev is at or after span.steps[last], and not beyond the following step or the end of the span.
+// REQUIRES: rev lies between the revisions of span.steps[last] and span.steps[last+1], inclusive. If there is no such
+// next step, rev is the span's final revision.
 func (span *Span) plan(l *Line, last int, rev int64) *Plan {
 	first := last
 	for span.steps[first].backup == nil {

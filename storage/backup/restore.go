@@ -19,7 +19,7 @@ func (r *Repository) Copy(ctx context.Context, m *Manifest, to engine.FS, dir st
 	buf := make([]byte, 256<<10)
 	for _, f := range m.Files {
 		err := r.readFile(ctx, f, progress, func(in io.Reader) error {
-			// Never use a hard link: a member could damage the backup through it.
+			// Copy the file instead of hard-linking it, so that the restored member cannot damage the backup.
 			out, err := to.Create(to.PathJoin(dir, f.Name), writeCategory)
 			if err != nil {
 				return err
@@ -83,7 +83,7 @@ type Restore struct {
 	Keep func(table, row string) bool
 	// Bump is added to the restored revision. If Bump is not 0, the state is also compacted at the new revision.
 	Bump int64
-	// Progress is called with the number of bytes of each read.
+	// Progress is called for each read from the repository, with the number of bytes read.
 	Progress func(n int64)
 
 	// Run sets these fields to the current revision and the compacted revision of the restored state.

@@ -12,9 +12,9 @@ import (
 type leaseSet struct {
 	// live holds the leases that exist at the end of the last complete change set.
 	live map[int64]mvcc.Lease
-	// fallback supplies a restored key's lease if the live map lacks it. This can happen if the restore stops partway
-	// through a change set. It can also happen because a backup reads the leases slightly later than the keys, and a
-	// lease may be revoked in between.
+	// fallback is consulted if a restored key is attached to a lease that is missing from leaseSet.live. A lease can
+	// be missing if the restore stops partway through a change set. It can also be missing if it was revoked after a
+	// backup had read the keys, but before the backup read the leases.
 	fallback map[int64]mvcc.Lease
 }
 

@@ -63,7 +63,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 	// windowStart is the oldest backup that rule.Last or rule.Within keeps.
 	var windowStart *Manifest
 	for i, m := range slices.Backward(c.Backups) {
-		// Also keep one backup that is older than rule.Within. It is needed to restore the start of that period.
+		// Also keep one backup that is older than rule.Within. A restore to the start of the retention period needs
+		// that backup as its base.
 		if len(c.Backups)-i > max(rule.Last, 1) && newest.Sub(c.Backups[i+1].steadyTime()) >= rule.Within {
 			break
 		}
@@ -76,8 +77,8 @@ func (rule Retention) keeps(c *Catalog) map[string]bool {
 		if last := l.Backups[len(l.Backups)-1]; last.Line != "" && last.ID >= oldest {
 			kept[last.ID] = true
 		}
-		// If l has segments inside the retention period, keep l's last backup that predates the period. A restore needs
-		// that backup as the base for those segments.
+		// If the line has segments inside the retention period, keep the line's last backup from before the period. A
+		// restore needs that backup as the base for those segments.
 		if n := len(l.Segments); l.Name != windowStart.Line && n > 0 && l.Segments[n-1].Time.After(windowStart.Point().Time) {
 			for _, m := range slices.Backward(l.Backups) {
 				if m.ID < windowStart.ID {

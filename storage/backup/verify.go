@@ -135,8 +135,8 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 }
 
 // checkHole adds the hole h to v.Damage, unless the hole is expected. A hole is expected if a backup follows it, and
-// the cluster compacted the missing revisions before they were backed up. An error means that the hole's cause could
-// not be determined.
+// the cluster compacted the missing revisions before they were backed up. checkHole returns an error if it cannot
+// determine the hole's cause.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

@@ -114,8 +114,7 @@ func usedBytes(b []byte) uint64 {
 	return reach
 }
 
-// element returns the offset of an element's key, relative to the element, and the lengths of its
-// key and value.
+// element decodes the page element e. It returns the offset from e to its key, and the lengths of the key and value.
 func element(kind uint16, e []byte) (at, keyLen, valueLen uint32) {
 	if kind == kindLeaf {
 		return binary.LittleEndian.Uint32(e[4:]), binary.LittleEndian.Uint32(e[8:]), binary.LittleEndian.Uint32(e[12:])

@@ -82,8 +82,8 @@ type Writer struct {
 	next uint64
 	err  error
 
-	// planned is the page number at which the buckets' data must end. Shorter data is padded. The field is 0 during the
-	// dry run that computes the layout ([Plan]).
+	// planned is the number of the first page after the buckets, as computed by [Plan]. If the buckets end earlier,
+	// padding fills the gap. The field is 0 during Plan.
 	planned uint64
 	// names is the top-level tree, which lists the buckets.
 	names tree
@@ -130,7 +130,7 @@ func (w *Writer) Set(key, value []byte) error {
 	return w.Put(key, len(value), func(dst []byte) []byte { return append(dst, value...) })
 }
 
-// maxReserveKey is the longest key that Reserve allows, so that several keys fit into a branch page.
+// maxReserveKey is the maximum key length that Reserve accepts. It ensures that several keys fit into a branch page.
 const maxReserveKey = 512
 
 // Reserve sets aside enough pages for the current bucket, given its number of rows and the total bytes of their keys
@@ -338,8 +338,8 @@ func (w *Writer) writeBranch(b *branch, endPage uint64) (page uint64) {
 	return page
 }
 
-// begin allocates pages for the given number of bytes, and writes the first page's header to w.buf. If endPage is not
-// 0, the allocation is padded to end just before that page.
+// begin allocates enough pages to hold the given size, and writes the first page's header to w.buf. If endPage is not
+// 0, begin allocates all pages up to, but not including, endPage.
 func (w *Writer) begin(kind uint16, count, size int, endPage uint64) (page uint64) {
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)

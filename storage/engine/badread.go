@@ -11,8 +11,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// rereadFile reads a manifest or write-ahead log twice, and fails if the results differ. Pebble would take a misread
-// record for the end of the file, and delete all newer data (see TestBadReadDuringOpen).
+// rereadFile reads a manifest or write-ahead log twice, and fails if the results differ. Without this check, Pebble
+// would treat a misread record as the end of the file, and delete all newer data (see TestBadReadDuringOpen).
 type rereadFile struct {
 	File
 	name   string
@@ -55,8 +55,8 @@ func (f *scannedTable) ReadAt(p []byte, offset int64) (int, error) {
 func (f *scannedTable) Close() error {
 	err := cmp.Or(f.readErr, f.File.Close())
 	if err == nil && f.corrupt.Load() {
-		// Wrap ErrCorruption. Any other error would stop the database after some retries, and Fuse.Open could not close
-		// a stopped database.
+		// Wrap ErrCorruption, so that the database keeps running and Fuse.Open can close it. Any other error would stop
+		// the database after some retries.
 		return fmt.Errorf("engine: the database has a corrupt block: %w", pebble.ErrCorruption)
 	}
 	return err

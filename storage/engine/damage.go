@@ -35,8 +35,9 @@ func RetryIfBroken[T any](log *slog.Logger, dir string, open func() (T, error)) 
 	return db, err
 }
 
-// checkManifest fails if a manifest has an invalid record, but ends with a valid one. Pebble would take the invalid
-// record for a torn write, and delete all newer tables. But each record is synced, so only the last one can be torn.
+// checkManifest fails if a manifest has an invalid record although its last record is valid. This indicates corruption:
+// each record is synced, so a crash can tear only the last record. Pebble would treat the invalid record as a torn
+// write, and delete all newer tables.
 //
 // NB: damage goes unnoticed if the last record spans two blocks.
 func checkManifest(f File, name string, size int64) (err error) {

@@ -123,7 +123,7 @@ func (d *DB) Compact(ctx context.Context, lower, upper []byte, parallelize bool)
 // Metrics returns Pebble's counters.
 func (d *DB) Metrics() *Metrics { return d.pebble.Metrics() }
 
-// EstimateDiskUsage estimates the size of [lower, upper) on disk.
+// EstimateDiskUsage estimates the size of [lower, upper] on disk.
 func (d *DB) EstimateDiskUsage(lower, upper []byte) (uint64, error) {
 	return d.pebble.EstimateDiskUsage(lower, upper)
 }

@@ -122,7 +122,7 @@ func Open(cfg Config) (*DB, error) {
 		return nil, errors.New("engine: Config.Fatal must be set")
 	}
 	stop := newFailStop(cfg.Fatal)
-	stop.guardLog = cfg.handleCorruption != nil // Only a Fuse needs the process to survive.
+	stop.guardLog = cfg.handleCorruption != nil // A Fuse must survive a failure of the write-ahead log.
 	cfg.Fatal = func(err error) {
 		if pebble.IsCorruptionError(err) {
 			stop.corrupt.Store(true)
@@ -167,8 +167,8 @@ func Open(cfg Config) (*DB, error) {
 		separation.MaxBlobReferenceDepth *= cfg.runs() / minRuns
 		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return separation }
 	}
-	// Pebble may queue an ingestion for a later flush. Forbid that in two cases. Without a write-ahead log, a queued
-	// ingestion is not durable. And a queued excise would run after guardExcise has returned.
+	// Pebble may defer an ingestion until a later flush. Forbid this without a write-ahead log, because the ingestion
+	// would not be durable. Also forbid it during an excise, which must finish before guardExcise returns.
 	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.Log || stop.excises.Load() > 0 }
 	// NB: leave IngestSplit and EnableDeleteOnlyCompactionExcises off. failStop does not guard their excises.
 	db, err := stop.open(cfg.Dir, opts)

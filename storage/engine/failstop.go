@@ -23,8 +23,8 @@ const blobSuffix = ".blob"
 //   - A failed read of a table during [DB.Excise] or [Replace] counts as "no more rows". Pebble then deletes the table's
 //     rows outside the given range too, and reports success (see TestBadReadDuringExcise).
 //
-// failStop reports such an error (see [failStop.fail]), and then blocks the calling goroutine forever. The call cannot
-// return: Pebble would mishandle an error, and success would claim that the data is on disk.
+// failStop reports such an error (see [failStop.fail]), and then blocks the calling goroutine forever. No result
+// is safe to return: Pebble would mishandle an error, and nil would claim that the data is on disk.
 //
 // Pass failStop as a pointer. Pebble compares file systems with ==, which can panic for struct values.
 type failStop struct {

@@ -89,8 +89,8 @@ func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
 	// Use no blob files. Pebble 2.1.7 panics if it opens a corrupt one, and a Fuse cannot recover from a panic in an
 	// LSM compaction.
 	cfg.noBlobFiles = true
-	// Until Open returns, keep the database running even if it finds corrupt data. Stopping it could block Pebble's
-	// goroutines, and Open could then hang.
+	// Until Fuse.Open returns, keep the database running even if Pebble finds corrupt data. Stopping the database could
+	// block Pebble's goroutines, and Fuse.Open could then hang.
 	var returned atomic.Bool
 	defer returned.Store(true)
 	cfg.handleCorruption = func(err error) bool {
@@ -112,7 +112,8 @@ func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
 	if err == nil || !IsBroken(f.Err()) {
 		return err
 	}
-	// Do returns as soon as the database fails, so the function above may still be running.
+	// f.Do returns as soon as the database fails, so the function passed to it may still be running. Wait for that
+	// function to close the database.
 	timer := cmp.Or[clock.Clock](cfg.Clock, clock.Real{}).NewTimer(closeTimeout)
 	defer timer.Stop()
 	select {

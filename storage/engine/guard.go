@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// Guard turns a panic or runtime.Goexit into an error. Pebble may cause either of them in a damaged database.
+// Guard turns a panic or runtime.Goexit into an error. Either can occur when Pebble reads a damaged database.
 type Guard struct{ fatal chan error }
 
 // NewGuard returns a Guard. Each database that it protects must be configured with the Guard's Fatal method.

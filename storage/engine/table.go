@@ -74,7 +74,7 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 	// is tuned for size, because the versions compress better next to each other.
 	options.DisableValueBlocks = db.packed
 	if db.packed {
-		// Sync in steps, so that other syncs do not wait for the whole table.
+		// Sync the table while writing it. One large sync at the end would delay the syncs of other files.
 		f = vfs.NewSyncingFile(f, vfs.SyncingFileOptions{BytesPerSync: 1 << 20})
 	}
 	w := sstable.NewWriter(objstorageprovider.NewFileWritable(newBufferedFile(f)), options)

@@ -171,8 +171,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	var note appliedNote
 	for n < len(entries) && batch.Len() < maxBatchBytes {
 		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
-			// Leave this entry for the next batch. If it is very large, it does not fit in the current batch. If it is
-			// a fence, Line.Applied requires it to be the first entry of a batch.
+			// Leave this entry for the next batch. A very large entry does not fit in the current batch, and
+			// Line.Applied requires a fence to be the first entry of a batch.
 			break
 		}
 		if err := a.add(batch, entries[n], &note); err != nil {
@@ -209,8 +209,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	answered := 0
 	var later []*Proposal
 	// Answer the requests only after the entries' effects are readable, so that a client can always read its own
-	// writes. Requests that wrote nothing also wait. They may have read these effects, and the client's next read must
-	// not see older data.
+	// writes. Requests that wrote nothing also wait, because their evaluation may have seen these effects. The client's
+	// next read must not see older data.
 	for _, e := range a.entries {
 		f, own := a.flight.take(e.epoch, e.number, e.piece)
 		if !own {

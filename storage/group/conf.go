@@ -162,8 +162,7 @@ func (g *Group) applyConfChange(cc *raftpb.ConfChange, conf *raftpb.ConfState) {
 	g.setConf(conf)
 }
 
-// isLastVoter reports whether this replica has been removed from the group, and the given member is the only voter
-// left.
+// isLastVoter reports whether the given member is the only voter left after this replica's removal from the group.
 //
 // For example, suppose that A is removed from the group {A, B}. Until B learns that the removal is committed, B needs
 // A's vote to become the leader. So A must keep voting for B (testdata/last-voter.txt).
@@ -177,7 +176,7 @@ func (g *Group) isLastVoter(id uint64) bool {
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}
-	// The voter list is stale if the log has an unapplied configuration change, as on a joining member.
+	// The voter list is stale if the log has an unapplied configuration change. This happens while a member joins.
 	last, _ := g.cfg.Log.LastIndex()
 	changed, err := g.cfg.Log.readEntries(g.rn.BasicStatus().Applied+1, last+1, func(e *raftpb.Entry) bool {
 		return e.GetType() != raftpb.EntryNormal

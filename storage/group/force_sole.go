@@ -105,8 +105,8 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 // MakeSole durably makes the given member the group's only replica. It commits the log up to index last, and discards
 // the later entries.
 //
-// It also raises the raft term to more than aboveTerm. This matters if the group is core: its term becomes the number
-// of the next epoch, which must exceed all earlier epochs.
+// It also makes the raft term greater than aboveTerm. This matters for the core group, whose term becomes the number of
+// the next epoch. That number must exceed all earlier epochs.
 //
 // REQUIRES: the group is not open yet. None of the discarded entries was ever committed. The removed members never run
 // again.

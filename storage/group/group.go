@@ -334,14 +334,14 @@ func (g *Group) run() {
 	if g.isAlone() {
 		g.campaignAlone()
 	} else {
-		// Hasten the first election, like etcd's --initial-election-tick-advance. The pre-vote protects an existing
-		// leader.
+		// Hasten the first election, like etcd's --initial-election-tick-advance. Raft's pre-vote keeps the early
+		// campaign from disrupting an existing leader.
 		for range g.cfg.ElectionTicks - 1 {
 			g.rn.Tick()
 		}
 	}
 	var box inputs
-	// On exit, queue any requests left in box, so that failAll answers them. A failed log write can leave some there.
+	// A failed log write can end the loop while box still holds requests. Queue them, so that failAll answers them.
 	defer func() { g.queue = append(g.queue, box.proposals...) }()
 	for {
 		g.handleReady()
@@ -422,7 +422,7 @@ func (g *Group) written(m *raftpb.Message) {
 	g.stored(m)
 }
 
-// stored delivers the responses attached to m, once its log write is durable.
+// stored delivers the responses attached to m. It is called once m is durable in the log.
 func (g *Group) stored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending--
@@ -443,7 +443,8 @@ func (g *Group) step(m *raftpb.Message) {
 		// Refuse the transfer, because its target lags. Writes would stall until the target caught up.
 		return
 	case m.GetType() == raftpb.MsgTimeoutNow && g.cfg.Behind != nil && g.cfg.Behind():
-		// Refuse to lead core: the sequencer needs an up-to-date replica of every group.
+		// Refuse to lead core, because this member lags in another group. Core's leader becomes the sequencer, which
+		// needs an up-to-date replica of every group.
 		return
 	case (m.GetType() == raftpb.MsgPreVote || m.GetType() == raftpb.MsgVote) && g.isLastVoter(m.GetFrom()):
 		// We have been removed from a group of two voters. The candidate needs our vote until it learns of the removal.
@@ -574,8 +575,8 @@ func (g *Group) log(m *raftpb.Message) {
 	// group has no other work to do until the write is done.
 	if g.writing == 0 && g.isAlone() {
 		g.addCommit(m)
-		// Increment the count first, because writeNow calls g.written, which decrements it. If the writer has failed,
-		// it does not call g.written. The count must then stay raised, so that m is never reported as durable.
+		// Increment g.writing first, because writeNow calls g.written, which decrements it. A failed log writer does
+		// not call g.written. In that case g.writing must stay above 0, so that m is never reported as durable.
 		g.writing++
 		if g.cfg.Writer.writeNow(appendRequest{log: g.cfg.Log, msg: m, done: g.written}) {
 			return
@@ -608,7 +609,7 @@ func (g *Group) write(m *raftpb.Message) {
 // fewRequests is the largest batch that the loop applies inline. Handing it to the applier would take longer.
 const fewRequests = 2
 
-// mayApplyInline reports whether the loop may apply entries itself. Only a sole voter under light load may.
+// mayApplyInline reports whether the loop may apply entries itself, which requires a sole voter and light load.
 func (g *Group) mayApplyInline() bool {
 	return g.isAlone() && g.taken <= fewRequests && g.inbox.queued.Load() == 0
 }

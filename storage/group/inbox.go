@@ -30,12 +30,12 @@ func (in *inputs) reset() {
 
 // appliedNote tells the group's raft loop that a batch of entries has been applied.
 type appliedNote struct {
-	// response acknowledges the applied entries to raft. If raft's entries were applied in several batches, only the
-	// last batch has a response.
+	// response acknowledges the applied entries to raft. If the entries of one raft message are applied in several
+	// batches, response is set only for the last batch.
 	response *raftpb.Message
 	// epoch is the epoch of this member's own entries in the batch, or 0 if there are none.
 	epoch uint64
-	// own counts how many of the applied entries were in flight on this member.
+	// own is the number of applied entries that this member proposed and still had in flight.
 	own int
 	// evaluated counts how many of the applied entries came from the group's evaluator on this member. An entry that
 	// was split into pieces is counted once, with its last piece.
@@ -62,7 +62,7 @@ type inbox struct {
 	wake chan struct{}
 	// queued counts the requests that await evaluation, either in the inbox or in Group.queue.
 	queued atomic.Int64
-	// reading counts the reads that await confirmation of leadership, including those that the loop has taken.
+	// reading counts the reads that await confirmation of leadership, either in the inbox or in the loop's [readQueue].
 	reading atomic.Int64
 
 	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held

@@ -73,7 +73,8 @@ func (q *inflightQueue) rewind() {
 	q.fed, q.fedBytes = 0, 0
 }
 
-// wait makes the proposals wait for the newest entry in flight. It returns false if there is none.
+// wait attaches the proposals to the newest entry in flight, so that they are answered once that entry is applied. It
+// returns false if no entry is in flight.
 func (q *inflightQueue) wait(ps []*Proposal) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -107,11 +108,10 @@ func (q *inflightQueue) takeLocked() inflightEntry {
 	return e
 }
 
-// takeUpTo is called after a snapshot is restored. If the snapshot includes the oldest entry in flight, takeUpTo
-// removes that entry from the queue and returns it.
+// takeUpTo removes and returns the oldest entry in flight, if a restored snapshot includes that entry.
 //
-// The epoch and number identify the snapshot's last complete entry. If the next entry was split, stagedPieces is how
-// many of its pieces the snapshot contains.
+// The epoch and number identify the snapshot's last complete entry. The snapshot may also contain the first pieces of
+// the following entry; stagedPieces is the number of those pieces.
 func (q *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflightEntry, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -9,9 +9,9 @@ import (
 // because raft drops all proposals while that follower catches up.
 const MaxLeadLag = 1000
 
-// yieldTimeouts is the number of election timeouts for which a member that lags in any group does not campaign in core.
-// The delay lets an up-to-date member win. It must end, because the lagging member may be the only one whose core log
-// is recent enough to win.
+// yieldTimeouts is the number of election timeouts for which a lagging member delays its campaign in core. A lag in any
+// group counts. The delay lets an up-to-date member win. It is limited because the lagging member may be the only one
+// whose core log is recent enough to win.
 const yieldTimeouts = 5
 
 // isNearlyCaughtUp reports whether the given follower's log is recent enough for a leadership transfer.

@@ -36,7 +36,7 @@ func (g *Group) TransferLeadership(to uint64) {
 // If campaign is set and the group is left without a leader, this replica campaigns at once.
 func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 	g.post(func() {
-		// This makes the raft leader send the member only one message at a time.
+		// If this replica is the leader, make raft send only one message at a time to the member.
 		g.rn.ReportUnreachable(member)
 		if g.rn.BasicStatus().LeadTransferee == member {
 			// We were transferring leadership to the member that is down. Raft drops proposals meanwhile, so cancel the

@@ -63,7 +63,7 @@ type Log struct {
 	alone bool
 	// bytes is the running total of the sizes of the appended entries. Truncation does not reduce it.
 	bytes int64
-	// sizes records the running total of appended bytes at some log indexes, oldest first. It is used to estimate how
+	// sizes holds samples of Log.bytes, each taken at a log index, oldest first. The samples are used to estimate how
 	// many bytes follow a given index.
 	//
 	// Invariant: sizes[0] has an index before the log's first entry.
@@ -162,10 +162,9 @@ func (l *Log) start(applied uint64, conf *raftpb.ConfState) error {
 	return nil
 }
 
-// knownCommitted corrects a stored commit index. Older releases could store an index that was too low, so raft could
+// knownCommitted returns the given commit index, raised if necessary to include every configuration change that is
+// known to be committed. Older releases could store a commit index that was too low. With such an index, raft could
 // hold an election with an outdated list of voters.
-//
-// The result is at least the given index, and covers every configuration change that is provably committed.
 //
 // REQUIRES: the entry at index is committed.
 func (l *Log) knownCommitted(index uint64) (uint64, error) {
@@ -326,12 +325,13 @@ func (l *Log) Truncate(index uint64) error {
 	l.mu.Lock()
 	from := l.truncated
 	if l.hasRaftApplied && index <= l.last {
-		// Raft learns with a delay which entries have been applied. Keep the entries that raft considers unapplied,
-		// because it may ask for them.
+		// Raft's applied index lags behind the state's. Keep the entries that raft considers unapplied, because it may
+		// ask for them.
 		index = min(index, l.raftApplied)
 	}
 	// Do nothing if the entries are already gone, or if a snapshot is about to replace the whole log. A snapshot
-	// replaces the state first, so the state's index can briefly exceed l.last.
+	// replaces the state before it replaces the log. In between, the state's applied index can exceed l.last, and so
+	// can the index to truncate at.
 	done := index <= from || index > l.last || l.restarting
 	term, err := l.termLocked(index)
 	l.mu.Unlock()
@@ -401,8 +401,8 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, err
 	}
 	if !done {
-		// Add the remaining entries from the cache. If they have been evicted meanwhile, the result is just shorter,
-		// and raft will ask for them again.
+		// Add the remaining entries from the cache. If they have been evicted meanwhile, return fewer entries. Raft
+		// will ask for the rest again.
 		_, _ = l.tailEntries(from, hi, full)
 	}
 	return out, nil
@@ -410,7 +410,7 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 
 // tailEntries reads the entries in [lo, hi) from the in-memory cache.
 //
-// If entry lo is cached, it passes the entries to shouldStop until that returns true. The result is lo.
+// If entry lo is cached, tailEntries passes the entries to shouldStop until a call returns true, and returns lo.
 //
 // Otherwise it reads nothing, and returns the first cached index in the range, or hi if there is none. The caller must
 // read the entries below that index from disk, and call again for the rest.

@@ -34,8 +34,8 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// A missing log means that data was lost, because a replica creates its log before it accepts any snapshot. Do not
-	// create a new log. With a new log, the replica would forget its vote, and could vote twice in one term.
+	// A replica creates its log before it accepts any snapshot, so a missing log means that data was lost. Do not
+	// create a new log: the replica would forget its vote, and could vote twice in one term.
 	if !l.begun || index < l.truncated {
 		return nil // Log.start will report that the data directory is damaged.
 	}
@@ -49,7 +49,7 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 		return fmt.Errorf("group: the data directory is damaged: entry %d has term %d in the database, but term %d in the log",
 			index, term, got)
 	}
-	// If the snapshot has a newer term, move to that term. Clear the vote then, because it belongs to the old term.
+	// If the snapshot has a newer term, adopt that term and clear the vote, which belongs to the old term.
 	hard := &raftpb.HardState{Term: l.hard.Term, Vote: l.hard.Vote, Commit: &index}
 	if hard.GetTerm() < term {
 		hard.Term, hard.Vote = &term, nil

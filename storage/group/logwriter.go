@@ -116,7 +116,8 @@ func (w *LogWriter) run() {
 	}
 }
 
-// writeQueued writes the queued messages. It swaps the queue with spare, and returns the old queue for reuse.
+// writeQueued writes the queued messages. The spare slice becomes the new, empty queue. The old queue is returned for
+// reuse.
 func (w *LogWriter) writeQueued(spare []appendRequest) (work []appendRequest, closed bool) {
 	w.writeMu.Lock()
 	defer w.writeMu.Unlock()

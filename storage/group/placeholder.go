@@ -21,7 +21,7 @@ const (
 
 // proposeToRaft proposes an entry.
 func (g *Group) proposeToRaft(data []byte) error {
-	// Only a leader can propose a placeholder, because a follower would forward it without its data.
+	// Only a leader can propose a placeholder. A follower would forward the placeholder without the real data.
 	//
 	// Raft may pack several placeholders into one message. Limit the total size of their data, so that the message does
 	// not become too large once the data is put back.

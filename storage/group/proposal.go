@@ -17,7 +17,7 @@ type Proposal struct {
 	Executor Executor
 	// Op is the request.
 	Op evaluate.Op
-	// Checked is the version of the users and roles that authorized the request.
+	// Checked is the version of the table of users and roles with which the request was authorized.
 	Checked evaluate.TableVersion
 
 	ctx  context.Context

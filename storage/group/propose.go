@@ -29,8 +29,8 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex makes a majority of the voters record on disk that this replica's applied entries are committed.
-// The group's loop then calls onApplied, unless the epoch has ended.
+// SpreadCommitIndex makes a majority of the voters store a commit index on disk that is at least this replica's applied
+// index. The group's loop then calls onApplied, unless the epoch has ended.
 //
 // SpreadCommitIndex does nothing if [Group.Begin] has not been called in this epoch.
 func (g *Group) SpreadCommitIndex(onApplied func()) {
@@ -43,8 +43,8 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		// Members write the commit index to disk when they append an entry. Propose an empty entry to force that write.
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
-			// The voters stored the commit index that the leader sent along with the entry. A new leader's commit index
-			// may be lower than ours, so try again if the term has changed.
+			// The voters stored the commit index that the leader sent with the entry. If the term has changed, a new
+			// leader sent the entry, and its commit index may have been lower than our applied index. Try again.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -87,7 +87,7 @@ func (g *Group) proposePending() {
 	}
 }
 
-// proposeAgain proposes the entries in flight again if they may have been lost. Replicas drop the duplicates
+// proposeAgain re-proposes the in-flight entries if they may have been lost. Replicas drop the duplicates
 // (docs/protocol.md, 2).
 func (g *Group) proposeAgain() {
 	n, _ := g.applier.flight.size()
@@ -111,8 +111,8 @@ const quietTicks = 3
 
 // Limits on the entries in flight per group.
 const (
-	// maxForwarded limits the entries in flight when this member is a follower, and so forwards them to the group's
-	// leader.
+	// maxForwarded limits the entries in flight while this member is a follower. A follower forwards its entries to the
+	// group's leader.
 	maxForwarded   = 4
 	maxFlight      = 256
 	maxFlightBytes = 64 << 20
@@ -210,9 +210,9 @@ func (g *Group) evaluateEntry() {
 			break
 		}
 		taken++
-		// Return the error at once if it only asks for a retry, for example as a multi-group request. Other errors
-		// reach the client, and may reveal uncommitted writes. So they are held back, like results, until those writes
-		// commit.
+		// Return the error at once if it is only a signal to retry the request (see isRedirect). Any other error
+		// reaches the client and may reveal uncommitted writes. Such an error is held back, like a result, until those
+		// writes commit.
 		if err != nil && isRedirect(err) {
 			g.queue[i] = nil
 			p.fail(err)
@@ -265,7 +265,7 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	g.unconfirmed[u] = struct{}{}
 	// Confirm that this member is still the sequencer, because otherwise the answers could be stale.
 	//
-	// NB: seeing our entries commit cannot replace this check. They can commit after another member has become the
+	// NB: it is not enough to wait for our entries to commit. They can commit after another member has become the
 	// sequencer.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
@@ -282,7 +282,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	})
 }
 
-// unconfirmed holds requests that changed nothing, until a quorum confirms that this member is still the sequencer.
+// unconfirmed holds requests that changed nothing. They wait for a quorum to confirm that this member is still the
+// sequencer.
 type unconfirmed struct{ proposals []*Proposal }
 
 func (u *unconfirmed) fail(err error) {

@@ -44,7 +44,8 @@ func (q *readQueue) serve(g *Group) {
 		q.fail(g, ErrNotSequencer)
 		return
 	}
-	// Take a new number only for a new request. A retry reuses the number, so that a late answer is accepted.
+	// Increment q.number only for a new request. A retry reuses the number, so that a late answer to an earlier attempt
+	// still counts.
 	if len(q.asked) == 0 {
 		q.number++
 		q.asked, q.waiting = q.waiting, nil

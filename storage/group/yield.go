@@ -5,8 +5,8 @@ import "go.etcd.io/raft/v3/raftpb"
 // yieldToRaft handles ticks and raft messages during a long operation, so that a busy leader keeps its leadership. It
 // is safe to call in the middle of an evaluation, but must not be called from within handleReady.
 //
-// NB: if a log write fails, yieldToRaft never returns, and Group.failAll fails the pending requests. So before calling,
-// put each pending request in exactly one of the lists that failAll reads, such as g.queue.
+// NB: if a log write fails, yieldToRaft never returns, and Group.failAll fails the pending requests. So the caller must
+// first put each pending request in exactly one of the lists that failAll reads, such as g.queue.
 func (g *Group) yieldToRaft() {
 	g.counts.worked.Add(1)
 	select {

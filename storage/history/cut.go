@@ -28,8 +28,8 @@ func cutTarget(maxBytes int64) int64 { return maxBytes - maxBytes/4 }
 // cut is a plan to free space by deleting the oldest versions from one ten-minute period of the history.
 type cut struct {
 	slot slot
-	// class restricts the cut to one [class], a set of keys that share age and size limits. It is the index of that
-	// class, or -1 for all keys.
+	// class is the index of the [class] to which the cut is restricted, or -1 if the cut applies to all keys. A class
+	// is a set of keys that share age and size limits.
 	class int
 	// keep is the target size: the cut shrinks the selected data to roughly this many bytes on disk.
 	keep int64
@@ -272,7 +272,7 @@ func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
 			row.replacedBy = prev.rev.Main
 		default:
 			// Ask the member's state which revision replaced this row. If the key's next version has been compacted,
-			// the answer may be too high. That is safe: rows are deleted in the order in which they were replaced, so
+			// the answer may be too high. That is safe: a cut deletes the rows with the lowest replacedBy first, so
 			// this row is merely kept longer.
 			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
 		}
@@ -301,8 +301,8 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		if !ok {
 			continue
 		}
-		// Search the revisions shortly before rev for the latest timestamp. It normally belongs to rev itself, but the
-		// clock may have been set back.
+		// Normally rev itself has the latest timestamp. But if the clock was set back, an earlier revision can have a
+		// later timestamp. So also search the revisions shortly before rev.
 		from, _, err := s.MomentAfter(last.Time.Add(-slack))
 		if err != nil {
 			return t, err
@@ -356,8 +356,9 @@ func (s *sizes) add(rev, size int64) {
 	s.of = coarse
 }
 
-// cutRevision picks a cutoff revision. Deleting the versions that were replaced up to the cutoff frees at least the
-// given fraction of s.total. The result is 0 if there is no such cutoff, or if all versions would be deleted.
+// cutRevision returns a cutoff revision that frees at least the given fraction of s.total. A cutoff frees the versions
+// that were replaced at or before it. The result is 0 if there is no such cutoff, or if the cutoff would free all
+// versions.
 func (s *sizes) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
 	for _, at := range slices.Sorted(maps.Keys(s.of)) {

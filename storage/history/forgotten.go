@@ -50,8 +50,8 @@ func (st *Store) updateForgotten() error {
 	keeps := func(class string, does bool) {
 		t, known := st.forgotten[class]
 		if !known {
-			// This resource has used the default limits so far. So its history reaches as far back as the default row
-			// ("") says.
+			// This resource has used the default limits so far, so it inherits the start time of the default class.
+			// That class has the name "".
 			t = st.forgotten[""]
 		}
 		if !does {
@@ -79,10 +79,10 @@ func (st *Store) updateForgotten() error {
 	return batch.Commit(engine.Sync)
 }
 
-// noteMissing does the bookkeeping before versions are deleted from the ten-minute period s. It records that the
-// history is incomplete before the time "until". It also drops the period's size statistics up to revision rev.
+// noteMissing must be called before versions are deleted from the ten-minute period s. It records that versions from
+// before the given time may be missing. It also drops the period's size statistics up to revision rev.
 //
-// Both steps affect a [class] of keys only if match(class) is true.
+// Only the classes of keys (see [class]) for which match returns true are affected.
 //
 // REQUIRES: st.writeMu is held.
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
@@ -142,8 +142,8 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 		}
 		later(st.forgotten[c.name], c.Limits)
 	}
-	// An earlier configuration may have given a resource stricter limits. The versions deleted back then are gone, so
-	// take those deletions into account.
+	// A resource that now uses the default limits may once have had stricter limits of its own. Its history may
+	// therefore start later than that of the default class.
 	for name, t := range st.forgotten {
 		if _, own := st.classes.byName[name]; !own && name != "" && st.cfg.Limits.keeps() && st.classes.touches(name, span) {
 			later(t, st.cfg.Limits)

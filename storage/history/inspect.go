@@ -40,7 +40,7 @@ type Verified struct {
 
 // Verify reads all rows, and reports any damage to the callback. It returns an error if a read fails.
 //
-// NB: after ErrFailed is returned, another goroutine may still call the callback.
+// NB: after Verify returns ErrFailed, another goroutine may still run the callback.
 func (st *Store) Verify(ctx context.Context, report func(damage string)) (Verified, error) {
 	var v Verified
 	err := st.do(func() error {
@@ -89,8 +89,8 @@ func (st *Store) Verify(ctx context.Context, report func(damage string)) (Verifi
 	return v, err
 }
 
-// verifyTables reports two kinds of damage: rows with an unknown key prefix, and stored revision intervals that should
-// have been merged because they overlap or are adjacent.
+// verifyTables reports two kinds of damage: rows with an unknown key prefix, and stored revision intervals that overlap
+// or are adjacent. Such intervals should have been merged.
 func (st *Store) verifyTables(report func(damage string)) (err error) {
 	it, err := st.db.NewIter(nil)
 	if err != nil {

@@ -7,7 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Keep connects a group's store to the history. The store will then save compacted versions there before deleting them.
+// Keep connects a group's store to the history. The store then copies compacted versions to the history before it
+// deletes them.
 //
 // REQUIRES: store.Scrub has not run yet.
 func (st *Store) Keep(g mvcc.GroupID, store *mvcc.Store) {
@@ -37,8 +38,7 @@ type keeper struct {
 	// nowSlot is the ten-minute period in which BeginRound was last called.
 	nowSlot slot
 	run     runWriter
-	// rangeHint speeds up the lookup of a key's retention limits. It remembers where the previous lookup found its
-	// match.
+	// rangeHint is the previous key's index in classes.ranges. It speeds up the lookup of the next key.
 	rangeHint int
 }
 
@@ -52,7 +52,7 @@ func (k *keeper) BeginRound(from, to int64) {
 	}
 	*k = keeper{
 		history: st, group: k.group, store: k.store, from: from, to: to, covered: st.Covered(k.group), err: st.checkSpace(),
-		// The history may have been disabled during earlier scrubs, so treat it as incomplete up to the last scrubbed
+		// The history may have been disabled during earlier scrubs. So assume that it has gaps up to the last scrubbed
 		// revision.
 		lastMissing: max(k.lastMissing, k.store.Scrubbed()), nowSlot: slotOf(st.cfg.Clock.Now()),
 	}
@@ -141,7 +141,7 @@ func (k *keeper) EndRound(to int64) {
 	}
 	k.lastMissing = max(k.lastMissing, k.to)
 	if errors.Is(k.err, errNoTimes) {
-		// Timestamps are recorded only once all members support them, so this is expected during an upgrade.
+		// This error is expected during an upgrade, because timestamps are not recorded until all members support them.
 		st.cfg.Logger.Info("not saving compacted versions to the history, because no revision has a timestamp yet",
 			"group", k.group, "up_to_revision", to)
 	} else {

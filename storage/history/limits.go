@@ -56,8 +56,8 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 		c.all = append(c.all, class{name, own[name]})
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
-	// Keys outside root use the limits configured under the name [Other]. If that name is not in the map, the lookup
-	// returns 0, which selects the default limits.
+	// Keys outside the root prefix use the limits of the resource named [Other]. If no such limits are configured, the
+	// map lookup returns 0, the index of the default limits.
 	other := c.byName[Other]
 	c.ranges = []keyRange{{"", other}, {root, 0}, {prefixEnd(root), other}}
 	for name, i := range c.byName {
@@ -141,7 +141,8 @@ func (c *classes) inSpan(span mvcc.Span) []int {
 	return in
 }
 
-// MaxBytes returns the limit on the history's total size on disk. It defaults to the sum of the per-resource limits.
+// MaxBytes returns the limit on the history's total size on disk. This is Config.Limits.MaxBytes if set, or else the
+// sum of the per-resource limits.
 func (st *Store) MaxBytes() (n int64) {
 	if n = st.classes.all[0].MaxBytes; n > 0 {
 		return n

@@ -67,8 +67,7 @@ func (st *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// rangeBounds returns the Pebble bounds of one key range within the ten-minute period s. The last argument is the index
-// of the key range.
+// rangeBounds returns the Pebble bounds of the key range st.classes.ranges[at] within the ten-minute period s.
 func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
 	lower = s.versionsKey(nil, []byte(st.classes.ranges[at].start))
 	if at+1 < len(st.classes.ranges) {

@@ -166,8 +166,10 @@ func (st *Store) incoming() string { return st.cfg.FS.PathJoin(st.cfg.Dir, "inco
 // Err returns the failure of the database, or nil.
 func (st *Store) Err() error { return st.fuse.Err() }
 
-// do calls fn, which uses the database. NB: if the database fails, do returns at once, and fn may still be running.
-// So fn must not use the caller's named results, or variables that the caller uses after an error.
+// do calls fn, which uses the database.
+//
+// NB: if the database fails, do returns at once, and fn may still be running. So fn must not access the caller's named
+// results, or any variable that the caller uses after an error.
 func (st *Store) do(fn func() error) error { return st.fuse.Do(fn) }
 
 // Close closes the history.

@@ -61,7 +61,7 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	// For each set of retention limits, find the oldest ten-minute period to keep.
 	firstKept := make([]slot, len(st.classes.all))
 	for i, c := range st.classes.all {
-		// If the history is turned off for these keys, delete all periods.
+		// Start with a cutoff that deletes all periods. It stays in effect if the history is turned off for these keys.
 		firstKept[i] = slots[len(slots)-1] + 1
 		if c.keeps() {
 			firstKept[i] = min(firstKept[i], slotOf(now.Add(-c.Retention-retentionMargin)))
@@ -84,11 +84,11 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	return st.trimAll(ctx, slots, firstKept, skipCut)
 }
 
-// shorten decides what to delete so that one resource's history fits into maxBytes. The class argument identifies the
-// resource.
+// shorten decides what to delete so that the history of one resource fits into maxBytes. The class argument is the
+// resource's index in st.classes.all.
 //
-// shorten sets firstKept[class] to the oldest ten-minute period to keep. If a part of that period must be deleted, the
-// result describes that part.
+// shorten sets firstKept[class] to the oldest ten-minute period to keep. If that period can be kept only in part,
+// shorten returns a [cut] that deletes the rest.
 func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
@@ -123,7 +123,7 @@ func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		// Find the key ranges for which period s is too old to keep. Delete adjacent ranges in one step.
+		// Find the key ranges that no longer keep period s. Delete adjacent ranges in one step.
 		for from := 0; from < len(st.classes.ranges); from++ {
 			to := from
 			for to < len(st.classes.ranges) && s < firstKept[st.classes.ranges[to].class] {
@@ -143,7 +143,7 @@ func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	return nil
 }
 
-// excise deletes the versions in [lower, upper), and records that they are missing. They must all belong to the
+// excise deletes the versions in [lower, upper), and records that they are missing. The range must lie within the
 // ten-minute period s.
 func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upper []byte) error {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -165,8 +165,8 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 }
 
 // trimAll deletes the oldest ten-minute periods until the history fits its total size limit and the disk has enough
-// free space. At a very large period, it may stop and return a [cut]: a plan for the caller to delete part of that
-// period.
+// free space. If trimAll reaches a very large period, it may stop and return a [cut]: a plan for the caller to delete
+// only part of that period.
 func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := st.MaxBytes()
 	for _, s := range slots {
@@ -224,8 +224,8 @@ func (st *Store) Run(ctx context.Context) {
 	}
 }
 
-// errBehind means that old versions cannot be deleted yet. Deleting them needs the timestamps of their revisions, which
-// may be missing after a crash until the raft log is replayed.
+// errBehind means that old versions cannot be deleted yet. Deletion needs the timestamps of their revisions. After a
+// crash, those timestamps may be missing until the raft log is replayed.
 var errBehind = errors.New("history: cannot delete old versions until the member has replayed its raft log")
 
 // behindRetryDelay is how long Run waits to retry after Trim has returned [errBehind].

@@ -130,7 +130,7 @@ func (d *Dir) Incomplete() (names []string, err error) {
 			case completed < decided && slices.Contains(parts, g.ID):
 				names = append(names, g.Name)
 			case completed > decided && !slices.Contains(names, groups[0].Name):
-				// Core lags: g has applied a completion, but core has not applied its decision.
+				// Core lags: g has applied a completion, but core has not applied the matching decision.
 				names = append(names, groups[0].Name)
 			}
 		}

@@ -7,17 +7,17 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// versionWindow collects versions that are newer than a given revision. If they exceed its memory limit, it keeps the
-// oldest.
+// versionWindow collects versions that are newer than a given revision. If they do not all fit within the memory limit,
+// the window keeps the oldest versions.
 type versionWindow struct {
 	after mvcc.Revision
 	// limit bounds the total size of the values in the window. A window with only one version may exceed it.
 	limit int
 
 	versions []*mvcc.Version
-	// size is the total size of the values in versions.
+	// size is the total size of the values in the window.
 	size int
-	// isCut is set once the window has overflowed. It then keeps only the revisions below end.
+	// isCut is set once the window has overflowed. The window then keeps only the revisions below w.end.
 	isCut bool
 	end   mvcc.Revision
 }

@@ -8,7 +8,7 @@ type PendingCompactions struct {
 	// Decided is the highest compaction revision queued so far, whether or not that compaction is still pending.
 	Decided int64
 	// revisions holds all pending compactions, in ascending order. Keeping only the newest is not enough: a lagging
-	// member might never reach that revision, and so would never compact.
+	// member might always be behind the newest compaction, and so would never compact.
 	revisions []int64
 }
 

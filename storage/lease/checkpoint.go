@@ -26,7 +26,7 @@ func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
 		left := ceilSeconds(l.due[byExpiry] - now)
 		switch {
 		case left <= 0:
-			// Do nothing: the lease is about to be revoked. If a renewal saves it, le.renew schedules a checkpoint.
+			// Do nothing: the lease is about to be revoked. If it is renewed first, le.renew schedules a checkpoint.
 		case left >= l.effectiveTTL():
 			// A checkpoint is useful only if it lowers the TTL that is saved on disk. Try again later.
 			le.planCheckpointLocked(l, now)
@@ -38,8 +38,8 @@ func (le *Lessor) DueCheckpoints(maxLeases int) []Remaining {
 	return due
 }
 
-// IsCheckpointing reports whether the lease's checkpoint from [Lessor.DueCheckpoints] is still wanted. A new grant of
-// the ID, a promotion or a demotion makes it obsolete.
+// IsCheckpointing reports whether the checkpoint that [Lessor.DueCheckpoints] returned for a lease is still wanted. The
+// checkpoint becomes obsolete when a new lease is granted with the same ID, or when this member is promoted or demoted.
 func (le *Lessor) IsCheckpointing(id int64) bool {
 	le.mu.RLock()
 	defer le.mu.RUnlock()

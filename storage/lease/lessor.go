@@ -23,8 +23,8 @@ var (
 	ErrExists = errors.New("lease already exists")
 	// ErrTTLTooLarge means that the requested TTL exceeds MaxTTL.
 	ErrTTLTooLarge = errors.New("too large lease TTL")
-	// ErrNotPrimary means that this member is not the sequencer. The request had no effect, and may be retried at the
-	// sequencer.
+	// ErrNotPrimary means that this member is not the primary (core's leader). The request had no effect, and may be
+	// retried at the primary.
 	ErrNotPrimary = errors.New("not a primary lessor")
 )
 
@@ -42,15 +42,15 @@ const (
 	checkpointGrain = time.Second
 )
 
-// forever is a time that never comes. Members other than the sequencer use it as the expiry time of every lease.
+// forever is a time that never comes. Members other than the primary use it as the expiry time of every lease.
 const forever = time.Duration(math.MaxInt64)
 
 // Config configures a Lessor. Every field has a usable zero value.
 type Config struct {
 	// Clock defaults to the system clock.
 	Clock clock.Clock
-	// CheckpointInterval is how often a lease's remaining time is saved in the raft log. Leases that expire within this
-	// interval are skipped.
+	// CheckpointInterval is how often a lease's remaining time is saved in the raft log. A lease that will expire
+	// within one interval gets no checkpoint.
 	CheckpointInterval time.Duration
 	// RetryInterval is the delay before a failed revocation or checkpoint is retried.
 	RetryInterval time.Duration
@@ -87,9 +87,9 @@ type Lessor struct {
 	// paused is set while the expiry of leases is suspended (see [Lessor.Pause]).
 	paused bool
 	leases map[int64]*lease
-	// queues holds the scheduled expiries and checkpoints. They are empty unless this member is the primary.
+	// queues holds the scheduled expiries and checkpoints. The queues are empty unless this member is the primary.
 	queues [numQueues]queue
-	// revoking counts the leases that Expired has returned and that are not revoked yet.
+	// revoking counts the leases that [Lessor.Expired] has returned and that are not revoked yet.
 	revoking int
 	// waiting holds, by lease ID, the channels on which Renew waits for a revocation or checkpoint.
 	waiting map[int64]chan struct{}
@@ -111,7 +111,7 @@ type lease struct {
 	pos [numQueues]int32
 	// revoking is set once [Lessor.Expired] has returned the lease.
 	//
-	// Invariant: while this flag is set, this member is the sequencer, and no checkpoint is scheduled for the lease.
+	// Invariant: while this flag is set, this member is the primary, and no checkpoint is scheduled for the lease.
 	revoking bool
 	// checkpointing is set while a checkpoint of the lease's remaining time is in flight, from DueCheckpoints until
 	// CheckpointDone.

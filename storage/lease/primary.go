@@ -67,8 +67,8 @@ func (le *Lessor) Expired(limit int) []int64 {
 	return ids
 }
 
-// IsRevoking reports whether [Lessor.Expired] has returned the lease. Granting the same ID again, a promotion or a
-// demotion resets the result to false.
+// IsRevoking reports whether [Lessor.Expired] has returned the lease. The result becomes false again when the lease's
+// ID is granted anew, or when this member is promoted or demoted.
 func (le *Lessor) IsRevoking(id int64) bool {
 	le.mu.RLock()
 	defer le.mu.RUnlock()
@@ -152,8 +152,8 @@ func (le *Lessor) restartLocked(extension time.Duration) {
 	for id, l := range le.leases {
 		due, queued := after(now, seconds(l.effectiveTTL()), extension), l.pos[byExpiry] >= 0
 		if queued {
-			// Never move the expiry earlier. Right after a renewal, effectiveTTL can be too short, because it uses a
-			// checkpoint from before the renewal.
+			// Never move the expiry earlier. Right after a renewal, effectiveTTL can be too short, because the
+			// checkpoint from before the renewal may not be cleared yet.
 			due = max(due, l.due[byExpiry])
 		}
 		if !l.revoking {

@@ -50,8 +50,8 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	return err
 }
 
-// confirm checks that this member's empty raft log is not due to data loss. It asks a peer whether this member has run
-// before, and stops this member if so. An error means that the question is still open, and the caller must try again.
+// confirm asks a peer whether this member has run before. If so, the empty raft log shows that this member has lost its
+// data, and confirm stops the member. If confirm returns an error, the caller must try again.
 func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil
@@ -82,9 +82,9 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	case !hasServed(self):
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		// The peer says that we are new, but it may have lost its data and forgotten us. If it remembers that any
-		// member has served clients, it has kept its data, so its answer is enough. Otherwise wait until a quorum
-		// agrees, counting ourselves.
+		// The peer says that we are new, but it may have lost its own data and forgotten us. If the answer shows that
+		// any member has served clients, the peer has kept its data, so this one answer is enough. Otherwise wait until
+		// a quorum, including this member, agrees that we are new.
 		if g.confirmedBy[other] = true; slices.ContainsFunc(answer.Members, hasServed) || len(g.confirmedBy) >= len(g.id.Voters)/2 {
 			g.unconfirmed.Store(false)
 			return nil

@@ -50,8 +50,8 @@ func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) 
 	return log, err
 }
 
-// RemoveAuditLog deletes any audit log left by an earlier run. Its events would otherwise stay forever, because they
-// expire only while the log is open.
+// RemoveAuditLog deletes any audit log left by an earlier run. The log's events would otherwise stay forever, because
+// they expire only while the log is open.
 //
 // REQUIRES: OpenAuditLog has not been called.
 func (m *Member) RemoveAuditLog() error {

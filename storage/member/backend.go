@@ -125,7 +125,7 @@ func (be *backend) bytes() (n int64) {
 // leads reports whether this member leads r's group.
 func (be *backend) leads(r *replica) bool { return r.Status().Leader == be.id.MemberID }
 
-// hasAllReplicas reports whether this member has a replica of every group.
+// hasAllReplicas reports whether this member is a voter or a learner in every group.
 func (be *backend) hasAllReplicas() bool {
 	return !slices.ContainsFunc(be.replicas, func(r *replica) bool { return !r.Replicas().Has(be.id.MemberID) })
 }

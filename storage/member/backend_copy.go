@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// copyCacheBytes sizes the block cache for a copy of the state. It is small, because a scan reads each block once.
+	// copyCacheBytes sizes the block cache for a copy of the state. A scan reads each block once, so a small cache is
+	// enough.
 	copyCacheBytes = 4 << 20
 	// A state smaller than Config.CacheBytes/smallShare is not worth copying.
 	smallShare = 16
@@ -19,7 +20,7 @@ const (
 // withCopy calls fn with a read-only copy of the current state. The copy has its own block cache, so scanning it does
 // not evict blocks that clients need. If the state is small or cannot be copied, fn gets the live state.
 //
-// REQUIRES: the caller has called [env.hold].
+// REQUIRES: the caller keeps the databases open with [env.hold].
 func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	if be.bytes() < be.cfg.CacheBytes/smallShare {
 		return fn(be.state)

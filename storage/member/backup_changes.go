@@ -26,8 +26,8 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment holds a recent revision in the backup, and its time in Unix milliseconds. If the cluster later reports a
-	// different time for this revision, the cluster has been rolled back.
+	// Moment holds the backup's last revision that has a timestamp, and that timestamp in Unix milliseconds. If the
+	// cluster later reports a different time for this revision, the cluster has been rolled back.
 	Moment [2]int64 `json:"moment"`
 	// Voters lists the cluster's voters at the time of the backup. It is used to detect a later --force-new-cluster,
 	// which removes all voters but one.
@@ -125,9 +125,9 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 	return m.withDatabases(ctx, func(ctx context.Context) error { return m.backups.checkMark(ctx, mark, head) })
 }
 
-// WriteChanges writes a change set to out. It covers all changes after the given mark, including every write
-// acknowledged before the call. If some changes are compacted and allowGap is set, it writes the versions that remain,
-// and sets [backup.ChangesHead.Gap].
+// WriteChanges writes a change set to out. The set covers all changes after the given mark, including every write
+// acknowledged before the call. If some changes are compacted and allowGap is set, WriteChanges writes the versions
+// that remain, and sets [backup.ChangesHead.Gap].
 //
 // Without allowGap, compacted changes cause mvcc.ErrCompacted. A mark that does not match this cluster causes
 // ErrDiverged. With either error, nothing is written.
@@ -182,8 +182,8 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	if err != nil {
 		return err
 	}
-	// This reads the leases as they are now, because they cannot be read at a revision. So the next change set may
-	// repeat some lease changes, which is harmless.
+	// Leases cannot be read at a revision, so read their current state. That state may include changes made after this
+	// change set's last revision. The next change set repeats those changes, which is harmless.
 	state, err := bk.backupState(&head)
 	if err != nil {
 		return err
@@ -216,8 +216,8 @@ func (bk *backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 	return all, nil
 }
 
-// backupState returns the leases and records for a change set. It sets head.AllLeases if it lists all leases, not only
-// the changed ones.
+// backupState returns the leases and records for a change set. It sets head.AllLeases if the result lists all leases
+// rather than just the changed ones.
 func (bk *backups) backupState(head *backup.ChangesHead) (*backup.State, error) {
 	core, state := bk.backend.stores()[0], new(backup.State)
 	var after lineage

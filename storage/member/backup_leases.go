@@ -13,7 +13,7 @@ import (
 const maxJournaledLeases = 1 << 17
 
 // leaseJournal keeps recent lease changes in memory, so that an incremental backup can include just the leases that
-// have changed. The store cannot find those leases, because leases have no revisions.
+// have changed. The store cannot tell which leases have changed, because leases have no revisions.
 type leaseJournal struct {
 	mu sync.Mutex // guards the fields below; no other lock is taken while it is held
 	// id is a random name for this journal, used to reject a [leaseCursor] from another member or an earlier run. It is

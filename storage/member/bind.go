@@ -99,7 +99,7 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	}
 	listed, isListed := find(answer.Members, self.ID)
 	if hasServed(listed) {
-		// The member has served before, but its data directory is empty. So it has lost its data.
+		// This member has served clients before, but its data directory is empty. So the member has lost its data.
 		return errBootstrapped(listed)
 	}
 	if answer.ClusterID != initial.ID || !isListed {
@@ -111,8 +111,8 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	return sameRoutes(cfg, answer)
 }
 
-// checkNotMeantToJoin returns an error if this member should join a running cluster, but its flags describe a new
-// cluster.
+// checkNotMeantToJoin returns an error if this member's flags describe a new cluster, although the operator apparently
+// meant the member to join a running cluster.
 func checkNotMeantToJoin(running joinResponse, self InitialMember, others []string) error {
 	if !slices.ContainsFunc(running.Members, hasServed) {
 		return nil
@@ -121,8 +121,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 	var pairs []string
 	for _, m := range running.Members {
 		if hasServed(m) && slices.ContainsFunc(m.PeerURLs, func(u string) bool { return slices.Contains(self.PeerURLs, u) }) {
-			// Allow the start, because the operator is probably replacing the old cluster with a new one at the same
-			// addresses. That would explain why an old member has our peer URL.
+			// A member of the running cluster has our peer URL. The operator is probably replacing that cluster with a
+			// new one at the same addresses, so allow the start.
 			return nil
 		}
 		for _, u := range m.PeerURLs {

@@ -21,8 +21,8 @@ type clocks struct {
 	ahead map[uint64]time.Duration
 }
 
-// TimeOf returns the current time on the given member. It returns false for a peer that m has not yet been connected
-// to.
+// TimeOf returns the current time on the given member. It returns false for a peer whose clock has not been measured
+// yet.
 func (m *Member) TimeOf(id uint64) (time.Time, bool) { return m.clocks.timeOf(id) }
 
 func (ck *clocks) timeOf(id uint64) (time.Time, bool) {

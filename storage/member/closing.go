@@ -61,8 +61,8 @@ func (m *Member) awaitClosed(closed *task) error {
 	defer limit.Stop()
 	failed := m.failed
 	if errors.Is(m.Err(), ErrRemoved) {
-		// A failed member normally gets less time to close, because its disk may hang. This member was only removed
-		// from the cluster, so give it the full time.
+		// A failed member normally gets less time to close, because its disk may hang. Removal from the cluster counts
+		// as a failure, but says nothing about the disk. So give a removed member the full time.
 		failed = nil
 	}
 	select {

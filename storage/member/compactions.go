@@ -48,7 +48,7 @@ func (c *compactions) decide(rev int64) {
 	c.next.Store(c.pending.First())
 }
 
-// isRecent reports whether one of the last compactions was at rev.
+// isRecent reports whether one of the last maxPending compactions was at rev.
 func (c *compactions) isRecent(rev int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -72,7 +72,8 @@ const maxOvertaken = 2
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	for overtaken := 0; ; {
-		// Try to catch up first, because checksums are comparable only at the same compacted revision.
+		// Try to catch up first, so that this member has applied the same compactions as its peers. Checksums are
+		// comparable only at the same compacted revision.
 		if _, err := cp.reads.readIndex(ctx); err != nil && ctx.Err() == nil {
 			cp.cfg.Logger.Warn("this member has not caught up; comparing checksums at an older revision", "error", err)
 		}
@@ -100,7 +101,7 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 		// Some members have compacted at a different revision, so their checksums cannot be compared with ours. Check
 		// those members with a second checksum, which covers only the keys that exist at rev.
 		//
-		// If a checksum differs or too few members answer, repeat the loop once, this time waiting for all members.
+		// If a checksum differs or too few members answer, run the loop one more time, and wait for all members.
 		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, again, err
@@ -108,7 +109,7 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 	}
 }
 
-// hashAnswer is another member's checksum, or the error of the request for it.
+// hashAnswer is the outcome of asking another member for its checksum.
 type hashAnswer struct {
 	HashResult
 	id  uint64
@@ -146,8 +147,8 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Give the other members twice our own hashing time, plus the request timeout. One hashing time has already passed,
-	// so the timer adds only one more.
+	// Give the other members twice our own hashing time, plus the request timeout. They started when we did, so one
+	// hashing time has already passed, and the timer covers only the rest.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())

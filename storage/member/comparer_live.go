@@ -72,7 +72,8 @@ func (cp *comparer) compareLive(
 		if theirs.CompactRevision <= c.Revision {
 			hashes[id] = theirs.Hash
 		} else if now, err := cp.reads.readIndex(ctx); err == nil && theirs.CompactRevision > now {
-			// The member has compacted a revision that the cluster has not reached, so report it as different.
+			// The other member has compacted at a revision that the cluster has not reached, so its data is wrong.
+			// Record a checksum for it that cannot match ours.
 			hashes[id] = ^own.Hash
 		}
 	}

@@ -46,7 +46,7 @@ type Config struct {
 	HoldLeases bool
 	// Routes assigns keys to groups, and must be the same on all members. If it is nil, core owns all keys.
 	Routes *route.Table
-	// PeerListeners accept the connections of other members. Without them the member runs alone.
+	// PeerListeners accept connections from other members. If there are no listeners, this member runs alone.
 	PeerListeners []net.Listener
 	// PeerTLS returns the configuration for a connection to another member.
 	PeerTLS func() *tls.Config
@@ -81,7 +81,7 @@ type Config struct {
 	Registerer prometheus.Registerer
 	// History configures the history. If it is nil, any existing history is deleted.
 	History *HistoryConfig
-	// Traced means that the contexts of requests may carry a tracing.Request.
+	// Traced is set if the contexts of requests may carry a tracing.Request.
 	Traced bool
 	// MaxMessageBytes is the size above which a raft message is sent on its own connection. It defaults to
 	// peer.MaxPayloadBytes.
@@ -93,10 +93,10 @@ type Config struct {
 	MaxListed int
 	// Formats is the newest format level that this member can read. It defaults to group.NewestFormats.
 	Formats group.Formats
-	// Events receives all changes. May be nil.
+	// Events receives the watch events of all groups, in revision order. May be nil.
 	Events revline.Sink
-	// Through lets the caller put a cache in front of client reads. The returned Reader must give the same results as
-	// the original. May be nil.
+	// Through wraps the Reader that serves client reads, so that the caller can add a cache. The wrapper must give the
+	// same results as the original Reader. May be nil.
 	Through func(evaluate.Reader) evaluate.Reader
 	// RecordsChanged is called after a table of cluster data, such as users or alarms, has changed. It runs while the
 	// log is being applied, so it must not wait for a request to this member. May be nil.
@@ -127,9 +127,9 @@ const (
 	// logCacheBytes sizes the block cache of the old raft log format, which is a Pebble database. The cache is small,
 	// because the logs are rarely read.
 	logCacheBytes = 8 << 20
-	// logMemTables is the size of the raft logs' memtable, as a multiple of the state's. Log entries can be deleted
-	// only after the state has been flushed. The larger memtable keeps most entries in memory until then, so Pebble
-	// never writes them to an sstable.
+	// logMemTables sizes the memtable of the old raft log format, as a multiple of Config.MemTableBytes. Log entries
+	// can be deleted only after the state has been flushed. If the log's memtable is larger than the state's, most
+	// entries are still in memory when they are deleted, so Pebble never writes them to an sstable.
 	logMemTables = 2
 )
 

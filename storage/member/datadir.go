@@ -144,7 +144,7 @@ func (d *DataDir) loadUnderLock() error {
 	}
 	d.version = version
 	if version != nil {
-		// The process that wrote VERSION may have been killed before it synced the directory.
+		// Sync the directory, because the process that wrote VERSION may have been killed before it did so.
 		if err := engine.SyncDir(d.fs, d.dir); err != nil {
 			return fmt.Errorf("cannot sync data directory %s: %w", d.dir, err)
 		}
@@ -217,8 +217,8 @@ func (d *DataDir) blockEtcd() {
 	}
 	err := d.fs.MkdirAll(d.path(etcdName), dirMode)
 	if err == nil {
-		// Clear the path for the file that blocks etcd, in case an empty directory has the same name. This is safe,
-		// because Remove never deletes a directory with contents.
+		// An empty directory may be in the way of the file, so remove it. This is safe, because Remove fails if the
+		// directory has contents.
 		err = d.fs.Remove(d.path(etcdSnapName))
 	}
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
@@ -268,7 +268,7 @@ func (d *DataDir) checkpointsDir() string { return d.path(checkpointsName) }
 
 // Close unlocks the directory. The caller must close the databases in the directory first.
 func (d *DataDir) Close() error {
-	// Ignore the error, because a leftover file does no harm.
+	// Ignore the error, because a leftover LOCK.pid does no harm.
 	_ = d.fs.Remove(d.path(holderName))
 	return d.lock.Close()
 }
@@ -299,8 +299,8 @@ func (d *DataDir) listLogDatabase() ([]string, error) {
 	return slices.DeleteFunc(names, func(name string) bool { return !pebbleFile.MatchString(name) }), err
 }
 
-// checkRemoved filters the error from removing the subdirectory sub. It returns nil if sub is now gone or empty, and
-// err otherwise.
+// checkRemoved takes err, the result of an attempt to remove the subdirectory sub. It returns nil if sub is now gone or
+// empty, and err otherwise.
 func (d *DataDir) checkRemoved(sub string, err error) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -335,8 +335,8 @@ func (d *DataDir) makeDir() error {
 	}
 	// Sync existing parents too. An earlier process may have created them without syncing.
 	for i, parent := range parents {
-		// The first numMissing parents have a new subdirectory, so their sync must succeed. For the other parents,
-		// tolerate errors such as a read-only file system.
+		// MkdirAll has created a subdirectory in each of the first numMissing parents, so any error in syncing those
+		// parents is returned. For the other parents, tolerate errors such as a read-only file system.
 		if err := engine.SyncDir(d.fs, parent); err != nil && (i < numMissing || !cantSync(err)) {
 			return err
 		}
@@ -360,7 +360,7 @@ func (d *DataDir) create(v *versionFile) error {
 	logDir := logFilesName
 	if v.format < group.LogFileFormats {
 		logDir = logName
-		// Remove any raft/ that an interrupted first start has left, because older releases delete log/ if raft/
+		// An interrupted first start may have left raft/ behind. Remove it, because older releases delete log/ if raft/
 		// exists.
 		if err := d.checkRemoved(logFilesName, d.fs.Remove(d.path(logFilesName))); err != nil {
 			return err

@@ -68,7 +68,7 @@
 //	read_point.go            asks the sequencer what a linearizable read must wait for, on both sides
 //	read_serializable.go     the revision of a serializable read
 //	read_changes.go          past events and previous values, for watches
-//	scan.go                  long scans of keys or versions that spare the block cache
+//	scan.go                  long scans of keys or versions, with limited use of the block cache
 //	heldreader.go            a reader that keeps the databases open during shutdown
 //	records.go               records: reads, caches and writes the tables of cluster data; applies alarms
 //	tableversion.go          the check that a table version is current, and its encoding
@@ -98,7 +98,7 @@
 //	reconfig.go              reconfig: adds, updates, promotes and removes members, in all groups
 //	reconfig_checks.go       whether a membership change is valid and keeps a quorum
 //	reconfig_learners.go     whether a learner can be promoted
-//	formats.go               formats: raises the format level to what all members read
+//	formats.go               formats: raises the format level to the newest that all members can read
 //	leaderplacer.go          leaderPlacer: places each group's leadership; reacts to lost leaders and a stalled disk
 //	handover.go              handover: picks a successor and transfers leadership, at shutdown or on request
 //	handover_eligibility.go  whether a member has caught up enough to become the sequencer
@@ -106,7 +106,7 @@
 // Old versions and backups:
 //
 //	compactions.go           compactions: puts committed compactions into effect
-//	scrubber.go              scrubber: deletes what compactions free
+//	scrubber.go              scrubber: deletes compacted versions
 //	tombstones.go            tombstoneWriter: finishes bulk deletes
 //	history.go               keyHistory: opens and removes the history, and reports its size
 //	history_read.go          Versions, which reads from both the state and the history
@@ -149,7 +149,7 @@
 //     connections from the removed member.
 //  7. The databases are closed only when no goroutine uses them any more. A goroutine must call env.hold to
 //     keep them open, unless it is one of the member's background workers (env.workers). Close does not wait
-//     for calls that hang on a failed disk. They keep the directory locked until the process ends (closing.go).
+//     for calls that hang on a failed disk. The directory then stays locked until the process ends (closing.go).
 //
 // All methods of a Member may be called concurrently. A WriteBatch, a Checkpoint and a DataDir are not safe
 // for concurrent use.

@@ -25,8 +25,8 @@ type env struct {
 	stop    context.CancelFunc
 	// workers counts the goroutines that must finish before the databases can be closed (see env.run and env.hold).
 	workers sync.WaitGroup
-	// startMu prevents new workers once Member.close has begun to wait. Hold its read lock while checking stopCtx and
-	// adding a worker.
+	// startMu keeps new workers from starting once Member.close has begun to wait for the workers. Hold its read lock
+	// while checking stopCtx and adding a worker.
 	startMu sync.RWMutex
 	failure atomic.Pointer[error]
 	// failed is a channel that is closed once an error is stored in env.failure.

@@ -41,8 +41,8 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Fail if this member has part of a multi-group transaction, but lacks core's entry for it. No log has been
-	// modified yet, so the member can rejoin its old cluster.
+	// Fail if this member has part of a multi-group transaction, but lacks core's entry for it. We have not modified
+	// any log yet, so the member can still rejoin its old cluster after this failure.
 	if found.MissingDecision > 0 {
 		return errHalfRestored
 	}
@@ -52,7 +52,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 			"the transaction's revision has been compacted")
 	}
 	// Epoch numbers must increase, and they are taken from core's raft term. If this member missed an election in core,
-	// its term may be below an epoch that another group has seen. Raise the term in that case.
+	// core's term here may be lower than the newest epoch in another group. Raise the term in that case.
 	hard, _, _ := be.core.log.InitialState()
 	mustRaiseTerm := hard.GetTerm() < newestEpoch
 	if alone && !mustRaiseTerm {
@@ -87,8 +87,8 @@ func (m *Member) mightBeInOldCluster(id uint64) bool {
 		// Suspect every peer for now, because the removal of the old members might not be applied yet.
 		return true
 	}
-	// A peer that we have never heard of may have joined our previous cluster while we were down, so return true for
-	// it. ID 0 is exempt, because it marks an anonymous call, such as a request to join.
+	// An unknown peer may have joined the old cluster while this member was down, so suspect it too. ID 0 is exempt,
+	// because it marks an anonymous call, such as a request to join.
 	_, isMember := find(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }
@@ -128,7 +128,8 @@ func (m *Member) warnIfGroupLagged() error {
 		return nil
 	}
 	if m.seq.local.HasRecovered() {
-		// The change was computed from the group's latest state, which this member might not have reached.
+		// This member's replica of a group lacked the last multi-group change, so the sequencer had to complete the
+		// change there. The replica may also lack the earlier changes on which that change was based.
 		m.cfg.Logger.Warn("a raft group on this member lacked the last multi-group change, and might lack earlier " +
 			"changes; stop the member and run pebbledash verify")
 	}

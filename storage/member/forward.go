@@ -70,8 +70,8 @@ func (wp *writePath) forward(fs []*forwarded) {
 	buf := make([]byte, 0, size)
 	calls := make([]*peer.AsyncCall, 0, len(fs))
 	for _, f := range fs {
-		// Skip a write that is already cancelled. The sequencer would not learn of the cancellation, and would execute
-		// it.
+		// Do not send a write that is already cancelled. The sequencer would not learn of the cancellation, and would
+		// execute the write.
 		err := f.proposal.Context().Err()
 		if err == nil {
 			start := len(buf)
@@ -103,7 +103,8 @@ func (wp *writePath) onAnswers(calls []*peer.AsyncCall) {
 	}))
 }
 
-// handleAnswers delivers failures at once, and other answers once this member has applied their revisions.
+// handleAnswers delivers failures immediately. It holds back each successful answer until this member has applied the
+// answer's revision.
 func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 	var failed []*group.Proposal
 	done := make([]*forwarded, 0, len(calls))
@@ -176,7 +177,7 @@ func (pa *pendingAnswers) abandon(f *forwarded) {
 	pa.mu.Lock()
 	defer pa.mu.Unlock()
 	f.abandoned = true
-	// Removing abandoned writes scans all of pa.list, so wait until they make up about half of it.
+	// Removing abandoned writes takes a scan of the whole list, so wait until about half of the list is abandoned.
 	if pa.abandoned++; pa.abandoned > len(pa.list)/2 {
 		pa.list, pa.abandoned = slices.DeleteFunc(pa.list, isAbandoned), 0
 	}

@@ -116,7 +116,8 @@ func (m *Member) serveAsSequencer(ctx context.Context, method byte, payload []by
 // Snapshot implements peer.Handler.
 func (h handler) Snapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
 	if h.m.amnesia.unconfirmed.Load() {
-		// This member may have lost its data. A snapshot would fill its raft log, and hide the loss at the next start.
+		// Refuse the snapshot, because this member may have lost its data. After installing a snapshot, the member
+		// would no longer have an empty raft log, so the next start could not detect the loss.
 		return errors.New("member: snapshot refused: the receiving member is still checking for data loss")
 	}
 	return h.m.transport.receiveSnapshot(ctx, from, header, next)

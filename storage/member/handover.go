@@ -23,8 +23,8 @@ type handover struct {
 	seq     *sequencerLink
 }
 
-// beforeStop hands over the groups that this member leads. They would otherwise be leaderless for an election timeout,
-// and requests in flight would have an unknown outcome.
+// beforeStop hands over the groups that this member leads. Otherwise those groups would be leaderless for an election
+// timeout, and requests in flight would have an unknown outcome.
 func (ho *handover) beforeStop() {
 	if ho.err() != nil || ho.network.peers == nil || len(ho.backend.core.Replicas().Voters) <= 1 || !slices.ContainsFunc(ho.backend.replicas, ho.backend.leads) {
 		return
@@ -55,7 +55,8 @@ func (ho *handover) resignSequencer(ctx context.Context) {
 			to = ho.successor(ctx)
 			continue
 		case err != nil && !errors.Is(err, group.ErrTimeout):
-			// ErrTimeout needs no warning: transferCoreLeadership returns it when a third member has become the leader.
+			// ErrTimeout needs no warning. It means that a member other than the chosen successor has become the
+			// leader.
 			ho.cfg.Logger.Warn("could not transfer leadership before stopping", "to", FormatID(to), "error", err)
 		}
 		return
@@ -122,8 +123,8 @@ func (ho *handover) transferCoreLeadership(ctx context.Context, to uint64) error
 	}
 }
 
-// transferGroupLeadership transfers the leadership of this member's groups to core's new leader. It returns early if
-// that leader cannot take over.
+// transferGroupLeadership hands the other groups that this member leads to core's new leader. It returns early if that
+// leader cannot take over.
 func (ho *handover) transferGroupLeadership(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
@@ -148,8 +149,8 @@ func (ho *handover) transferGroupLeadership(ctx context.Context) {
 	}
 }
 
-// announceStop tells the given members that this member is stopping, and waits until their forwarded requests are
-// answered.
+// announceStop tells the given members that this member is stopping. It waits until they have received the answers to
+// all requests that they forwarded to this member.
 func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
@@ -187,7 +188,7 @@ func (ho *handover) successor(ctx context.Context) uint64 {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	candidates := ho.candidates(ctx)
-	// ready receives each candidate's ID, or 0 if the candidate is not ready to be the sequencer.
+	// The ready channel gets one result per candidate: its ID if it can be the sequencer, and 0 otherwise.
 	ready := make(chan uint64, len(candidates))
 	for pending := 0; len(candidates)+pending > 0; {
 		// A candidate may hang and never answer. Wait at most one tick for it before also asking the next candidate.
@@ -227,8 +228,8 @@ func (ho *handover) successorWithTimeout() uint64 {
 func (ho *handover) candidates(ctx context.Context) []uint64 {
 	ids := ho.backend.core.Replicas().Without(ho.id.MemberID).Voters
 	if len(ids) == 0 {
-		// There is no other voter. Skip core.progress, which waits for core's raft loop: that loop may be blocked on
-		// I/O.
+		// There is no other voter. Do not call core.progress, because it waits for core's raft loop, which may be
+		// blocked on I/O.
 		return nil
 	}
 	all, err := ho.backend.core.progress(ctx)

@@ -9,9 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/peer"
 )
 
-// This file keeps a lagging member from becoming the sequencer, because all requests would have to wait until it has
-// caught up (docs/protocol.md, section 3). Other members do not transfer core's leadership to such a member, and the
-// member itself waits longer before it starts an election.
+// This file keeps a lagging member from becoming the sequencer, because all requests would have to wait until that
+// member has caught up (docs/protocol.md, section 3). The other members do not transfer core's leadership to a lagging
+// member, and a lagging member waits longer than usual before it starts an election.
 
 // serveAppliedIndexes tells a peer how far this member has caught up. It returns each group's applied index, ordered by
 // group ID, or nil if this member is unfit to become the sequencer. The encoding is part of the peer protocol.
@@ -36,7 +36,7 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 			return false
 		}
 	}
-	// A member that is slow to reply would be a slow sequencer.
+	// Limit the wait, because a member that is slow to reply would be a slow sequencer.
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
 	reply, err := ho.network.peers.Call(ctx, id, methodAppliedIndexes, nil)

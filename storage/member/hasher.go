@@ -62,7 +62,7 @@ func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, c
 		last := hs.compactions.lastEffective()
 		if rev == last {
 			// The last compaction was at rev. In this case etcd's checksum includes the versions that the compaction
-			// freed. The scrubber hashes those versions before it deletes them, so wait for it to finish.
+			// freed. The scrubber hashes those versions before deleting them, so wait for the scrubber to finish.
 			if err := hs.scrubber.wait(ctx, rev); err != nil {
 				return 0, 0, err
 			}
@@ -88,7 +88,7 @@ func (hs *hasher) hashAt(
 	if err := hs.readiness.wait(ctx); err != nil {
 		return HashResult{}, err
 	}
-	// After a raft snapshot of one group, the compacted revision can be above the current one.
+	// After one group has installed a raft snapshot, the compacted revision can be above the current revision.
 	newest := func() int64 { return max(hs.backend.line.Present(), hs.backend.maxCompacted()) }
 	present := newest()
 	if rev > present {

@@ -16,7 +16,7 @@ const (
 	maxLag = 5000
 	// minFreeBytes is the free disk space needed to write the log and flush the state.
 	minFreeBytes = 64 << 20
-	// stallTimeouts is how long pending work may stall before a health check fails, in election timeouts.
+	// stallTimeouts is the number of election timeouts for which pending work may stall before a health check fails.
 	stallTimeouts = 3
 )
 
@@ -25,7 +25,8 @@ type health struct {
 	*env
 	backend *backend
 
-	// applying and committing measure, for each group, how long it has been stuck applying or committing log entries.
+	// applying and committing hold one counter per group. They measure how long the group has been stuck applying or
+	// committing log entries.
 	applying, committing []stallCounter
 	// closing counts the ticks for which the closed revision has been stalled.
 	closing stallCounter

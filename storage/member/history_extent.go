@@ -72,7 +72,7 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 }
 
 // notKept lists the resources in span whose history is turned off. It returns nil if the member has no history at all.
-// It also returns nil if the given revision is not compacted, because no versions are missing then.
+// It also returns nil if the read starts at or after the compacted revision, because such a read needs no history.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil
@@ -111,8 +111,8 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if errors.Is(err, ErrNoTimestamps) && !later {
 		return nil
 	}
-	// The history has been trimmed up to rev. Advance h.Since and h.SinceTime if that point is later, either by
-	// revision or by time. Both tests are needed, because times map to revisions only approximately.
+	// The history has been trimmed up to rev. Advance h.Since and h.SinceTime if the trim point is newer, either by
+	// revision or by time. Both comparisons are needed, because times map to revisions only approximately.
 	if rev > h.Since || later {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}

@@ -38,7 +38,8 @@ type VersionsRequest struct {
 	// Few makes [Member.Versions] read in small batches. Set it if you expect to stop after a few results.
 	Few bool
 	// Visible reports whether the caller may see a key; nil allows all keys. It may be called several times for a key,
-	// and must not retain the key. NB: after history.ErrFailed is returned, another goroutine may still call it.
+	// and must not retain the key. NB: another goroutine may still call Visible after [Member.Versions] has returned
+	// history.ErrFailed.
 	Visible func(key []byte) (bool, error)
 }
 
@@ -71,7 +72,7 @@ var (
 	ErrNoTimestamps = errors.New("pebbledash: this member has no timestamps for its revisions; specify a revision instead of a time (timestamps are recorded once all members are upgraded)")
 	// ErrFromAfterTo means that From is after To.
 	ErrFromAfterTo = errors.New("pebbledash: the start of the interval is after its end")
-	// ErrVersionsDropped means that requested versions were dropped, or the history failed, during the read.
+	// ErrVersionsDropped means that requested versions were dropped during the read, or that the history store failed.
 	ErrVersionsDropped = errors.New("pebbledash: the oldest versions were dropped from the history during the read; retry the request")
 )
 
@@ -99,9 +100,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// Once begin has told the client how far back the history reaches, the request fails if a requested version expires
-	// before it is read. To avoid this for a single key, read the first page before calling begin. That page usually
-	// holds all of the key's versions.
+	// Calling begin tells the client how far back the history reaches. If a requested version expires after that call
+	// but before we read the version, the request fails. For a single key, avoid this failure by reading the first page
+	// before calling begin. That page usually holds all of the key's versions.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -110,8 +111,8 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		oldExtent = kh.extentOf(kh.usableFor(whole))
 		return errors.Join(kh.setSince(whole, &h), kh.noteUnknownTime(r.From.Time, &h))
 	}
-	// step runs one part of the read. It returns ErrVersionsDropped if the history has failed since the read began,
-	// because fn skips a failed history and so may miss versions.
+	// step runs fn, which is one part of the read. It returns ErrVersionsDropped if the history store has failed since
+	// the read began, because fn may then have missed versions.
 	hadHistory := kh.usableFor(whole) != nil
 	step := func(fn func(context.Context) error) error {
 		err := kh.withDatabases(ctx, fn)
@@ -218,7 +219,8 @@ func (kh *keyHistory) namespace(ctx context.Context, allKeys mvcc.Span, name str
 			return nil, err
 		}
 		for resource := range usage {
-			// NB: resource comes from a key, so avoid prefix.Join, which would resolve ".." and "//" in it.
+			// NB: do not use prefix.Join, which cleans the path. The resource name comes from a key, and may contain
+			// ".." or "//".
 			if path := prefix.ResourcePath([]byte(string(allKeys.Key) + resource + "/")); path != nil {
 				paths[string(path)] = true
 			}
@@ -282,8 +284,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale keeps deleted keys out of the results for revision w.head.From. The history can have gaps, where it lacks
-// some revisions. A key that was deleted in a gap has no tombstone, and so appears to exist.
+// hideStale removes from w the keys that only appear to exist at revision w.head.From. The history can have gaps, in
+// which revisions are missing. A key that was deleted in a gap has no tombstone, so its last version looks current.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
 	for _, v := range w.all {
@@ -292,8 +294,9 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
 				// The history has a gap between v and revision w.head.From, so the key may have been deleted in the
-				// gap. We know that something replaced v. If the key survived the gap, its first version after
-				// w.head.From is a tombstone, or a put with v's create revision. Drop v unless we find such a version.
+				// gap. v comes from the history, so the key changed again after v. Look at the key's first version
+				// after w.head.From. Keep v only if that version is a tombstone, or a put with v's create revision.
+				// Otherwise the key did not survive the gap.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},
@@ -319,8 +322,8 @@ func (kh *keyHistory) versionsOf(ctx context.Context, r *replica, span mvcc.Span
 		if !errors.Is(err, mvcc.ErrBulkDiffers) {
 			return err
 		}
-		// The store finished a pending bulk delete, and found different keys than expected. Log the mismatch and retry.
-		// That delete is now done, so it cannot fail again.
+		// The store has finished a pending bulk delete, but the deleted keys were not the expected ones. Log the
+		// mismatch and retry. The bulk delete is now done, so the same mismatch cannot recur.
 		_ = kh.backend.logMismatch(r, err)
 	}
 }

@@ -54,8 +54,8 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	return rev, nil
 }
 
-// noteUnknownTime tells the client that versions may be missing, if the requested start time t is older than the stored
-// timestamps. It does so by raising h.Since to the oldest revision whose time is known.
+// noteUnknownTime handles a requested start time t that is older than the stored timestamps. To tell the client that
+// versions may be missing, it raises h.Since to the oldest revision that has a timestamp.
 func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil
@@ -70,8 +70,9 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		// This group's oldest timestamp is later than t. If older timestamps are missing, t may have been translated
 		// into too high a revision (h.From), so report the history as incomplete.
 		//
-		// There are two signs of missing timestamps. Either the timestamps begin right after revision h.From, whose own
-		// time is unknown. Or the oldest timestamp is past its expiry, so older ones may have been deleted.
+		// Timestamps may be missing in two cases:
+		//   - Revision h.From has no timestamp, and the group's timestamps begin at the next revision.
+		//   - The oldest timestamp has expired, so older timestamps may have been deleted.
 		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}

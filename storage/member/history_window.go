@@ -49,7 +49,7 @@ type window struct {
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
 // has reports whether a version belongs in w. If the key is past the end of w, it returns [history.ErrNextSlot]. The
-// scan then moves on to the history's next time period, where the key order starts over.
+// history is divided into time periods, each sorted by key, and this error makes a scan skip to the next period.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
@@ -91,8 +91,8 @@ func (w *window) shows(i int) bool {
 	case i+1 < len(w.all):
 		return bytes.Equal(w.all[i+1].Key, v.Key)
 	}
-	// The request asks only for changed keys, so show v only if a newer version of its key follows. v is last on this
-	// page, so that version would begin the next page.
+	// The request asks only for changed keys, so show v only if a newer version of its key follows. Since v is the last
+	// version on this page, the newer version would be the first on the next page.
 	return w.hasHi && bytes.Equal(w.hi.key, v.Key)
 }
 
@@ -116,8 +116,8 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts the collected versions and cuts them down to one page. It drops duplicates, and versions that were
-// already replaced at revision w.head.From. It keeps the first w.limit bytes, and leaves the rest for the next page.
+// shrink sorts the collected versions and cuts them down to one page. It drops duplicates, and versions that were no
+// longer current at revision w.head.From. It keeps the first w.limit bytes, and leaves the rest for the next page.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]

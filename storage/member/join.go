@@ -51,7 +51,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 		theirs = group.Formats(level)
 	}
 	if len(payload) > 0 && joinRequest(payload[0]) == currentMembers {
-		// Do not wait long. If the quorum needs the joining member, there is no sequencer until it has joined.
+		// Do not wait long for the sequencer. The cluster may have no quorum without the joining member, and then no
+		// sequencer can be elected until this request is answered.
 		ctx, cancel := context.WithTimeout(ctx, m.cfg.electionTimeout())
 		defer cancel()
 		if members, err := m.LinearizableMembers(ctx); err == nil {
@@ -66,8 +67,8 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 }
 
 // awaitReplay waits until core's log is replayed, and reloads the member list. Call it before sending the list to a
-// starting peer. A peer with an empty data directory checks whether the list has any client URLs for it. If so, the
-// peer has run before and lost its data. An outdated list may lack these URLs.
+// starting peer. A peer with an empty data directory looks itself up in the list. If it finds client URLs in its entry,
+// it knows that it has run before and lost its data. An outdated list may lack these URLs, and so hide the loss.
 func (ms *membership) awaitReplay(ctx context.Context) error {
 	stored, _, _ := ms.backend.core.log.InitialState()
 	for ms.backend.core.AppliedIndex() < stored.GetCommit() {

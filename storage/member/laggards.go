@@ -15,8 +15,8 @@ import (
 const (
 	// defaultHeldLogBytes is enough for about ten minutes of a busy cluster's writes.
 	defaultHeldLogBytes = 1 << 30
-	// laggardSilenceTimeouts is how long the leader keeps log entries for an unresponsive follower, in election
-	// timeouts.
+	// laggardSilenceTimeouts is the number of election timeouts for which the leader keeps log entries for an
+	// unresponsive follower.
 	laggardSilenceTimeouts = 10
 )
 
@@ -95,7 +95,7 @@ func (ls *laggards) isKept(l *laggard) bool {
 	return ls.all[l.to] == l && l.state == laggardSent
 }
 
-// isLast reports whether the snapshot that l tracks is the most recent one sent to that follower.
+// isLast reports whether l tracks the most recent snapshot that was sent to its follower.
 func (ls *laggards) isLast(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -131,8 +131,8 @@ func (ls *laggards) needsSnapshot(id, term uint64) bool {
 	return l != nil && l.term == term && l.state == laggardFailed
 }
 
-// updateProgress records how far each follower has caught up since its snapshot. It stops reserving log entries for a
-// follower that is gone or has reached caughtUpIndex.
+// updateProgress records how far each follower has caught up since its snapshot. It stops tracking a follower that is
+// gone or has reached caughtUpIndex, so that the log can be truncated.
 func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

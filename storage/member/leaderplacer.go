@@ -90,7 +90,7 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		// negative.
 		p.leader[i], p.ticksSinceMove[i] = s.Leader, max(p.ticksSinceMove[i], 0)
 	} else if last := p.leader[i]; last != 0 && isLost(last) {
-		// The leader is gone. Stop waiting for any leadership transfer that this member has requested from it.
+		// The leader is gone. If this member has asked that leader for a leadership transfer, stop waiting for it.
 		p.leader[i], p.ticksSinceMove[i] = 0, p.cfg.ElectionTicks
 	}
 	if p.ticksSinceMove[i] < p.cfg.ElectionTicks/2 {
@@ -105,7 +105,8 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		}
 	case !leadsCore || s.Leader == p.id.MemberID:
 	case leaderless:
-		// Run for leader. Our log may be too old to win, so delay our next attempt to let other members run.
+		// Start an election. Our log may be too old for us to win, so delay our next attempt. The delay lets other
+		// members campaign.
 		p.ticksSinceMove[i] = -2 * p.cfg.ElectionTicks
 		if !p.promises.lagsIn(i) {
 			r.RequestLeadership(true)
@@ -199,7 +200,8 @@ func (p *leaderPlacer) onLost(id uint64) {
 
 // campaign starts elections in core until core has a leader other than lostLeader.
 func (p *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int) {
-	// Give the others a moment to notice that the leader is lost. Then take turns, in order of rank.
+	// Give the other voters a moment to notice that the leader is lost. The voters then campaign one tick apart, in
+	// order of member ID. rank is this member's position in that order.
 	wait := p.cfg.TickInterval / 10
 	wait += time.Duration(rank) * p.cfg.TickInterval
 	term := p.backend.core.Status().Term
@@ -211,8 +213,8 @@ func (p *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 		case s.Leader != 0 && s.Leader != lostLeader:
 			return
 		case s.Term != term:
-			// An election is under way, so wait rather than disrupt it. It needs about two ticks, because first the
-			// candidate and then the voters must sync their disks.
+			// An election is under way, so wait rather than disrupt it. An election takes about two ticks, because the
+			// candidate syncs its disk, and then the voters sync theirs.
 			term, wait = s.Term, time.Duration(2+rank)*p.cfg.TickInterval
 		default:
 			p.backend.core.ReportMemberDown(lostLeader, true)

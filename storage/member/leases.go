@@ -18,8 +18,8 @@ type leases struct {
 	*lease.Lessor
 	journal leaseJournal
 
-	// pauseMu guards leases.released, and serializes the pausing of lease expiry. Take it before the locks of
-	// Member.records and the Lessor.
+	// pauseMu guards leases.released, and serializes the calls that pause or resume lease expiry. Lock order: pauseMu
+	// before the locks of Member.records and of the Lessor.
 	pauseMu sync.Mutex
 	// released is set by Member.ReleaseLeases. Until then, Config.HoldLeases keeps leases from expiring.
 	released bool

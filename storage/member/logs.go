@@ -81,14 +81,17 @@ func (be *backend) openLogs() (logStore, error) {
 // removeLogRows removes the old log database. It deletes only the files in log/ that are named like Pebble's.
 func (be *backend) removeLogRows() error {
 	names, err := be.dir.listLogDatabase()
-	// A database never consists of .log files alone. Keep such files (20250101.log), because they may be an operator's.
+	// If only .log files are present, they are not a Pebble database. Keep them, because they may be an operator's
+	// files, such as 20250101.log.
 	if !slices.ContainsFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".log") }) {
 		return err
 	}
 	if be.cfg.FS.Remove(be.dir.LogDir()) == nil {
-		return nil // It was a symbolic link, whose target we leave alone.
+		return nil // The directory was a symbolic link. Leave the link's target alone.
 	}
-	slices.Sort(names) // Remove the numbered files first, so that the next start recognizes a half-removed database.
+	// Remove the numbered files, such as 000123.log, first. Otherwise an interrupted removal could leave only .log
+	// files, and the check above would keep them forever.
+	slices.Sort(names)
 	for _, name := range names {
 		err = errors.Join(err, be.cfg.FS.Remove(be.cfg.FS.PathJoin(be.dir.LogDir(), name)))
 	}

@@ -24,8 +24,8 @@ import (
 // maxLongMessage limits the size of a raft message. Protobuf supports nothing larger.
 const maxLongMessage = math.MaxInt32
 
-// longMessage identifies an oversized raft message that is being sent. It serves to skip duplicates if raft resends the
-// message meanwhile.
+// longMessage identifies an oversized raft message by its destination. sendLong uses it to drop duplicates, because
+// raft may resend a message that is still being sent.
 type longMessage struct {
 	group mvcc.GroupID
 	to    uint64

@@ -53,7 +53,7 @@ type Member struct {
 	hasher    *hasher
 	comparer  *comparer
 
-	// mirroring reports whether this cluster mirrors another, according to this member's replica of core.
+	// mirroring is set while a migration from another cluster is running, according to this member's replica of core.
 	mirroring atomic.Bool
 	// dropWarnings throttles the warning that watch events were dropped from memory.
 	dropWarnings throttle.Throttle

@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// metrics uses etcd's names where possible, so that etcd's alerts and dashboards work. Log metrics are summed over all
-// groups, and leadership metrics describe core.
+// metrics holds the member's metrics. They have etcd's names where possible, so that etcd's alerts and dashboards work.
+// Metrics of the raft log are summed over all groups. Metrics of leadership describe only core.
 type metrics struct {
 	fsync, commit         prometheus.Histogram
 	hash, hashRev         prometheus.Histogram

@@ -92,7 +92,7 @@ func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) ||
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
 // expectAll starts measuring the silence of connected peers that have never sent us a raft message. A new sequencer
-// calls it, so that it can detect a peer that hangs from the start.
+// calls expectAll, because such a peer would otherwise never count as silent.
 func (nw *network) expectAll() {
 	for _, id := range nw.connectedMembers() {
 		nw.lastHeard.LoadOrStore(id, nw.ticks.Load())

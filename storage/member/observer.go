@@ -49,8 +49,7 @@ func (o observer) Restoring(floor int64) {
 // Restored implements group.Observer.
 func (o observer) Restored(at mvcc.Applied) {
 	o.m.cfg.Logger.Info("applied a snapshot", "group", o.m.backend.replicas[o.place].name, "index", at.Index)
-	// Delete compacted versions again, because the snapshot may have brought back some that this member had already
-	// deleted.
+	// Scrub again, because the snapshot may contain compacted versions that this member had already deleted.
 	o.m.compactions.wakeScrubber()
 	o.m.tombstones.wake()
 	o.loadMembers()
@@ -111,8 +110,7 @@ func (m *Member) onEpochBegin(uint64) {
 	}
 	m.network.expectAll()
 	m.seq.isLocal.Store(true)
-	// Clients could not renew their leases during the election. Extend the leases, so that none expires for
-	// that reason.
+	// Extend the leases, because clients could not renew them during the election.
 	extend := m.cfg.electionTimeout()
 	if r := m.backend.core.Replicas(); len(r.Voters) == 1 {
 		extend = 0

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
-// Open opens or creates the member's data, and starts its groups. Cancelling ctx aborts it. The member serves once
-// Ready is closed.
+// Open opens or creates the member's data, and starts the member's groups. Cancelling ctx aborts Open. The member
+// serves clients once the channel from [Member.Ready] is closed.
 func Open(ctx context.Context, cfg Config) (*Member, error) {
 	m := newMember(cfg)
 	m.tokenKeys.renew(m.now())
@@ -257,7 +257,7 @@ func (m *Member) openPeers() {
 		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Dial: m.cfg.dialConfig(),
 		FirstState: string(m.backend.origin.encode()), AdmitFirstState: m.backend.origin.admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
-		// Use the same limit as raft, where a follower waits up to two election timeouts to hear from its leader.
+		// Match raft, whose followers wait at most two election timeouts to hear from their leader.
 		MaxSilence: 2 * m.cfg.electionTimeout(),
 	})
 }

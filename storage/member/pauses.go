@@ -13,8 +13,8 @@ type pauses struct {
 
 	// lastTick is the time of the last call of pauses.tick, as a duration since env.began.
 	lastTick atomic.Int64
-	// If the process was suspended, this member may have missed an election. So it distrusts its own leadership until
-	// doubtUntil, a duration since env.began.
+	// doubtUntil is the time until which this member distrusts its own leadership, as a duration since env.began. It is
+	// set after the process was suspended, because the member may have missed an election.
 	doubtUntil atomic.Int64
 }
 

@@ -28,7 +28,7 @@ func MakePrivate(dir string) error {
 		versionName, tempName, lockName, holderName, peersName, originName, startedName, etcdName,
 	} {
 		if name == logName && len(logManifests) == 0 {
-			continue // Without a database in it, log/ is the operator's.
+			continue // log/ holds no database, so it belongs to the operator.
 		}
 		root, err := filepath.EvalSymlinks(filepath.Join(dir, name)) // The path may be a symbolic link to another disk.
 		if err == nil {

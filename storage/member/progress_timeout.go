@@ -17,7 +17,7 @@ type progressTimeoutKey struct{}
 // hasProgressTimeout reports whether the request's timeout is extended while the sequencer makes progress.
 func hasProgressTimeout(ctx context.Context) bool { return ctx.Value(progressTimeoutKey{}) != nil }
 
-// withProgressTimeout runs fn with the request timeout, which it extends while the sequencer makes progress.
+// withProgressTimeout runs fn with the request timeout, but extends the timeout while the sequencer makes progress.
 func (wp *writePath) withProgressTimeout(ctx context.Context, fn func(context.Context) error) error {
 	progressCtx, cancel := context.WithCancelCause(context.WithValue(ctx, progressTimeoutKey{}, true))
 	defer cancel(nil)
@@ -66,8 +66,8 @@ func (be *backend) workCounter() (n int64) {
 	return n
 }
 
-// askWorkCounter asks the sequencer how many steps of long operations it has done, such as scanning the keys of a bulk
-// delete. A rising number shows that the sequencer is busy rather than stuck.
+// askWorkCounter asks the sequencer for its work counter. The counter rises during long operations, such as scanning
+// the keys of a bulk delete. A rising counter shows that the sequencer is busy rather than stuck.
 func (wp *writePath) askWorkCounter(ctx context.Context) (int64, error) {
 	if wp.seq.isLocal.Load() {
 		return wp.backend.workCounter(), nil

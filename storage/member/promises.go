@@ -38,7 +38,7 @@ func (ps *promises) send() {
 	}
 }
 
-// note records p as the newest promise, unless one from a later epoch has arrived.
+// note records p as the newest promise, unless a promise from a later epoch has already arrived.
 func (ps *promises) note(p *revline.Promise) {
 	for {
 		old := ps.newest.Load()

@@ -25,8 +25,8 @@ const (
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// maxCostlyPause limits the backoff after a slow failure. The leader then pauses for as long as the failed snapshot
-	// took, which can exceed maxPause.
+	// maxCostlyPause limits the backoff after a snapshot that failed slowly. Such a backoff lasts as long as the failed
+	// attempt did, so it may exceed maxPause.
 	maxCostlyPause = time.Minute
 )
 
@@ -68,7 +68,8 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 			}
 			rt.waitBackoff(ctx, r, l, max(snapshotBackoff(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
 		}
-		// Report only on the latest snapshot, because raft cannot tell which snapshot a report is about.
+		// Tell raft the outcome only if this is the latest snapshot, because raft cannot tell the outcomes of different
+		// snapshots apart.
 		if r.Status().Term == l.term && r.laggards.isLast(l) {
 			r.SnapshotSent(l.to, err == nil)
 		}
@@ -150,8 +151,8 @@ func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 	return nil
 }
 
-// checkNotCorrupt returns errCorruptSource if a CORRUPT alarm names this member. Its snapshots would spread the damage,
-// perhaps to a majority.
+// checkNotCorrupt returns errCorruptSource if a CORRUPT alarm names this member. A corrupt member's snapshots would
+// spread the damage, perhaps to a majority.
 func (rt *raftTransport) checkNotCorrupt() error {
 	_, rows, err := rt.records.get(alarm.Table)
 	if _, isNamed := rows[alarm.Alarm{Kind: alarm.Corrupt, Member: rt.id.MemberID}.Row()]; isNamed {

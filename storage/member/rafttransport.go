@@ -46,9 +46,8 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 		// A heartbeat with a non-empty Context must not be delayed, because linearizable reads wait for it.
 		return len(msg.GetContext()) == 0
 	case raftpb.MsgApp:
-		// An append without entries only announces the commit index. That is urgent only if the receiver is the
-		// sequencer, which waits for commits to answer writes. If we are the sequencer, the receiver is not, so the
-		// message can wait.
+		// An append without entries only announces the commit index. Only the sequencer needs that index urgently,
+		// because it answers the writes. If we are the sequencer, the receiver is not, so the message can wait.
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// A duplicate acknowledgment can wait, because it tells the leader nothing new.

@@ -64,8 +64,8 @@ func (rp *readPath) atHead(
 		trace.Mark(tracing.Reading)
 		res, err := fn(head)
 		trace.Mark(tracing.Read)
-		// A compaction can overtake the revision chosen above, either before or during this attempt. If that may be the
-		// cause of ErrCompacted, retry at a newer revision. Otherwise return the result.
+		// Retry ErrCompacted at a newer revision if a compaction may have passed head: either the compacted revision
+		// was already above head, or it changed during this attempt.
 		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.backend.space.Compacted() == compacted {
 			return res, err
 		}
@@ -88,9 +88,9 @@ func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, checked evaluate.TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
-	// The read must fail if users or roles have changed since the caller checked permissions. Wrap w.Begin, which
-	// starts the response, so that the read fails before anything is sent. If w.Begin is never called, check after the
-	// read.
+	// The read must fail if users or roles have changed since the caller checked permissions. Look for such a change
+	// just before w.Begin starts the response, so that a refused read sends nothing. If w.Begin is never called, look
+	// for the change after the read.
 	walk, begun := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {

@@ -81,8 +81,8 @@ func (m *Member) publish(ctx context.Context) {
 	}
 }
 
-// awaitRecords waits until this member has the latest records, such as users and alarms. A change to a record creates
-// no revision, so the wait is for core's log index.
+// awaitRecords waits until this member has the latest records, such as users and alarms. It waits for an index in
+// core's log, because a change to a record creates no revision.
 func (m *Member) awaitRecords(ctx context.Context) error {
 	asking, cancel := m.withRequestTimeout(ctx)
 	defer cancel()
@@ -90,7 +90,7 @@ func (m *Member) awaitRecords(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Wait without a timeout. Each retry after a timeout would wait for a later log index, so a lagging member might
+	// Wait without a timeout. A timeout would make the caller retry with a later log index, so a lagging member might
 	// never catch up.
 	return m.backend.line.WaitPoint(ctx, mvcc.OnlyCore, p)
 }

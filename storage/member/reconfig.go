@@ -59,7 +59,7 @@ type memberChange struct {
 	// Publish is set if Kind is UpdateMember and the change sets the member's name and client URLs.
 	Promote bool `json:"promote,omitempty"`
 	Publish bool `json:"publish,omitempty"`
-	// Again marks a retry, which succeeds if the change is already applied.
+	// Again is set if the request is a retry. A retry succeeds if the change has already been applied.
 	Again bool `json:"again,omitempty"`
 }
 
@@ -122,8 +122,8 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 	}
 }
 
-// serveLinearizableMembers returns the current member list, encoded. It first confirms that this member is the
-// sequencer, because the sequencer's list includes every acknowledged change.
+// serveLinearizableMembers returns the encoded member list. It first confirms that this member is still the sequencer,
+// because any other member's list may lack acknowledged changes.
 func (rc *reconfig) serveLinearizableMembers(ctx context.Context) ([]byte, error) {
 	if _, err := rc.seq.localPoint(ctx, 0); err != nil {
 		return nil, err
@@ -198,13 +198,12 @@ func (rc *reconfig) settle(ctx context.Context) error {
 	return err
 }
 
-// commitExtraEntry commits an empty entry in each group after a membership change. Appending the entry makes each
-// member save its commit index, so the member remembers after a crash that the change was committed. Without this,
+// commitExtraEntry commits an empty entry in each group after a membership change. A member that appends the entry also
+// saves its commit index, and so still knows after a crash that the change was committed. Without the extra entry,
 // members could restart with the old membership and be unable to elect a leader.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
-	// Skip the extra entry in two cases. With one or two voters it is unnecessary: every election involves this member,
-	// which knows the new membership. Without a quorum the entry could not commit, so report success at once, as etcd
-	// does.
+	// With one or two voters, the extra entry is unnecessary: every election involves this member, which knows the new
+	// membership. If no quorum is reachable, the entry cannot commit, so report success at once, as etcd does.
 	if len(rc.backend.core.Replicas().Voters) <= 2 || !rc.network.canElect() {
 		return nil
 	}
@@ -253,7 +252,8 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 		return err
 	}
 	if change.Kind == group.RemoveReplica && change.Info.ID == rc.id.MemberID {
-		// Hand over first. A sequencer that removed itself could stop while the groups still need its vote.
+		// Make another member the sequencer first. A sequencer that removed itself could stop while the groups still
+		// need its vote.
 		if to := rc.handover.successor(ctx); to != 0 {
 			if rc.handover.pauseAndTransfer(ctx, to) == nil && !rc.cfg.SpreadLeaders {
 				rc.handover.transferGroupLeadership(ctx)
@@ -273,8 +273,8 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas()); err != nil {
 		return err
 	}
-	// Remove the member from core last, because that deletes its address. The other groups need the address for as long
-	// as the member belongs to them (see section 8 of docs/protocol.md).
+	// Remove the member from core last, because removing it from core deletes its address. The other groups need the
+	// address for as long as the member belongs to them (see section 8 of docs/protocol.md).
 	if change.Kind == group.RemoveReplica {
 		if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas().Without(change.Info.ID)); err != nil {
 			return err

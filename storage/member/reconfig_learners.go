@@ -12,7 +12,7 @@ import (
 const (
 	// minCaughtUpPercent is how much of the log a learner must have received, as in etcd.
 	minCaughtUpPercent = 90
-	// maxInflightEntries is how many entries the learner may lack, since they might be on their way.
+	// maxInflightEntries is how many entries a learner may lack, because those entries may still be in transit.
 	maxInflightEntries = 16
 )
 
@@ -100,7 +100,8 @@ func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpRequest) error {
 		return group.ErrNoLeader // We are no longer the leader. This error makes the caller retry.
 	}
 	pr, ok := all[q.Learner]
-	// NB: use isUnreachable, not the Active flag of raft's progress. Raft clears that flag once per election timeout.
+	// NB: use isUnreachable, not pr.Active. Raft clears that flag once per election timeout, even for a healthy
+	// learner.
 	if !ok || pr.Match == 0 || rc.network.isUnreachable(q.Learner) ||
 		pr.Match*100 < pr.Last*minCaughtUpPercent && pr.Last-pr.Match > maxInflightEntries {
 		return ErrLearnerNotReady

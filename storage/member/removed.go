@@ -30,11 +30,11 @@ func (ms *membership) load() error {
 	news := len(removed) > len(ms.removed)
 	hasNewRefusal := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
-	// We are about to refuse a removed member's connections, which makes it shut down. Flush the removal to disk first.
-	// Otherwise we could forget the removal in a crash, and wait forever for that member's vote.
+	// We are about to refuse connections from a removed member, and that member will then shut down. Flush the removal
+	// to disk first. Otherwise we could forget the removal in a crash, and wait forever for that member's vote.
 	//
-	// NB: do not flush any earlier. The groups apply a removal at different times, and may need the member's vote until
-	// they do. The flush erases the member's address from disk, so we could not reach it after a restart.
+	// NB: do not flush any earlier. A group that has not yet applied the removal may still need the member's vote. The
+	// flush erases the member's address from disk, so we could not reach the member after a restart.
 	if hasNewRefusal {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -76,9 +76,9 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 			return nil, err
 		}
 		for id := range removed {
-			// A group may need the removed member's vote until some voter has the removal on disk, because a power loss
-			// could make all voters forget the removal. We can flush only our own disk. So if we are not a voter,
-			// assume that the vote is needed.
+			// Until some voter has the removal on disk, a power loss could make all voters forget the removal. The
+			// group could then need the removed member's vote again. Flushing our own disk prevents this only if we are
+			// a voter. Otherwise, assume that the vote is needed.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}

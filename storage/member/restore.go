@@ -165,11 +165,11 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 		}
 		made, top = append(made, parent), parent
 	}
-	// Fail if top is a broken symbolic link. Stat reports such a link as missing, so the cleanup below would take it
-	// for a directory that we created, and remove it.
+	// top is the outermost directory that the restore will create. Fail if that path is a broken symbolic link. Stat
+	// reports such a link as missing, so the cleanup below would mistake the link for our directory and remove it.
 	if names, _ := fsys.List(fsys.PathDir(top)); slices.Contains(names, fsys.PathBase(top)) {
-		// top is listed, although Stat did not find it earlier. It is either a broken link or a directory that another
-		// process has just created. A second Stat tells them apart.
+		// The path exists in its parent directory, although Stat did not find it earlier. So it is either a broken link
+		// or a directory that another process has just created. A second Stat tells the two cases apart.
 		if _, err := fsys.Stat(top); err != nil {
 			return nil, errBrokenLink(top)
 		}
@@ -257,8 +257,9 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	if err != nil {
 		return err
 	}
-	// Errors from the next two callbacks are reported as damage to the file. A failed write to disk causes no such
-	// error: Pebble writes in the background, and reports failures through Fatal (see restoreState).
+	// An error from either callback below is blamed on a damaged snapshot file. This is safe, because the callbacks
+	// never see disk failures: Pebble writes in the background, and reports failed writes through Fatal (see
+	// restoreState).
 	last, err := cfg.File.Versions(ctx, func(v *mvcc.Version) error {
 		res.Versions++
 		return to.Version(v)

@@ -56,8 +56,8 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 				}
 				return nil
 			})
-			// ErrNoTombstones means that a raft snapshot has brought an unfinished bulk delete since the call to
-			// finishDeletes. Only this error is retried.
+			// Retry only after ErrNoTombstones. It means that a raft snapshot with an unfinished bulk delete arrived
+			// after the call to finishDeletes.
 			if !errors.Is(err, mvcc.ErrNoTombstones) {
 				return err
 			}

@@ -55,9 +55,8 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 	}
 }
 
-// call sends an RPC to the sequencer. If the sequencer changes or disconnects midway, it returns
-// group.ErrLeaderChanged, and it is unknown whether the RPC ran. For an idempotent RPC, use [sequencerLink.ask], which
-// retries in that case.
+// call sends an RPC to the sequencer. It returns group.ErrLeaderChanged if the sequencer changes or disconnects midway.
+// The RPC may or may not have run in that case. For an idempotent RPC, use [sequencerLink.ask], which retries instead.
 func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	err = sl.retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)

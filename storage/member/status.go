@@ -39,7 +39,7 @@ const emptyBytes = 20 << 10
 // Leader returns the ID of core's leader, or 0 if none is known.
 func (m *Member) Leader() uint64 { return m.backend.core.Status().Leader }
 
-// IsCutOff reports whether the member has no contact with core's leader. Its state may then be stale.
+// IsCutOff reports whether the member has no contact with core's leader. If so, the member's state may be stale.
 func (m *Member) IsCutOff() bool {
 	// Also check that the leader is reachable, because raft on a learner keeps reporting a dead leader.
 	leader := m.Leader()

@@ -38,8 +38,7 @@ type tokenKey struct {
 
 const (
 	tokenKeyBytes = 32
-	// tokenKeyLife is how long a member signs with a key. After that, the key is still accepted for another
-	// tokenKeyLife.
+	// tokenKeyLife is how long a member signs tokens with one key. The key is accepted for twice as long.
 	tokenKeyLife = 24 * time.Hour
 	// tokenKeyAhead is how long a member waits before it signs with a new key, so that the other members can fetch the
 	// key first.
@@ -103,8 +102,8 @@ func (k *tokenKeys) of(id uint64) [][]byte {
 // HaveTokenKeys reports whether the cluster's format level lets each member sign auth tokens with its own key.
 func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
-// loop periodically renews this member's token-signing keys, and fetches the other members' keys. It also measures how
-// far their clocks differ from ours, because a token's expiry time refers to the clock of the member that issued the
+// loop periodically renews this member's token-signing keys, and fetches the other members' keys. It also measures the
+// offset of each member's clock, because a token's expiry time is based on the clock of the member that issued the
 // token.
 func (k *tokenKeys) loop(ctx context.Context) {
 	ticker := k.cfg.Clock.NewTicker(tokenKeyInterval)

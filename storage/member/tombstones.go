@@ -20,8 +20,8 @@ type tombstoneWriter struct {
 	due chan struct{}
 }
 
-// loop writes the outstanding tombstones of bulk deletes. Compactions, snapshots, backups and reads of a key's past
-// versions wait for these tombstones. Ordinary reads and writes do not wait.
+// loop writes the outstanding tombstones of bulk deletes. Ordinary reads and writes do not wait for these tombstones,
+// but compactions, snapshots, backups and reads of a key's past versions do.
 func (tw *tombstoneWriter) loop(ctx context.Context) {
 	for {
 		for more := true; more; {

@@ -60,8 +60,7 @@ func (tr *truncator) loop(ctx context.Context) {
 	}
 }
 
-// isLogLong reports whether any group could truncate at least SnapshotCount entries from its log if the state
-// were flushed.
+// isLogLong reports whether flushing the state would let any group truncate at least SnapshotCount log entries.
 func (tr *truncator) isLogLong() bool {
 	for _, r := range tr.backend.replicas {
 		first, _ := r.log.FirstIndex()
@@ -101,7 +100,8 @@ func (tr *truncator) truncatableUpTo(rep *replica, maxIndex uint64) uint64 {
 	return min(tr.cfg.catchUpTruncateIndex(rep.log, maxIndex), rep.laggards.maxTruncateIndex())
 }
 
-// catchUpTruncateIndex returns a truncation index, at most maxIndex, that lets a slightly lagging replica catch up.
+// catchUpTruncateIndex returns the index up to which the log may be truncated, at most maxIndex. It leaves enough
+// entries for a slightly lagging replica to catch up.
 func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 	first, _ := log.FirstIndex()
 	from := min(max(maxIndex-min(maxIndex, c.CatchUpEntries), first-1), maxIndex)
@@ -112,14 +112,14 @@ func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 
 // bytesFor returns the disk space needed to keep the entries after index.
 func bytesFor(log *group.Log, index uint64) int64 {
-	// Take the larger of the entries' own size and the size of the log files that hold them. The file size is 0 if the
-	// log is stored in Pebble.
+	// Use the size of the entries or the size of the log files that hold them, whichever is larger. The file size is 0
+	// if the log is stored in Pebble.
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }
 
-// updateLaggards releases the log entries that lagging replicas no longer need. If a group's remaining entries exceed
-// Config.HeldLogBytes, it stops keeping entries for the slowest replicas until the rest fit. Those replicas will need
-// another snapshot.
+// updateLaggards releases the log entries that lagging replicas no longer need. If a group still holds more than
+// Config.HeldLogBytes for such replicas, updateLaggards gives up on the slowest ones until the limit is met. The
+// abandoned replicas will need another snapshot.
 func (tr *truncator) updateLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {

@@ -27,14 +27,14 @@ type writePath struct {
 	reads       *readPath
 
 	pending pendingAnswers
-	// corruptAlarm is set while this member's replica of core has a CORRUPT alarm, for any member.
+	// corruptAlarm is set while any member has a CORRUPT alarm, according to this member's replica of core.
 	corruptAlarm atomic.Bool
 }
 
 // Do runs a write request, and returns once this member has applied it. After [ErrCorruptAlarm] or an error from
 // package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
 //
-// checkedVersion is the version of the auth data with which the caller checked permissions. Do fails with
+// checkedVersion is the version of the auth data that the caller used to check permissions. Do fails with
 // [evaluate.ErrRecordsChanged] if that version is outdated when the sequencer evaluates the request.
 func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion evaluate.TableVersion) (evaluate.Result, error) {
 	return m.writes.do(ctx, op, checkedVersion)
@@ -92,7 +92,8 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked evalu
 // doLocal runs a request on this member, which must be the sequencer.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (evaluate.Result, error) {
 	for {
-		// The gateway checks the alarm too, but a forwarding member might not have applied it yet.
+		// The gateway has already checked for the alarm. But a forwarded request was checked on another member, which
+		// may not know of the alarm yet.
 		if wp.corruptAlarm.Load() && !runsDuringCorruptAlarm(op) {
 			return evaluate.Result{}, ErrCorruptAlarm
 		}
@@ -139,11 +140,11 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, checked evalu
 	return res, err
 }
 
-// unsettledPause is the delay between attempts to count the keys of a large delete.
+// unsettledPause is the delay before a large delete is retried, if the store was too busy to count the keys.
 const unsettledPause = 10 * time.Millisecond
 
-// count counts the keys that a large delete would remove. Such a delete is refused until its keys are counted, so the
-// caller must retry it with the returned counts.
+// count counts the keys that a large delete would remove. Evaluation refuses such a delete until its keys are counted,
+// so the caller must retry the request with the returned counts.
 func (wp *writePath) count(ctx context.Context, u *evaluate.UncountedError) (evaluate.Counts, error) {
 	if !wp.hold() {
 		return nil, group.ErrStopped

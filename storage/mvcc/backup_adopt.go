@@ -108,11 +108,11 @@ func (ad *adopter) group(s *Store) error {
 	if s.Scrubbed() > ad.At {
 		return fmt.Errorf("the data is compacted at revision %d, which is later than the backup's revision %d", s.Scrubbed(), ad.At)
 	}
-	// The checkpoint may contain a compaction that was decided after the backup's revision. Keep that compaction from
-	// taking effect.
+	// The checkpoint may contain a compaction that was decided after the backup's revision. That compaction must not
+	// take effect.
 	s.DeferCompactions()
-	// Write the remaining tombstones of any unfinished bulk deletes. A member finishes its own bulk deletes before a
-	// backup, but a raft snapshot can bring more during the backup.
+	// Write the remaining tombstones of any pending bulk deletes. A member finishes its bulk deletes before it takes a
+	// backup, but it may receive new ones in a raft snapshot during the backup.
 	err := s.FinishDeletes(ad.ctx, ad.At)
 	for errors.Is(err, ErrBulkDiffers) {
 		err = s.FinishDeletes(ad.ctx, ad.At)
@@ -126,8 +126,8 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			// Subtract the dropped version from the byte count. Versions above the applied revision are skipped,
-			// because they were never counted.
+			// The byte count covers only the versions up to the applied revision. Subtract the dropped version if it
+			// was counted.
 			applied.Written -= freed
 		}
 		return errors.Join(err, ad.maybeCommit())
@@ -148,8 +148,8 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// Undo the bulk delete's share of the store's byte count. All its tombstones were counted in advance. The
-		// written tombstones were subtracted when we dropped them above, so subtract the unwritten ones now.
+		// The byte count includes all of d's tombstones, written or not. The loop over the revision index has already
+		// subtracted the written tombstones, so subtract only the unwritten ones.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
 	}

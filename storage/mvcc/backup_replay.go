@@ -47,8 +47,8 @@ func (r *Replay) Moment(m Moment) error {
 	return nil
 }
 
-// Retain deletes all versions except those whose revisions are returned by nextKept, which must return them in
-// ascending order.
+// Retain deletes all versions except those that the caller lists. Each call of nextKept must return the revision of the
+// next version to keep, in ascending order.
 func (r *Replay) Retain(ctx context.Context, nextKept func() (Revision, bool, error)) error {
 	stores, err := r.stores()
 	if err != nil {

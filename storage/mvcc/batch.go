@@ -20,7 +20,8 @@ type Batch struct {
 	// separate only for a log entry that is too large for one batch (see long_entry.go).
 	rows *engine.Batch
 	long bool
-	// written is how many bytes of an oversized log entry are already in Pebble.
+	// written is the number of bytes that the batch has already written to Pebble, if its log entry needs several
+	// Pebble batches.
 	written int
 	out     Outcome
 	next    Applied
@@ -33,13 +34,13 @@ type Batch struct {
 	// indexed counts the batch's events (in Batch.out) that already have a row in the revision index.
 	indexed int
 
-	// lastLeaseChange maps a lease ID to its last grant or revocation. It covers out.Leases[:leasesSeen].
+	// lastLeaseChange maps a lease ID to the lease's last grant or revocation in out.Leases[:leasesSeen].
 	lastLeaseChange map[int64]LeaseChange
 	leasesSeen      int
 	// bulk holds the BulkDeletes that were added to the batch.
 	bulk bulkDeletes
-	// detached holds the obsolete rows of the lease index that an unfinished BulkDelete may need to find a lease's
-	// keys. [Batch.Commit] decides which of these rows can be deleted.
+	// detached holds obsolete rows of the lease index. A pending BulkDelete may still need them to find a lease's keys,
+	// so [Batch.Commit] decides which rows can be deleted.
 	detached map[string]struct{}
 	// staged holds the pieces of a split entry that have arrived so far (see staged.go).
 	staged [][]byte
@@ -359,7 +360,7 @@ func (b *Batch) SetEpochPosition(epoch, number uint64) { b.next.Epoch, b.next.Nu
 // SetCompleted records that the group has applied its part of the multi-group change with the given ID.
 func (b *Batch) SetCompleted(id uint64) { b.next.Completed = id }
 
-// SetDecision records the latest decision's ID, and its encoded effects on the groups other than core.
+// SetDecision records the ID of the latest decision, and the decision's encoded effects on the groups other than core.
 func (b *Batch) SetDecision(id uint64, others []byte) error {
 	row := binary.BigEndian.AppendUint64(make([]byte, 0, 8+len(others)), id)
 	return b.setMeta(metaDecision, append(row, others...))
@@ -449,7 +450,7 @@ func (b *Batch) commitBulk() error {
 	s := b.store
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
-	// Carry out the postponed deletions of lease attachments, the rows that link keys to their leases.
+	// Delete the obsolete rows of the lease index.
 	for row := range b.detached {
 		lease, key := splitAttachKey([]byte(row))
 		if b.bulk.needs(lease, key) || s.pending().needs(lease, key) {

@@ -42,7 +42,7 @@ func (d *BulkDelete) spans(key []byte) bool {
 	return bytes.Compare(d.First, key) <= 0 && bytes.Compare(key, d.Last) <= 0
 }
 
-// Deletes reports whether d deletes the version of key whose metadata is h.
+// Deletes reports whether d deletes the given version of key. h is the metadata of that version.
 func (d *BulkDelete) Deletes(key []byte, h Head) bool {
 	return h.Mod < d.Rev.Main && (d.Lease == 0 || d.Lease == h.Lease) && d.spans(key)
 }
@@ -105,8 +105,8 @@ func (bd bulkDeletes) deletesHead(key []byte, h Head, maxRev int64) bool {
 	return bd.next(key, h, maxRev) != 0
 }
 
-// next returns the revision at which a bulk delete removes the given version of a key. It returns 0 if that has not
-// happened by maxRev.
+// next returns the revision of the first bulk delete that removes the given version of a key. It ignores bulk deletes
+// after maxRev, and returns 0 if it finds none.
 func (bd bulkDeletes) next(key []byte, h Head, maxRev int64) int64 {
 	for _, d := range bd {
 		if d.Rev.Main > maxRev {
@@ -135,7 +135,8 @@ func (bd bulkDeletes) needs(lease int64, key []byte) bool {
 	})
 }
 
-// mayDetach reports whether a BulkDelete may have deleted key without yet removing it from the lease index.
+// mayDetach reports whether the row (lease, key) of the lease index may be stale, because a pending bulk delete may
+// have deleted the key.
 func (bd bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
@@ -167,8 +168,8 @@ func (s *Store) pending() bulkDeletes {
 	return nil
 }
 
-// view returns a new iterator, and the bulk deletes whose tombstones are not all written yet. The caller must use these
-// bulk deletes to filter deleted keys out of the iterator's results.
+// view returns a new iterator and the pending bulk deletes. The iterator may still return keys that these bulk deletes
+// have removed, so the caller must skip such keys.
 func (s *Store) view(opts *engine.IterOptions) (*engine.Iterator, bulkDeletes, error) {
 	for {
 		ingestsAtStart := s.ingestCount.Load()

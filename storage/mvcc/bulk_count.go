@@ -94,9 +94,9 @@ func (s *Store) head() int64 {
 // selectAttached counts a lease's keys. It always counts at the newest applied revision, because the lease index is not
 // versioned.
 func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
-	// The count is reported for the applied revision, or for the compacted revision if that is higher, as it can be in
-	// an idle group. Read the compacted revision before opening the iterator, so that the iterator sees all changes up
-	// to that revision.
+	// The count's revision is the applied or the compacted revision, whichever is higher. (An idle group can be
+	// compacted past its last write.) Read the compacted revision before opening the iterator, so that the iterator
+	// sees all changes up to that revision.
 	compacted := s.Compacted()
 	lower, upper := s.group.span()
 	view, err := s.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
@@ -186,8 +186,8 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 	return true, it.Error()
 }
 
-// Reselect updates a key count from [Store.Select] by examining only the keys that have changed since. If that is
-// impossible or too costly, ok is false, and the caller must count from scratch.
+// Reselect brings an earlier result of [Store.Select] up to date. It examines only the keys that have changed after
+// revision old.At. If such an update is impossible or too costly, ok is false, and the caller must count from scratch.
 func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
 	n = old
 	// Choose the new revision before listing the changes, so that the list is complete up to that revision.

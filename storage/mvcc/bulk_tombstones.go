@@ -20,12 +20,12 @@ type bulkKeys struct {
 	scan *Scanner
 	// attached iterates over the lease index. It is set only if d revokes a lease.
 	attached *engine.Iterator
-	// data looks up the versions of the attached keys.
+	// data is the iterator that reads the versions of the lease's keys.
 	data *engine.Iterator
-	// earlier holds the unfinished bulk deletes that precede this one.
+	// earlier holds the pending bulk deletes that precede d.
 	earlier bulkDeletes
 	begun   bool
-	// visitSpared makes the iterator also return keys that the lease index lists, but that must not be deleted.
+	// visitSpared makes the iterator also return the keys that are in the lease index but must not be deleted.
 	visitSpared bool
 	// spared is set if the current key must not be deleted, because it did not have the lease at the time of the
 	// revocation.
@@ -48,7 +48,7 @@ func (d *bulkDelete) rest() Span {
 // bulkKeysIn returns an iterator over the keys of the bulk delete d within span. It uses the read view of the given
 // Pebble iterator.
 //
-// REQUIRES: if an earlier bulk delete lacks tombstones in that read view, it is listed in pending.
+// REQUIRES: the argument pending lists every bulk delete before d whose tombstones are incomplete in that read view.
 func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDelete, span Span, pending bulkDeletes) (*bulkKeys, error) {
 	k := &bulkKeys{store: s, d: d, earlier: pending.before(d.Rev.Main)}
 	lower, upper := s.group.dataBounds(span)
@@ -168,9 +168,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: hold s.commitMu from this scan until d.at is advanced. Batch.Commit leaves the lease's index rows beyond
-		// d.at for the next scan to delete. If Commit ran in between, it could leave a row that this scan has already
-		// passed, and nothing would ever delete that row.
+		// NB: hold s.commitMu from the start of this scan until writeTombstones has advanced d.at. Batch.Commit keeps
+		// the lease's obsolete index rows beyond d.at, because it expects a later scan to delete them. Without the
+		// lock, Commit could keep a row that this scan has already passed. That row would never be deleted.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -201,7 +201,7 @@ type bulkKey struct {
 	spared bool
 }
 
-// nextBulkKeys returns the next n keys of d, and reports whether it has reached the end.
+// nextBulkKeys returns the next n keys to process for d. exhausted is true if fewer than n keys were left.
 // REQUIRES: s.scrubMu is held, and d is the first pending BulkDelete.
 func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found []bulkKey, exhausted bool, err error) {
 	lower, upper := s.group.span()
@@ -263,9 +263,9 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	return nil
 }
 
-// detachDeleted removes the given deleted keys from the lease index. If a key has been recreated with the same lease,
-// its row stays. The row also stays if a later bulk delete revokes that lease, and may need the row to find a recreated
-// key.
+// detachDeleted removes the given deleted keys from the lease index. A key's row stays if the key has been recreated
+// with the same lease. The row also stays if a later bulk delete revokes that lease, because that bulk delete may need
+// the row to find a recreated key.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
@@ -308,9 +308,10 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether a key that was deleted at revision minRev has been recreated with the given lease.
 // seekKey is the Pebble key at which to find the key's newest version.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
-	// Look for the lease in every version back to the last fully applied one, because newer versions come from a partly
-	// written log entry. That entry may revoke the lease and then put the key without a lease. The key must then stay
-	// in the lease index, so that the revocation finds it (see TestTombstonesAmidLongEntry).
+	// Checking only the newest version is not enough, because it may come from a partly written log entry. That entry
+	// may revoke the lease and then put the key without a lease. The key must stay in the lease index, so that the
+	// revocation finds the key. So check every version, back to the newest fully applied one (see
+	// TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

@@ -136,7 +136,7 @@ func openChanges(stores []*Store, span Span, from, to int64) (*ChangesView, erro
 	return &ChangesView{w}, nil
 }
 
-// Each calls fn for every change of a key in span, as Changes does. It may be called once.
+// Each calls fn for every change in span, like [Changes]. Each must be called at most once on a view.
 func (v *ChangesView) Each(ctx context.Context, span Span, fn func(*mvccpb.Event) error) error {
 	w := v.w
 	w.ctx = ctx
@@ -248,7 +248,7 @@ func (k *keyChanges) maybeEmitDelete(version *Head, upTo int64) error {
 	return nil
 }
 
-// event returns the change that wrote v, with copies of its key and value.
+// event returns v as a put or delete event. The event holds copies of v's key and value.
 func (v *Version) event() *mvccpb.Event {
 	if v.Tombstone {
 		return deletion(slices.Clip(bytes.Clone(v.Key)), v.Rev.Main)

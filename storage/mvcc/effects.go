@@ -48,7 +48,7 @@ const (
 // NewEffects returns an Effects that appends to dst.
 func NewEffects(dst []byte) *Effects { return &Effects{dst} }
 
-// Bytes returns the encoding; it is valid until the next change of e.
+// Bytes returns the encoded effects. The slice is valid until e is modified.
 func (e *Effects) Bytes() []byte { return e.buf }
 
 // Grow reserves space for the given number of bytes.

@@ -36,8 +36,8 @@ func HashKV(
 		return 0, 0, err
 	}
 	defer w.close()
-	// Check the compacted revision after opening the read views. Otherwise a compaction could delete versions between
-	// the check and the opening.
+	// Open the read views first, and then check the compacted revision. In the opposite order, a compaction could
+	// delete versions between the two steps.
 	if maxCompacted = compactedIn(stores, minCompacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
@@ -54,7 +54,7 @@ func HashKV(
 	return h.sum, maxCompacted, err
 }
 
-// compactedIn returns the highest compacted revision of any store, but at least the given revision.
+// compactedIn returns the maximum of the given revision and the stores' compacted revisions.
 func compactedIn(stores []*Store, compacted int64) int64 {
 	for _, s := range stores {
 		compacted = max(compacted, s.Compacted())
@@ -89,8 +89,8 @@ type hasher struct {
 // way.
 func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), castagnoli)} }
 
-// addAll hashes the versions in w. A version at or below the compacted revision is included only if it is its key's
-// current version at revision liveRev.
+// addAll hashes the versions in w. It skips a version at or below the compacted revision, unless the version is still
+// current at revision liveRev.
 func (h *hasher) addAll(w *walk, compacted, liveRev int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {

@@ -20,8 +20,8 @@ type HashTail struct {
 }
 
 // NewHashTail hashes the changes in (from, to], between the previous compaction and a new one. Call it before
-// [Store.Scrub] deletes any of these changes. It returns nil if the range is empty, or if a store is not scrubbed
-// exactly up to the previous compaction.
+// [Store.Scrub] deletes any of these changes. NewHashTail returns nil if the range is empty, or if any store's
+// [Store.Scrubbed] differs from the revision of the previous compaction.
 //
 // REQUIRES: all changes up to the new compaction are applied, and Scrub is not running.
 func NewHashTail(ctx context.Context, stores []*Store, from, to int64) (*HashTail, error) {
@@ -35,9 +35,9 @@ func NewHashTail(ctx context.Context, stores []*Store, from, to int64) (*HashTai
 	}
 	var h hasher
 	first := t.From + 1
-	// If all keys have been deleted, etcd hashes the keys that existed at the previous compaction. The scrub is about
-	// to delete their versions. So in this case compute the complete hash now, instead of hashing only the recent
-	// changes.
+	// If no key exists at t.To, etcd's hash also covers the versions that were current at the previous compaction. The
+	// scrub is about to delete those versions. So in this case compute the complete hash now, instead of hashing only
+	// the changes in (t.From, t.To].
 	if t.isFullHash = !live; t.isFullHash {
 		h, first = newHasher(), 0
 	}
@@ -68,8 +68,8 @@ func areScrubbed(stores []*Store, rev int64) bool {
 	return true
 }
 
-// HashKV returns the checksum that revision t.To had before the compaction at t.To. compactedRev must return the
-// current compacted revision.
+// HashKV returns the checksum at revision t.To, as if the compaction at t.To had not happened yet. compactedRev must
+// return the current compacted revision.
 func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev func() int64) (uint32, error) {
 	if t.isFullHash {
 		return t.sum, nil

@@ -17,7 +17,7 @@ import (
 // ingestPrefix begins the name of each temporary directory that holds an incoming raft snapshot.
 const ingestPrefix = "ingest-"
 
-// maxTableBytes is the approximate maximum size of a table that an Ingest writes.
+// maxTableBytes is the approximate maximum size of an sstable that an Ingest writes.
 const maxTableBytes = 64 << 20
 
 // Ingest receives a raft snapshot, and writes its chunks to new sstables. It holds at most one sstable in memory, and
@@ -26,7 +26,7 @@ type Ingest struct {
 	db    *engine.DB
 	fs    engine.FS
 	group GroupID
-	// dir is the temporary directory that holds the new tables.
+	// dir is the temporary directory that holds the new sstables.
 	dir        string
 	tableBytes uint64
 
@@ -198,8 +198,8 @@ func (in *Ingest) note(key, value []byte) (err error) {
 	return nil
 }
 
-// writeRestored writes the row in.keys.restored, which holds the snapshot's index and term. Rows must be written in key
-// order, so call it before writing any greater key.
+// writeRestored writes a row with the snapshot's index and term, under the key in.keys.restored. Rows must be written
+// in key order, so call writeRestored before writing any greater key.
 func (in *Ingest) writeRestored() error {
 	if in.applied.Index == 0 {
 		return errors.New("the snapshot has no applied index")
@@ -238,7 +238,8 @@ func (in *Ingest) Applied() Applied { return in.applied }
 // ConfState returns the raft configuration stored in the received rows, or nil. It is valid after the last chunk.
 func (in *Ingest) ConfState() []byte { return in.conf }
 
-// Scrubbed returns the sender's [Store.Scrubbed]. It is valid after the last chunk.
+// Scrubbed returns the revision up to which the snapshot's sender has deleted compacted versions. It is valid after the
+// last chunk.
 func (in *Ingest) Scrubbed() int64 { return in.scrubbed }
 
 // Finish makes the snapshot's sstables durable. It fails if the last chunk has not arrived. Finish may be called more
@@ -310,8 +311,8 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	// engine.Replace has erased the closed revision, so write it back. The old value is correct, because the snapshot
 	// contains all changes of the old state.
 	//
-	// The closed revision must not reach the disk before the changes that it covers. This holds without a sync, because
-	// the snapshot is already durable, and Pebble flushes all other writes in order.
+	// The closed revision must not reach the disk before the changes that it covers. No sync is needed to ensure this
+	// order: the snapshot is already durable, and Pebble flushes all other writes in order.
 	if closed != nil {
 		if err := s.db.Set(in.keys.closed, closed, engine.NoSync); err != nil {
 			return fmt.Errorf("mvcc: cannot save the closed revision after applying the snapshot: %w", err)

@@ -130,7 +130,7 @@ func splitAttachKey(row []byte) (id int64, key []byte) {
 	return int64(binary.BigEndian.Uint64(row)), row[8:]
 }
 
-// attachBounds returns the iterator bounds for one lease's attachments ('a' rows), which list the keys of that lease.
+// attachBounds returns the iterator bounds for one lease's rows in the lease index. These rows list the lease's keys.
 func (g GroupID) attachBounds(id int64) (lower, upper []byte) {
 	lower = engine.AppendPrefix(binary.BigEndian.AppendUint64(g.table(nil, tableAttach), uint64(id)))
 	if uint64(id) == math.MaxUint64 {
@@ -141,7 +141,7 @@ func (g GroupID) attachBounds(id int64) (lower, upper []byte) {
 	return lower, upper
 }
 
-// span returns the engine's bounds for all rows of the group.
+// span returns the range [lower, upper) of Pebble keys that holds all rows of the group.
 func (g GroupID) span() (lower, upper []byte) {
 	return engine.AppendPrefix(g.table(nil, 0)), engine.AppendPrefix(g.table(nil, 0xff))
 }

@@ -62,8 +62,8 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong finishes writing a log entry that is too large for one Pebble batch. It does nothing if no such entry is in
-// progress.
+// endLong writes the remaining rows of a long entry, if b holds such an entry. It also deletes the metaUnfinished row
+// once that row is no longer needed.
 func (b *Batch) endLong() error {
 	if b.long {
 		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {

@@ -53,8 +53,8 @@ func (s *Store) Bytes() int64 { return s.bytes.Load() }
 func (s *Store) loadBytes() error {
 	freed, err := s.readMetaRevision(metaFreed)
 	s.freed = freed
-	// Keep written minus freed bytes in one atomic. With two atomics, a concurrent quota check could combine a new
-	// count with an old count.
+	// Keep the difference between written and freed bytes in one atomic. With an atomic for each counter, a concurrent
+	// quota check could read one counter before an update, and the other counter after it.
 	s.bytes.Store(s.applied.Written - freed)
 	return err
 }

@@ -11,8 +11,8 @@ import (
 // restoreBatchBytes is the approximate size of one batch of a Restore.
 const restoreBatchBytes = 1 << 20
 
-// Restore fills the empty states of groups with the rows of a snapshot file, before the raft logs are created. It is
-// not safe for concurrent use.
+// Restore loads the contents of a snapshot file into empty groups, before their raft logs are created. It is not safe
+// for concurrent use.
 //
 // Call Version for each version in revision order, Lease for each lease, and then Finish.
 type Restore struct {
@@ -159,8 +159,8 @@ func (r *Restore) attach(g GroupID) error {
 	if err != nil {
 		return err
 	}
-	// joined is the last lease that was recorded in core. The leases arrive in sorted order, so remembering the last is
-	// enough to skip duplicates.
+	// joined is the ID of the last lease that was recorded in core. The lease index is sorted by lease, so comparing
+	// with this ID is enough to skip duplicates.
 	var joined int64
 	return r.settleAttachments(context.Background(), s, func(lease int64) error {
 		if g == CoreGroup || lease == joined || !r.leases[lease] {

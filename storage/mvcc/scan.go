@@ -184,9 +184,8 @@ func (sc *Scanner) nextSegment() {
 	sc.started = false
 }
 
-// settle moves the iterator past versions that are newer than the scan's revision, and sets sc.key to the key where it
-// stops. The first result reports whether sc.key exists at the scan's revision. The second is false at the end or on an
-// error.
+// settle moves the iterator past versions that are newer than the scan's revision, and sets sc.key to the iterator's
+// key. live reports whether that key exists at the scan's revision. ok is false at the end or on an error.
 func (sc *Scanner) settle() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())

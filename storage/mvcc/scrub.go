@@ -15,7 +15,8 @@ func (s *Store) ScrubPending() bool {
 	return s.Scrubbed() < s.compacted.Load() || s.partlyScrubbed.Load()
 }
 
-// HasScrubbed reports whether [Store.Scrub] has finished revision rev, or has nothing left to delete.
+// HasScrubbed reports whether [Store.Scrub] has deleted the compacted versions up to revision rev. It also returns true
+// if Scrub has nothing left to delete.
 func (s *Store) HasScrubbed(rev int64) bool {
 	done := s.Scrubbed()
 	if s.partlyScrubbed.Load() {
@@ -51,8 +52,8 @@ func (s *Store) ScrubTo(rev int64, stepRows int, pause func() bool) error {
 	return nil
 }
 
-// scrubLimit returns the revision up to which Scrub may run. Scrub cannot pass a BulkDelete until its tombstones are
-// written.
+// scrubLimit returns the revision up to which Scrub may run. Scrub must stop before any BulkDelete whose tombstones are
+// not all written.
 func (s *Store) scrubLimit(to int64) int64 {
 	to = min(to, s.compacted.Load())
 	if l := s.pending(); len(l) > 0 {
@@ -108,8 +109,9 @@ func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool,
 
 // scrubRound deletes the compacted versions in one range of revisions, in several steps.
 //
-// A step that ends at revision N must keep the tombstones at N. If the member restarts after that step, it treats N as
-// the compacted revision for a while. A watch can then start at N, and must see these deletions (doc.go, invariant 4).
+// A step that ends at revision N must keep the tombstones at N. If the member restarts after that step, the member
+// treats N as the compacted revision for a while. A watch can then start at N, and must see the deletions at N (doc.go,
+// invariant 4).
 type scrubRound struct {
 	store *Store
 	// keeper receives the versions before they are deleted. It may be nil.
@@ -134,7 +136,7 @@ type scrubRound struct {
 	tombstones []*scrubChange
 }
 
-// scrubChange describes a change to a key, and the replaced version that the scrub can delete.
+// scrubChange describes a change to a key. It also identifies the key's previous version, which the scrub can delete.
 type scrubChange struct {
 	key []byte
 	rev Revision
@@ -170,8 +172,8 @@ func (r *scrubRound) prepare(limit int) (err error) {
 	})
 }
 
-// findAllReplaced looks up the replaced version for every change in the round, using the given iterator's read view. If
-// the store has a history (r.keeper), these versions are offered to it.
+// findAllReplaced looks up the replaced version for each change in the round. It uses the given iterator's read view.
+// If r.keeper is set, findAllReplaced offers the replaced versions to the keeper.
 func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	s := r.store
 	data, err := s.cloneForData(it)
@@ -198,7 +200,7 @@ func (r *scrubRound) findAllReplaced(it *engine.Iterator) error {
 	return nil
 }
 
-// list fills r.changes from the revision index, up to roughly the given limit. It takes only whole revisions.
+// list fills r.changes from the revision index. It never splits a revision, so the limit on changes is approximate.
 func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	for ok := it.First(); ok; ok = it.Next() {
 		rev, err := splitRevsKey(it.Key())
@@ -228,8 +230,8 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 // looksPerYield is the number of lookups after which findReplaced lets other goroutines run.
 const looksPerYield = 16
 
-// findReplaced looks up the version that each change replaced. If the store has a history (r.keeper), these versions
-// are offered to it.
+// findReplaced looks up the version that each change replaced. If r.keeper is set, findReplaced offers these versions
+// to the keeper.
 func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) error {
 	byKey := make([]*scrubChange, len(changes))
 	for i := range changes {
@@ -261,8 +263,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue
 			}
 		}
-		// If c is a deletion, mark its tombstone for removal. Skip this if the key is written again in the same
-		// revision. The tombstone is then removed like any other replaced version.
+		// If c is a deletion, mark its tombstone for removal. The exception is a key that the same revision writes
+		// again. That later write replaced the tombstone, so the tombstone is removed like any other replaced version.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true

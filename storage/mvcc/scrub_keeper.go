@@ -16,15 +16,16 @@ type Keeper interface {
 	BeginRound(from, to int64)
 	// MaxRoundBytes returns the approximate limit on the bytes that Keep receives between BeginRound and EndRound.
 	MaxRoundBytes() int64
-	// BatchEnd lets the Keeper divide the revisions into batches. Given a batch's first revision, it returns the last.
+	// BatchEnd returns the last revision of the batch that begins at rev. It lets the Keeper divide the revisions into
+	// batches.
 	BatchEnd(rev int64) (last int64)
-	// Wants reports whether to pass a version of key to Keep. freedAt is the lowest revision at which a compaction
-	// frees the version. For a put, this is when the key next changed. For a tombstone, it is the revision after the
-	// deletion.
+	// Wants reports whether to pass a version of key to Keep. A compaction at revision freedAt or later frees the
+	// version. For a put, freedAt is the revision of the key's next change. For a tombstone, freedAt is the tombstone's
+	// revision plus 1.
 	Wants(key []byte, freedAt int64) bool
 	// Keep receives one version of a key. The record is the encoded metadata and value, or empty for a tombstone. Both
-	// slices are valid only during the call. Within a batch (see BatchEnd), the calls are ordered by key, and then from
-	// newest to oldest.
+	// slices are valid only during the call. Within a batch (see BatchEnd), the keys arrive in order, and each key's
+	// versions arrive newest first.
 	Keep(key []byte, rev Revision, record []byte)
 	// EndRound signals that all compacted versions up to the given revision have been sent. The Keeper must make them
 	// durable before it returns, because Scrub deletes them next.

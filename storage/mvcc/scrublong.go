@@ -26,7 +26,7 @@ func (s *Store) scrubFrom() int64 {
 
 // cutLong makes r stop just before the given revision, which has too many changes to scrub in one go.
 func (r *scrubRound) cutLong(main int64) {
-	// If r has no earlier revision to scrub, give up and let [Store.scrubLong] take over.
+	// If the long revision is the first that r has to scrub, give up and let [Store.scrubLong] take over.
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return
@@ -149,8 +149,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		// Work remains, but mark r.to as scrubbed now. This batch leaves the revisions below r.to incomplete. Without
-		// the mark, the store would allow reads at those revisions again after a restart.
+		// Mark r.to as scrubbed now, although work remains. This batch deletes versions that a read below r.to would
+		// need. The mark makes the store refuse such reads, even after a restart.
 		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}

@@ -24,18 +24,18 @@ type Store struct {
 	scrubbed atomic.Int64
 	// scrubbing is the revision up to which Scrub has started to delete compacted versions.
 	scrubbing atomic.Int64
-	// partlyScrubbed is set while the revision in Store.scrubbed is only partly done (see scrublong.go).
+	// partlyScrubbed is set while Scrub has not finished the revision that Store.scrubbed holds (see scrublong.go).
 	partlyScrubbed atomic.Bool
-	// resumed is false until Scrub first makes progress after Open or a raft snapshot. While it is false, Scrub starts
-	// one revision early, in case that revision was left half done (see scrublong.go). Guarded by scrubMu.
+	// resumed is set when Scrub makes progress, and cleared by Open and by a raft snapshot. While it is false, Scrub
+	// repeats the last scrubbed revision, which may be only partly done (see scrublong.go). Guarded by scrubMu.
 	resumed bool
 	// roundChanges estimates how many changes fit in [Keeper.MaxRoundBytes]. 0 means no limit.
 	roundChanges int
 	// scrubMu serializes WriteTombstones, ForgetTimes, Ingest.Commit, and the steps of Scrub.
 	// Lock order: scrubMu, then commitMu.
 	scrubMu sync.Mutex
-	// ingestCount counts the ingested raft snapshots, so that readers and Scrub can detect a concurrent one. It changes
-	// under scrubMu.
+	// ingestCount counts the ingested raft snapshots. Readers and Scrub use it to detect that a snapshot was ingested
+	// while they ran. It changes under scrubMu.
 	ingestCount atomic.Int64
 	// beforeViewHook, if set by a test, runs just before Store.view opens its iterator.
 	beforeViewHook func()
@@ -45,8 +45,8 @@ type Store struct {
 	// commitMu keeps the applier and [Store.WriteTombstones] from writing at the same time. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the BulkDeletes whose tombstones are not all written yet. The applying goroutine changes it under
-	// either scrubMu or commitMu. So the only other writer, WriteTombstones, must hold both locks.
+	// bulk holds the BulkDeletes that still have tombstones to write. The applying goroutine changes this field under
+	// either scrubMu or commitMu. To exclude that goroutine, WriteTombstones (the only other writer) holds both locks.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
 	// locks as changing Store.bulk.
@@ -93,7 +93,7 @@ func Open(db *engine.DB, group GroupID) (*Store, error) {
 	return s, nil
 }
 
-// load reads the store's metadata from its rows, in Open and after an ingest.
+// load reads the store's metadata from the database. It runs in Open, and after a raft snapshot is ingested.
 func (s *Store) load() error {
 	row, err := s.readMeta(metaApplied)
 	if err != nil {
@@ -130,8 +130,8 @@ func (s *Store) load() error {
 	if !s.deferred {
 		s.Compact(compacted)
 	}
-	// Store the revision last, so that all its effects are visible once a reader sees the revision. Batch.Commit does
-	// the same.
+	// Set s.revision last, so that a reader that sees the revision also sees all its effects. Batch.Commit uses the
+	// same order.
 	s.revision.Store(applied.Revision)
 	return nil
 }

@@ -138,7 +138,7 @@ func (s *Store) ForgetTimes(t, now time.Time) error {
 	for m := first; ok; m, ok, err = momentAt(it, it.Next()) {
 		if !m.Time.After(t) {
 			last = m
-		} else if m.Time.Sub(now) < timesSlack { // A time in the future must not stop the search.
+		} else if m.Time.Sub(now) < timesSlack { // Stop, unless m is far in the future (a wrong clock).
 			break
 		}
 	}

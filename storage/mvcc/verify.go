@@ -41,8 +41,8 @@ type verifier struct {
 	compacted int64
 	// isAheadOfCore is set if this group has applied a multi-group change that is not yet in core's state on disk.
 	isAheadOfCore bool
-	// isUndecided is set if a key's versions have a gap, and we cannot tell whether that is damage. Versions may be
-	// missing up to the compacted revision, but that revision is unknown if core's state lags behind.
+	// isUndecided is set if a key's versions have a gap that may or may not be damage. Gaps are allowed up to the
+	// compacted revision. But if core's state lags behind this group, the compacted revision is unknown.
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
@@ -67,8 +67,8 @@ type version struct {
 var ErrUnfinished = errors.New("mvcc: cannot verify the data while a change is only partly applied; " +
 	"start the member to finish the change, then stop the member and try again")
 
-// Verify checks all rows against the package's invariants, and calls onDamage for each violation. An error, such as
-// [ErrUnfinished], means that it could not finish the check.
+// Verify checks all rows against the package's invariants, and calls onDamage for each violation. It returns an error,
+// such as [ErrUnfinished], only if it cannot finish the check.
 //
 // ownsKey reports whether a key belongs to the group. The store must not change during the call.
 func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDamage func(damage string)) (Rows, error) {
@@ -88,8 +88,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
-			// Look for index rows that belong to no version. Skip the search if every row was already matched with a
-			// version.
+			// Look for rows of the revision index that have no stored version. Skip the search if dataRow has already
+			// matched every row with a version.
 			if revs == v.revsFound {
 				return nil
 			}
@@ -158,7 +158,7 @@ func (v *verifier) checkTableIDs() error {
 		if !bytes.Contains([]byte(tables), key[tablePrefixLen-1:tablePrefixLen]) {
 			v.damage("unknown table %q", key[tablePrefixLen-1])
 		}
-		// The iterator ends before table 0xff, so the next table's ID cannot overflow.
+		// Skip to the next table. Adding 1 to the table ID cannot overflow, because the iterator excludes table 0xff.
 		_, next := v.group.bounds(key[tablePrefixLen-1])
 		ok = it.SeekGE(next)
 	}
@@ -225,8 +225,8 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	at := func(what string) {
 		if v.isAheadOfCore {
-			// Core's state is out of date, so it may lack a compaction that covers these versions. Compacted revisions
-			// are allowed to have gaps, so we cannot tell whether this is damage.
+			// Core's state is out of date, so it may lack a compaction that covers these versions. Versions up to the
+			// compacted revision may have gaps, so we cannot tell whether this mismatch is damage.
 			v.isUndecided = true
 			return
 		}

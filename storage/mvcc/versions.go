@@ -182,8 +182,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 	defer func() { _ = it.Close() }()
 	// last holds the metadata of the previously visited version.
 	var last *Head
-	// maybeEmitTombstone checks whether a bulk delete removed the key in the revisions (last.Mod, upTo]. The real
-	// tombstone might not be written yet, so fn gets a substitute, which has no sub-revision.
+	// maybeEmitTombstone passes a tombstone to fn if a bulk delete removed the key at a revision in (last.Mod, upTo].
+	// The real tombstone might not be written yet, so fn gets a synthetic tombstone without a sub-revision.
 	maybeEmitTombstone := func(upTo int64) error {
 		if last == nil {
 			return nil

@@ -91,8 +91,8 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 		if i == 0 || scrubbed < v.Scrubbed {
 			v.Scrubbed = scrubbed
 		}
-		// NB: read the compacted revision after opening the iterators. Otherwise a compaction between the two steps
-		// could delete versions unnoticed.
+		// NB: read the compacted revision after opening the iterators. In the opposite order, a compaction between the
+		// two steps could delete versions, and the view would not notice.
 		v.Compacted = max(v.Compacted, s.Compacted(), scrubbed)
 	}
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {

@@ -7,11 +7,12 @@ import (
 	"slices"
 )
 
-// A View returns versions in revision order, but they are stored in key order. To avoid decompressing a block for each
-// one, a [batcher] reads many at once, in key order.
+// A View returns versions in revision order, but Pebble stores them in key order. To avoid decompressing a block for
+// each version, a [batcher] reads many versions at once, in key order.
 
 const (
-	// maxBatchBytes limits the size of a batch, unless it has only one row. Two batches are in memory at a time.
+	// maxBatchBytes limits the size of a batch. A batch with only one row may be larger. Two batches are in memory at a
+	// time.
 	maxBatchBytes = 32 << 20
 	maxBatchRows  = 64 << 10
 	// firstBatchRows is the target number of rows in the first batch. Later batches adapt to the size of the rows.
@@ -150,7 +151,7 @@ func (b *rowBatch) each(fn func(*Version) error) error {
 
 // eachVersion calls fn for each version that w visits, while another goroutine reads ahead.
 func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
-	// Keep the caller's context, to notice at once when it is canceled. A child context learns of that with a delay.
+	// Keep the caller's context to detect cancellation at once. The child context below may be canceled slightly later.
 	caller := ctx
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx

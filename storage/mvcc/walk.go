@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// walk iterates over the merged revision indexes of one or more stores, in revision order. It holds
-// a view of each store. It must be closed, and is not safe for concurrent use.
+// walk iterates over the merged revision indexes of one or more stores, in revision order. It holds a read view of each
+// store. It must be closed, and is not safe for concurrent use.
 type walk struct {
 	ctx    context.Context
 	stores []storeWalk
@@ -33,7 +33,7 @@ type storeWalk struct {
 	// data iterates over the stored versions of keys. It is opened on first use, and shares the read view of
 	// storeWalk.revs.
 	data *engine.Iterator
-	// sortKey is the encoded revision at the iterator's position. It is nil once the iterator is exhausted.
+	// sortKey is the encoded revision of this storeWalk's current change. It is nil once no changes remain.
 	sortKey []byte
 	// number is the index of this storeWalk in walk.stores.
 	number int
@@ -71,8 +71,8 @@ func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*
 	return w, nil
 }
 
-// addBulk makes the walk include the pending bulk deletes of w.stores[i], whose tombstones are not all stored yet. It
-// adds only deletions of keys in span, at revisions in [from, to].
+// addBulk adds the pending bulk deletes of w.stores[i] to the walk. A bulk delete is pending until all its tombstones
+// are written. Only deletions of keys in span, at revisions in [from, to], are added.
 func (w *walk) addBulk(i int, span Span, from, to int64) error {
 	s := w.stores[i].store
 	view, err := s.viewBulk(w.stores[i].revs)
@@ -230,7 +230,7 @@ func (w *walk) live(mainRev int64) (bool, error) {
 	return !deleted, err
 }
 
-// close releases the views. Errors are ignored, because they do not affect what was read.
+// close releases the read views. It ignores errors, because they do not affect the data that was read.
 func (w *walk) close() {
 	for _, s := range w.stores {
 		if s.keys != nil {
@@ -256,8 +256,8 @@ func (s *Store) cloneForData(it *engine.Iterator) (*engine.Iterator, error) {
 	return data, nil
 }
 
-// recordAt returns the encoded version of key at exactly rev. rowKey is the engine key under which that version is
-// stored, and found is the result of the seek to it.
+// recordAt returns the encoded version of key at exactly rev. The caller must first seek the iterator to rowKey, the
+// Pebble key of that version, and pass the seek's result as the found argument.
 func recordAt(data *engine.Iterator, found bool, rowKey, key []byte, rev Revision) ([]byte, error) {
 	if !found || string(data.Key()) != string(rowKey) {
 		if err := data.Error(); err != nil {

@@ -39,8 +39,8 @@ func (t *Transport) newServer() *grpc.Server {
 		grpc.ReadBufferSize(ioBuffer),
 		grpc.WriteBufferSize(ioBuffer),
 		grpc.WaitForHandlers(true),
-		// Drop silent connections, but use twice the client's timeout. This gives a briefly frozen client time to wake
-		// up and read its pending replies.
+		// Drop a silent connection, but wait twice as long as the dialing side does. If the dialing member freezes
+		// briefly, it then has time to wake up and read its pending replies.
 		grpc.KeepaliveParams(keepalive.ServerParameters{
 			Time:    t.cfg.PingInterval,
 			Timeout: 2 * time.Duration(t.cfg.silentPings()) * t.cfg.PingInterval,
@@ -146,7 +146,8 @@ func rawConn(ctx context.Context) net.Conn {
 	return p.AuthInfo.(acceptedConn).raw
 }
 
-// admit reads a stream's handshake, and reports whether the sender may connect. If not, it sends a refusal.
+// admit reads the hello message that begins a stream, and reports whether the sender may connect. If the sender may
+// not, admit replies with a refusal.
 func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) {
 	stop := afterFunc(t.clock, t.cfg.Dial.Timeout, func() { _ = raw.Close() })
 	var m message

@@ -18,7 +18,7 @@ type AsyncCall struct {
 
 	pending pendingCall
 	id      uint64
-	// via is the connection that carries the call. The id above is valid only on that connection.
+	// via is the connection that carries the call. AsyncCall.id is valid only on that connection.
 	via atomic.Pointer[outbound]
 }
 
@@ -58,7 +58,7 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 	if len(records) > 0 {
 		queued, err := s.out.pushAll(records)
 		for _, r := range records[queued:] {
-			// If the call is no longer in s.calls, it has already failed, because the connection has broken.
+			// If the call is no longer in s.calls, the connection has broken and the call has already failed.
 			if c := s.calls.remove(r.id); c != nil {
 				fail(c.async, notSent(err))
 			}

@@ -69,8 +69,8 @@ func (p *peer) askForCallback(ctx context.Context, method string) (*callback, er
 	return c, nil
 }
 
-// acceptCallback handles a stream that another member has opened because this member asked it to. It hands the stream
-// to the goroutine that made the request, which waits in askForCallback.
+// acceptCallback handles a stream that a peer has opened at this member's request. It passes the stream to the
+// goroutine that is waiting in askForCallback.
 func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {
@@ -118,7 +118,7 @@ type dialedCallback struct {
 	member uint64
 }
 
-// bypassesTLS reports whether a callback to rawURL would be unencrypted although all listeners require TLS.
+// bypassesTLS reports whether this member requires TLS (Config.TLSOnly), but a callback to rawURL would not use TLS.
 func (t *Transport) bypassesTLS(rawURL string) bool {
 	u, err := url.Parse(rawURL)
 	return t.cfg.TLSOnly && (err != nil || !isSecure(u))

@@ -189,7 +189,8 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	return l, nil
 }
 
-// cut ends the stream and closes the raw connection. Closing the TLS or gRPC connection would block on unwritten data.
+// cut ends the stream and closes the raw connection. It does not close the TLS or gRPC connection, because closing
+// either could block on unsent data.
 func (l *link) cut() {
 	l.cancel()
 	if c := l.conn.Load(); c != nil {

@@ -46,7 +46,7 @@ type record struct {
 	method byte
 	// code is the RemoteError.Code of a failed call. Only a recordFailure uses it.
 	code byte
-	// id is the ID of a call. In a raft message, it is the ID of the raft group.
+	// id is the call's ID, or the raft group's ID if the record is a raft message.
 	id      uint64
 	payload []byte
 	// call is the RPC whose request this record carries, if any. The field is cleared when the record leaves the send
@@ -138,8 +138,8 @@ type decoder struct {
 	err   error
 }
 
-// Small payloads, up to smallBytes, share memory blocks of blockBytes. One live payload keeps its whole block in
-// memory.
+// Payloads of up to smallBytes are allocated from shared blocks of size blockBytes. One live payload keeps its whole
+// block in memory.
 const (
 	blockBytes = 8 << 10
 	smallBytes = 1 << 10

@@ -13,7 +13,8 @@ const (
 	callbackVersion = 2
 )
 
-// wrongClusterRemedy is the advice for differing cluster IDs. Both sides log it, because either may be misconfigured.
+// wrongClusterRemedy tells the operator how to fix a cluster ID mismatch. Both members log it, because either may be
+// misconfigured.
 const wrongClusterRemedy = "if either member is new and has never served clients, stop that member and correct its " +
 	"--initial-cluster, --initial-cluster-token and --initial-cluster-state; then delete its data directory, because " +
 	"the directory still holds the values from the first start"

@@ -12,8 +12,8 @@ type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
 	ctx context.Context
-	// callsBack is set if we can ask the peer, over this connection, to open another connection for us (see
-	// callback.go).
+	// callsBack is set if the peer supports callbacks: this member can ask the peer, over this connection, to open a
+	// new connection (see callback.go).
 	callsBack bool
 	// finished is closed when the connection delivers no more input.
 	finished chan struct{}
@@ -66,8 +66,8 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	if !t.registerInbound(in) {
 		return errClosed
 	}
-	// Check again, in case RemovePeer ran before the connection was registered, and so missed it. A refused member
-	// learns the reason when it dials again.
+	// Call Admit again, in case the peer was removed since the first call. RemovePeer closes only registered
+	// connections, so it may have missed this one. A peer that is refused here learns the reason when it dials again.
 	if err := t.cfg.Handler.Admit(from); err != nil {
 		return err
 	}
@@ -88,8 +88,8 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	return err
 }
 
-// registerInbound makes conn the current connection from its member. It closes that member's previous connection, and
-// waits until that connection has ended. The result is false if the Transport is closed.
+// registerInbound records conn as the current connection from conn.member. It closes the member's previous connection,
+// and waits for that connection to end. It returns false if the Transport is closed.
 func (t *Transport) registerInbound(conn *inbound) bool {
 	t.mu.Lock()
 	old := t.accepted[conn.member]
@@ -186,7 +186,7 @@ func (s *inbound) answer(answers []record) {
 	s.mu.Unlock()
 	queued, _ := s.out.pushAll(answers)
 	for i, r := range answers[queued:] {
-		// The first of these answers did not fit in the queue. Try the later ones, because they may be smaller.
+		// pushAll stopped at answers[queued], which did not fit. The answers after it may be smaller, so try each.
 		if i > 0 && s.out.push(r, false) == nil {
 			continue
 		}

@@ -20,7 +20,7 @@ type outbox struct {
 	// wake wakes the idle writer goroutine. It has a buffer of one.
 	wake chan struct{}
 
-	// These counters hold the size and the length of the queue. They are written under mu.
+	// These counters hold the queue's size in bytes and in messages. They are written under mu.
 	bytes, messages atomic.Int64
 
 	// mu guards the fields below. It also guards pendingCall.sent and pendingCall.withdrawn of the queued calls. No
@@ -37,9 +37,9 @@ type outbox struct {
 	// newerNotice holds the latest payload that arrived while noticePinned was set. It is next in line after
 	// nextNotice.
 	newerNotice notice
-	// noticePinned keeps newer payloads from replacing nextNotice. It is set when a batch is sent without nextNotice.
-	// Each replacement must wait for all messages queued before it, so without this flag a busy connection might never
-	// send a notice.
+	// noticePinned keeps newer payloads from replacing nextNotice. It is set when a batch of messages is sent while
+	// nextNotice is still waiting. A notice must wait for all messages queued before it, so each replacement extends
+	// the wait. Without this flag, a busy connection might never send a notice.
 	noticePinned bool
 	// urgent is set if something must be sent at once. armed is set while the timer runs.
 	urgent, armed bool
@@ -49,7 +49,8 @@ type outbox struct {
 // notice is an unsent payload of [Transport.Notify].
 type notice struct {
 	payload []byte
-	// after is the number of messages that were ever queued before this notice. They must all be sent first.
+	// after is the value of outbox.numPushed when this notice was queued. The notice is ready to send once that many
+	// records have left the queue.
 	after uint64
 	there bool
 }
@@ -119,7 +120,7 @@ func (o *outbox) pushAll(rs []record) (queued int, err error) {
 func (o *outbox) hasRoomLocked(r *record, size int64) bool {
 	n := o.messages.Load()
 	// The limits have three exceptions. An empty queue accepts a message of any size. Cancellations are exempt from
-	// both limits, and error replies from the byte limit, because these messages are rare and small.
+	// both limits. Error replies are exempt from the byte limit. Cancellations and error replies are rare and small.
 	if n == 0 || r.kind == recordCancel {
 		return true
 	}

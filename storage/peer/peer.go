@@ -112,15 +112,15 @@ func (p *peer) notify(payload []byte) {
 	p.notice = notice{payload: payload, there: true}
 }
 
-// run keeps the peer connected until it is removed.
+// run keeps this member connected to the peer until the peer is removed.
 func (p *peer) run() {
 	defer p.cancel()
 	var (
 		pause time.Duration
 		// broken is set when a connection breaks, and cleared when Handler.Lost is called.
 		broken bool
-		// Until graceDeadline, we do not report the peer as down if it refuses our dials. This gives a peer behind a
-		// firewall time to dial us again after its connection breaks.
+		// Until graceDeadline, the peer is not reported as down, even if it refuses our dials. A peer behind a firewall
+		// may always refuse them. After the connection breaks, such a peer needs time to dial us again.
 		graceDeadline time.Time
 	)
 	for {
@@ -142,7 +142,7 @@ func (p *peer) run() {
 				graceDeadline = p.t.clock.Now().Add(p.t.cfg.RedialMax)
 			}
 			if p.t.clock.Since(s.since) >= p.t.cfg.RedialMax {
-				// The connection had been working, so check at once whether the member is still up.
+				// The connection lasted for a while, so redial at once to check whether the peer is still up.
 				pause = 0
 				continue
 			}
@@ -228,7 +228,8 @@ func (p *peer) routes() []string {
 	return append([]string{s.url}, slices.DeleteFunc(slices.Clone(p.urls), func(u string) bool { return u == s.url })...)
 }
 
-// dial opens an additional connection, to the first URL that answers.
+// dial tries the URLs in order, and returns the first connection that succeeds. The connection is separate from
+// p.session.
 func (p *peer) dial(ctx context.Context, urls []string, method string) (l *link, st stream, err error) {
 	err = errors.New("peer: the member has no usable URL")
 	for _, url := range urls {

@@ -19,8 +19,8 @@ const (
 	snapshotHeader = 1
 	snapshotChunk  = 2
 	snapshotEnd    = 3
-	// A chunk larger than Config.MaxChunkBytes is sent as snapshotPart messages and a final snapshotChunk. Older
-	// members do not know snapshotPart, but cannot receive such chunks anyway.
+	// A chunk larger than Config.MaxChunkBytes is sent as snapshotPart messages and a final snapshotChunk. Members that
+	// run an older release do not know snapshotPart, but they cannot receive so large a chunk anyway.
 	snapshotPart = 4
 )
 
@@ -66,7 +66,7 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 	defer helpers.Wait()
 	defer l.cut()
 	helpers.Go(func() { l.watch(st.Context(), &p.t.cfg, func(time.Duration) {}) })
-	// The receiver may answer before all chunks are sent. In that case, close the connection to stop the sender.
+	// The receiver may answer before all chunks are sent. In that case, close the connection to stop the loop below.
 	answered := make(chan error, 1)
 	helpers.Go(func() {
 		defer l.cut()
@@ -109,7 +109,8 @@ func sendingFailed(ctx context.Context, err error) error {
 // dialForSnapshot opens a connection for sending a snapshot. It dials the peer, or asks the peer to dial this member.
 func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 	s := p.session.Load()
-	// If the peer had to dial this member for the current session, first ask it to do the same for the snapshot.
+	// If the peer had to open the current session's connection, ask it to open the snapshot's connection too. Dial the
+	// peer only if that fails.
 	viaCallback := s != nil && s.url == callbackURL
 	if viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {
@@ -150,7 +151,8 @@ func (t *Transport) serveSnapshot(st stream, raw net.Conn) error {
 		return st.SendMsg(outgoing(failure{class: classBusy}.append(nil)))
 	}
 	defer t.unregisterSnapshot(&h)
-	// Check again, in case RemovePeer ran before the snapshot was registered, and so missed it.
+	// Call Admit again, in case the sender was removed since the first call. RemovePeer closes only the connections of
+	// registered snapshots, so it may have missed this connection.
 	if err := t.cfg.Handler.Admit(h.from); err != nil {
 		return st.SendMsg(outgoing(failureOf(err).append(nil)))
 	}

@@ -50,9 +50,9 @@ type Handler interface {
 	// Lost is called when a member's process is gone: the connection has broken, and nothing listens at the member's
 	// URLs. It is called at most once for each broken connection.
 	Lost(member uint64)
-	// Refused is called each time another member rejects a connection from this member. err is ErrClusterMismatch if
-	// the two belong to different clusters. Otherwise the other member's Handler.Admit has failed, and err is a
-	// *RemoteError or ErrBusy.
+	// Refused is called each time another member rejects a connection from this member. If the two members belong to
+	// different clusters, err is ErrClusterMismatch. Otherwise the other member's Handler.Admit has returned an error,
+	// and err is a *RemoteError or ErrBusy.
 	Refused(by uint64, err error)
 }
 
@@ -72,8 +72,8 @@ type Config struct {
 	HandleBatch func(from uint64, calls []*Incoming)
 	// Answered receives the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
-	// TLSOnly is set if all Listeners use TLS. This member then uses only URLs with TLS when a peer asks it to call
-	// back (see callback.go).
+	// TLSOnly is set if all Listeners use TLS. When a peer asks this member to dial it back (see callback.go), TLSOnly
+	// restricts the dial to the peer's TLS URLs.
 	TLSOnly bool
 	// Listeners are plain or TLS listeners; the Transport closes them.
 	Listeners  []net.Listener
@@ -95,8 +95,8 @@ type Config struct {
 
 	// MaxQueuedMessages and MaxQueuedBytes limit the size of each send queue. There is one queue per peer.
 	MaxQueuedMessages, MaxQueuedBytes int
-	// MaxCalls limits the concurrent calls per member and direction. An incoming call counts until its reply is sent.
-	// MaxCalls must not exceed 65536.
+	// MaxCalls limits the concurrent calls to each member, and separately the calls from each member. An incoming call
+	// counts until its reply is sent. MaxCalls must not exceed 65536.
 	MaxCalls int
 	// MaxCallBytes limits the total size of the incoming calls in progress, per member. The replies queued for each
 	// member have a separate limit of the same size.
@@ -165,8 +165,9 @@ type Transport struct {
 
 	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
-	// mu guards the fields below, and is held to change Transport.peers. It also keeps background goroutines from
-	// starting after Close. Its holder may take peer.mu, and may close a connection, which locks the entrance.Limiter.
+	// mu guards the fields below, and must be held to change Transport.peers. It also keeps background goroutines from
+	// starting after Close. Two locks may be taken while mu is held: peer.mu, and the entrance.Limiter's lock (when
+	// closing a connection).
 	mu sync.Mutex
 	// accepted holds the newest connection from each member.
 	accepted map[uint64]*inbound
@@ -251,8 +252,8 @@ func (t *Transport) SetPeer(id uint64, urls []string) {
 // maxPeers is the number of peers at which addUnknownPeer stops adding new ones.
 const maxPeers = 256
 
-// addUnknownPeer lets this member send to a peer that has connected to it, although the peer's URLs are unknown (see
-// callback.go).
+// addUnknownPeer adds a peer that has connected to this member, but whose URLs are unknown. This member can then send
+// to the peer by asking it to dial back (see callback.go).
 //
 // For example, the peer joined and became the leader while this member was down. The peer's URLs are in the raft log,
 // but this member must answer the peer to receive that log.
@@ -261,10 +262,10 @@ func (t *Transport) addUnknownPeer(in *inbound) {
 	defer t.mu.Unlock()
 	id := in.member
 	if in.ctx.Err() != nil || t.accepted[id] != in {
-		return // The connection is obsolete, so the member may have been removed.
+		return // The connection was closed or replaced. RemovePeer may have closed it, so do not add the peer back.
 	}
-	// Do nothing if this member has no peers yet (n == 0). It is then joining the cluster, and will soon learn the URLs
-	// of all members.
+	// Do nothing if this member has no peers yet (n == 0). Such a member is joining the cluster, and will soon learn
+	// the URLs of all members.
 	n := len(*t.peers.Load())
 	if t.ctx.Err() == nil && id != t.cfg.MemberID && t.peer(id) == nil && n > 0 && n < maxPeers {
 		t.addPeerLocked(id, nil)
@@ -302,7 +303,7 @@ func (t *Transport) RemovePeer(id uint64) {
 
 func (t *Transport) peer(id uint64) *peer { return (*t.peers.Load())[id] }
 
-// session returns the connection to a member, or nil.
+// session returns the outbound connection to a member, or nil.
 func (t *Transport) session(id uint64) *outbound {
 	if p := t.peer(id); p != nil {
 		return p.session.Load()

@@ -8,8 +8,8 @@ import (
 // maxIdleWorkers limits the number of idle goroutines that are kept for handling calls.
 const maxIdleWorkers = 256
 
-// workers is a pool of goroutines that handle calls, so that each call need not grow a new stack. Its users must limit
-// the number of concurrent calls.
+// workers is a pool of goroutines that handle calls. Reusing goroutines avoids growing a new stack for each call. The
+// pool does not limit the number of concurrent calls, so its users must.
 type workers struct {
 	// work is an unbuffered channel that passes a call to an idle worker.
 	work    chan *Incoming

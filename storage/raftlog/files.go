@@ -32,7 +32,7 @@ type Change struct {
 	Entries []*raftpb.Entry
 	// HardState is raft's hard state as protobuf, or nil if it is unchanged.
 	HardState []byte
-	// Before holds the log's previous last index.
+	// Before is the log's last index before this change.
 	Before uint64
 }
 
@@ -72,7 +72,7 @@ type Files struct {
 	// places holds the file position of each raft entry in the record that is being written. The slice is reused.
 	places []place
 
-	// mu guards the fields below. Writers also hold writeMu, so either lock suffices for reading.
+	// mu guards the fields below. Changing them requires both mu and writeMu, so either lock suffices for reading.
 	//
 	// Do not take another lock or access a file under mu: raft's heartbeats must go on even if the disk hangs.
 	mu sync.Mutex
@@ -160,8 +160,8 @@ func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s St
 	return l.Stored, true, nil
 }
 
-// PinnedBytes returns the size of the log files that must stay while the entry at index is needed. The newest file does
-// not count.
+// PinnedBytes returns the total size of the log files that cannot be removed until group g drops the entry at index.
+// The newest file is not counted.
 func (f *Files) PinnedBytes(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -213,8 +213,8 @@ func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
 	return e, nil
 }
 
-// pin locates an entry, and protects its file from reuse and removal until unpin. The caller can then read without a
-// lock.
+// pin locates an entry, and protects its file from reuse and removal until unpin is called. While the file is pinned,
+// the caller can read it without a lock.
 func (f *Files) pin(g mvcc.GroupID, index uint64) (*segment, place, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -26,7 +26,8 @@ type place struct {
 	offset  int64
 	segment uint64
 	length  uint32
-	// entryType lets a read verify the type, which the entry's checksum does not cover.
+	// entryType is the entry's raft type. The entry's checksum does not cover the type, so Files.Read compares the type
+	// on disk with this field.
 	entryType byte
 }
 

@@ -92,8 +92,8 @@ func (f *Files) openForAppend(start, end int64) error {
 
 // firstNeeded returns the index in f.segments of the oldest log file that is not obsolete.
 func (f *Files) firstNeeded() (int, error) {
-	// A file's first record names the oldest file that was needed when the record was written. Use the newest such
-	// record that is intact.
+	// The first record of each file names the oldest file that was needed when the record was written. Use the newest
+	// file whose first record is intact.
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
 		_, _, err := f.eachRecord(s, func(items []item) error {
@@ -106,8 +106,8 @@ func (f *Files) firstNeeded() (int, error) {
 			return 0, err
 		}
 		if from > 0 {
-			// Walk back to the oldest needed file, but stop if a file number is missing. Files are deleted oldest
-			// first, so any file older than a missing one is obsolete. A crash has merely left it behind.
+			// Walk back to the oldest needed file, but stop at a gap in the file numbers. Files are deleted oldest
+			// first, so the files before a gap are obsolete. They still exist only because of a crash.
 			first := i
 			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
 				first--
@@ -143,7 +143,8 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 		if it.last.Index < it.position.Index || it.last.Index-it.position.Index > maxEntries {
 			return fmt.Errorf("the log of group %d has an invalid range of entries, %d to %d", l.id, it.position.Index+1, it.last.Index)
 		}
-		// In the first replayed file, the item initializes the log. In a later file, it must match the log so far.
+		// The item summarizes the group's log. In the first replayed file, it initializes the log. In a later file, it
+		// must match the log that has been replayed so far.
 		if first {
 			l.Begins, l.entries = it.position, make([]place, it.last.Index-it.position.Index)
 			if n := len(l.entries); n > 0 {
@@ -192,8 +193,8 @@ func (f *Files) eachRecord(s *segment, fn func([]item) error) (last, end int64, 
 			return 0, 0, err
 		}
 	}
-	// A complete record after an incomplete one means damage. Start the search at the incomplete record itself, in case
-	// it was only misread.
+	// The file is damaged if a complete record follows the incomplete one. Include the incomplete record's own offset
+	// in the search, in case that record is intact on disk and the first read returned bad data.
 	more, err := hasRecord(file, s, end)
 	if err == nil && more {
 		err = fmt.Errorf("%s is damaged at byte %d", f.path(s), end)

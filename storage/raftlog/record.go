@@ -165,8 +165,8 @@ func (r *recordReader) read() ([]item, error) {
 	return r.items, nil
 }
 
-// require marks the record as bad unless ok is set. It never replaces an earlier I/O error, because callers treat a bad
-// record as the end of the log.
+// require sets r.err to errBadRecord if ok is false. It does not overwrite an earlier I/O error, because callers treat
+// errBadRecord as the end of the log, and would miss the I/O error.
 func (r *recordReader) require(ok bool) {
 	if !ok && r.err == nil {
 		r.err = errBadRecord

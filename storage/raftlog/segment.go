@@ -58,8 +58,8 @@ func parseName(name string) (*segment, bool) {
 	return s, n == 2 && err == nil && len(name) == len("0123456789abcdef-0123456789abcdef.log")
 }
 
-// beginRecord starts a log record of about the given size, in a new segment if the current one is full. It also writes
-// the log truncations that earlier writes have deferred.
+// beginRecord starts a log record of about the given size, in a new segment if the current one is full. It also adds
+// any log truncations that are not yet on disk to the record.
 func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes {
 		if err := f.beginSegment(); err != nil {
@@ -104,8 +104,8 @@ func (f *Files) writeStates() {
 // zeros and leave the file's size unchanged, which makes their syncs twice as fast.
 func (f *Files) fill(s *segment, bytes int64) error {
 	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
-	// Skip preallocation if the record fits, or if the file has reached SegmentBytes. Also skip it for a large record,
-	// because too few such records fit into the new space to repay the cost.
+	// Skip preallocation if the record fits, or if the file has reached SegmentBytes. Also skip it for a large record:
+	// the new space would hold only a few such records, so writing the zeros would cost more than it saves.
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
 		return nil
 	}

@@ -12,14 +12,14 @@ import (
 
 // Sink receives the merged events of all groups. Its methods must not block.
 type Sink interface {
-	// Publish receives the next events up to closedRev, in revision order. There may be none. A revision is never split
-	// between calls.
+	// Publish receives the next events up to closedRev, in revision order. The slice may be empty. A revision is never
+	// split between calls.
 	Publish(events []*mvccpb.Event, closedRev int64)
-	// PublishBulk publishes a single revision that contains bulk deletes. It receives only the key ranges of those
-	// deletes, so the sink must read the deleted keys from the stores. The revision's other changes are passed as
-	// events.
+	// PublishBulk receives a single revision that contains bulk deletes. Those deletes are passed only as key ranges,
+	// so the sink must read the deleted keys from the stores. The revision's other changes are passed as events.
 	PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64)
-	// Restored tells the sink to skip to the given closed revision, without receiving the events up to it.
+	// Restored reports a gap in the events. The sink must skip ahead to the given revision, which is already closed.
+	// The skipped events are never delivered.
 	Restored(revision int64)
 }
 
@@ -37,8 +37,8 @@ type Config struct {
 	Advanced func()
 	// Tell, if set, is called on the sequencer when it has a new [Promise] for the other members.
 	Tell func()
-	// MaxHeldBytes limits the memory of the events that are buffered until their revision is closed. If the buffer
-	// overflows, all its events are dropped, and the Sink is told about the gap. The default is 64 MiB.
+	// MaxHeldBytes limits the memory used to buffer events until their revision is closed. If the buffer overflows, all
+	// its events are dropped, and the Sink is told about the gap. The default is 64 MiB.
 	//
 	// The revision that takes the most memory is not counted, so one huge write cannot overflow the buffer.
 	MaxHeldBytes int
@@ -220,8 +220,8 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	return l.lastRevision
 }
 
-// SetMultiGroupScope declares the groups that may be changed by the multi-group requests in flight. The set must be
-// complete, because only reads of these groups wait for the requests. Each call replaces the previous set.
+// SetMultiGroupScope declares which groups the multi-group requests in flight may change. The set must be complete,
+// because a read waits for those requests only if it touches a group in the set. Each call replaces the previous set.
 func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -238,7 +238,8 @@ func (l *Line) NextMultiGroup() int64 {
 	return l.lastRevision
 }
 
-// NextMultiGroupAt is like NextMultiGroup, but the caller chooses the revision. Later revisions continue from there.
+// NextMultiGroupAt is like NextMultiGroup, but the caller chooses the revision. Numbering continues after that
+// revision.
 //
 // REQUIRES: revision is above all applied revisions, and no single-group write is in flight.
 func (l *Line) NextMultiGroupAt(revision int64) {
@@ -285,8 +286,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
-		// A newer sequencer has taken over. NB: step down at once. This member does not know the new sequencer's writes
-		// in flight, so it can no longer compute the closed revision by itself.
+		// A newer sequencer has taken over. NB: step down at once. This member does not know which writes the new
+		// sequencer has in flight, so it can no longer compute the closed revision by itself.
 		l.endLocked()
 	}
 	if fenced {
@@ -308,8 +309,8 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 	}
 }
 
-// appliedAfterEpochLocked is called when a former sequencer applies a write from its own epoch. It raises the revision
-// that this member reports to clients, so that the writer never sees the revision go backwards.
+// appliedAfterEpochLocked is called when a former sequencer applies a write from its own epoch. It raises the current
+// revision, so that the client that made the write never sees a lower revision afterwards.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
 	l.raisePresent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
@@ -396,9 +397,9 @@ func (l *Line) ObserveRevision(revision int64) {
 	defer l.mu.Unlock()
 	l.seenRevision = max(l.seenRevision, revision)
 	if l.epoch != 0 {
-		// A newer sequencer has created this revision, but we have not stepped down yet. Do not raise our current
-		// revision now: a sequencer derives the closed revision from it, so we would close a revision that we have not
-		// applied. endLocked raises it when we step down.
+		// A newer sequencer has created this revision, but we have not stepped down yet. While we are the sequencer,
+		// our closed revision is derived from our current revision. Raising the current revision now would close a
+		// revision that we have not applied, so leave that to endLocked.
 		return
 	}
 	l.raisePresent(revision)

@@ -45,7 +45,8 @@ const eventOverhead = 200
 
 func eventBytes(e *mvccpb.Event) int { return len(e.Kv.Key) + len(e.Kv.Value) + eventOverhead }
 
-// missed drops the queued events up to the given revision, because some events in that range are missing.
+// missed records that the events up to the given revision are incomplete, and drops the queued events up to that
+// revision. It does nothing if the revision is already closed.
 func (m *merge) missed(revision, closed int64) {
 	if revision <= closed {
 		return
@@ -59,9 +60,8 @@ func (m *merge) missed(revision, closed int64) {
 	m.resetLargestUpTo(m.missingRev)
 }
 
-// addAndTake queues a group's new events. It then dequeues everything up to the closed revision, and returns it in
-// order for publishing. If the events left in the queues exceed m.maxBytes, it discards them and returns dropped =
-// true.
+// addAndTake queues a group's new events. It then dequeues all events up to the closed revision, and returns them in
+// order for publishing. If the remaining events exceed m.maxBytes, addAndTake discards them and sets dropped.
 func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&

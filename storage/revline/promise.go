@@ -53,8 +53,8 @@ func (l *Line) AddPromise(p Promise) {
 }
 
 // closedByPromisesLocked computes the closed revision from the sequencer's promises. A promise takes effect once this
-// member has applied the log indexes that it names. The result is 0 if no stored promise has taken effect. Used
-// promises are removed.
+// member has applied the logs up to Promise.Indexes, and is then removed. The result is 0 if no stored promise has
+// taken effect.
 func (l *Line) closedByPromisesLocked() int64 {
 	var closed int64
 	for _, p := range l.promises {

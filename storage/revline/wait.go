@@ -54,7 +54,7 @@ func (l *Line) abandon(w *waiter) {
 		return
 	}
 	w.ended = true
-	// Removal scans the whole list, so wait until half of the waiters are abandoned.
+	// Removing waiters requires a scan of the whole list, so put it off until half of them are abandoned.
 	if l.abandoned++; 2*l.abandoned >= len(l.waiters) {
 		l.waiters, l.abandoned = slices.DeleteFunc(l.waiters, func(w *waiter) bool { return w.ended }), 0
 	}
@@ -134,7 +134,7 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 }
 
 // HasAppliedOwnChanges reports whether this member, as a former sequencer, can read the groups at the given revision
-// without waiting. It can if the revision is from this member's last epoch or earlier, and the groups have applied all
+// without waiting. The revision must be from this member's last epoch or earlier, and the groups must have applied all
 // writes up to that revision. The result is always false on the current sequencer.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
@@ -151,7 +151,7 @@ func (l *Line) CompleteRevision(groups mvcc.GroupSet) int64 {
 	rev := l.present.Load()
 	for i := range l.groups {
 		if groups.Has(l.groups[i].id) {
-			// Each group applies its changes in revision order, so nothing is missing below its last applied revision.
+			// Each group applies its changes in revision order, so it has all of them up to its last applied revision.
 			rev = min(rev, l.groups[i].revision)
 		}
 	}

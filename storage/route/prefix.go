@@ -65,8 +65,8 @@ func (p Prefix) ResourcePath(key []byte) []byte {
 	return key[:n:n]
 }
 
-// ResourceName returns the name of the resource at path, such as "nodes" for "/registry/minions/". [PathOf] accepts
-// that name.
+// ResourceName returns the name of the resource at path, such as "nodes" for "/registry/minions/". The result is a
+// valid argument for [PathOf].
 //
 // REQUIRES: path is a result of ResourcePath.
 func (p Prefix) ResourceName(path string) string {

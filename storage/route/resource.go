@@ -47,8 +47,8 @@ var builtinPaths = []struct {
 	{[]string{"apiregistration.k8s.io"}, "apiservices", "apiregistration.k8s.io/apiservices"},
 }
 
-// PathOf returns the path of a resource below kube-apiserver's prefix, without surrounding slashes. The package
-// documentation describes the rules.
+// PathOf returns a resource's path, relative to kube-apiserver's --etcd-prefix and without surrounding slashes. The
+// package documentation describes the rules.
 func PathOf(resource string) (string, error) {
 	group, name, grouped := strings.Cut(resource, "/")
 	if !grouped {

@@ -46,7 +46,7 @@ type routed struct {
 	names []string
 }
 
-// claim is the key span of one resource or prefix that is routed to a group.
+// claim is a span of keys that is routed to a group. The span covers one key or one key prefix.
 type claim struct {
 	start, end string
 	group      Group

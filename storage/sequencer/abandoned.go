@@ -29,7 +29,8 @@ type Findings struct {
 	// MissingDecision is the log index of the first committed decision that this member lacks, or 0 if none was found.
 	// Any entries that this member has in core's log from that index on were never committed.
 	MissingDecision uint64
-	// Unverified is set if the search for missing decisions was incomplete, because it needed compacted revisions.
+	// Unverified is set if the search for missing decisions is incomplete, because it needed revisions that have been
+	// compacted.
 	Unverified bool
 }
 
@@ -37,8 +38,8 @@ type Findings struct {
 // commit before it was replaced. --force-new-cluster must discard them, because the next sequencer may have given their
 // revisions to other writes. replicas[0] must be core's.
 //
-// NB: an entry is reported only if there is proof that it was abandoned. Being above the stored commit index is no
-// proof, because that index can be stale after a crash.
+// NB: an entry is reported only if there is proof that it was abandoned. An entry above the stored commit index may
+// still be committed, because that index can be stale after a crash.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
 	s := survey{
 		replicas: replicas, decidedBy: map[int64]uint64{},
@@ -90,8 +91,8 @@ type survey struct {
 	Findings
 	replicas []StoredReplica
 	// firstWrites holds the first unapplied write for each pair of group and epoch. These writes show which revisions
-	// each sequencer assigned. Completions are left out, because an earlier sequencer may have assigned their
-	// revisions.
+	// each sequencer assigned. Completions are left out, because a completion's revisions may come from an earlier
+	// sequencer.
 	firstWrites []loggedWrite
 	// decisionID identifies the last multi-group change that core has applied.
 	decisionID uint64
@@ -100,8 +101,8 @@ type survey struct {
 	decision map[mvcc.GroupID][]int64
 	// decidedBy maps a revision to the ID of the committed multi-group change that created it, where that is known.
 	decidedBy map[int64]uint64
-	// lastCompleted is an index in core's log. It points to the newest decision for which another group has logged or
-	// applied a completion.
+	// lastCompleted is the index in core's log of the newest decision that has a completion in any group. The
+	// completion may be applied or only logged.
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64
@@ -123,7 +124,7 @@ type loggedPart struct {
 }
 
 // noteCoreEntry records an unapplied entry of core's log. If the entry is a decision that may be uncommitted, its
-// effects are saved. They are later compared with the effects that the other groups received.
+// effects are saved in s.parts, to be compared with the completions in the other groups.
 func (s *survey) noteCoreEntry(e group.Unapplied) error {
 	if e.Committed {
 		s.coreCommitted = e.Index
@@ -150,7 +151,7 @@ func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) 
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
 	// Decisions are identified by their log index, and a newer sequencer can reuse an index for a different decision.
-	// So if the store has reached a newer epoch, compare the actual effects.
+	// So if the store's epoch is newer than the decision's, check that the store has applied the decision's effects.
 	if matches && applied.Epoch > part.epoch {
 		matches, err = store.HasApplied(ctx, part.effects)
 	}
@@ -240,10 +241,9 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // docs/protocol.md.
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
-	// A new sequencer builds on everything that was committed. So cand is abandoned if a later sequencer did either of
-	// these:
-	//   - It assigned a revision at or below cand's highest.
-	//   - It wrote to another of cand's groups without first completing cand there.
+	// A new sequencer starts after all committed changes. So the candidate is abandoned if a later sequencer:
+	//   - assigned a revision at or below the candidate's highest revision, or
+	//   - wrote to another group that the candidate changes, without first completing the candidate in that group.
 	for _, first := range s.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index
@@ -251,13 +251,14 @@ func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error
 			return true, nil
 		}
 	}
-	// cand is also abandoned if it skips a committed change to its group. For example, core has committed a multi-group
-	// change that affects cand.group at revision 8, but that group's log jumps from revision 7 to cand at revision 9.
+	// The candidate is also abandoned if it skips a committed change to its group. For example, core has committed a
+	// multi-group change that affects the group at revision 8, but the group's log jumps from revision 7 to the
+	// candidate at revision 9.
 	if part := s.decision[cand.group]; cand.completed < s.decisionID && len(part) > 0 && part[0] <= highest {
 		return true, nil
 	}
-	// Each revision belongs to only one committed change. So cand was never committed if another change was committed
-	// with one of cand's revisions. Check the multi-group changes first.
+	// Each revision belongs to only one committed change. So the candidate is abandoned if a different committed change
+	// has one of the candidate's revisions. Check the multi-group changes first.
 	for _, revision := range cand.revisions {
 		if id, decided := s.decidedBy[revision]; decided && (cand.group != mvcc.CoreGroup || id != cand.index) {
 			return true, nil
@@ -280,8 +281,8 @@ func (w loggedWrite) conflictsWith(ctx context.Context, other *mvcc.Store) (bool
 		// Only a newer sequencer's writes can conflict with the entry, and this store has applied none.
 		return false, nil
 	case isPart && applied.Completed >= w.index:
-		// w is a multi-group change, and the store has completed either w or a later one. So the store's changes at w's
-		// revisions prove no conflict: they may come from w itself.
+		// w is a multi-group change, and the store has completed w or a later multi-group change. The store's changes
+		// at w's revisions may come from w itself, so they are not evidence of a conflict.
 		return false, nil
 	case len(part) > 0 && applied.Revision >= part[0]:
 		// w should have changed this store at revision part[0], but the store has reached that revision without

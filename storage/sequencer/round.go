@@ -43,11 +43,11 @@ func (c *call) fail(err error) {
 	close(c.done)
 }
 
-// round is a batch of multi-group requests that are evaluated and committed together. The groups that it touches are
-// put on hold, which means that their other requests wait for the batch.
+// round is a batch of multi-group requests that are evaluated and committed together. The groups that the batch touches
+// are paused (see [group.Group.Hold]), so their other requests wait.
 type round struct {
 	epoch uint64
-	// groups is the set of raft groups that are still on hold for this [round].
+	// groups is the set of raft groups that are still paused for this [round].
 	groups mvcc.GroupSet
 	// calls holds the unanswered multi-group requests.
 	calls []*call
@@ -65,7 +65,7 @@ type round struct {
 	stop    context.CancelFunc
 	// startTime is when this batch of requests started. It is zero if Config.Clock is nil.
 	startTime time.Time
-	// pause is the call of [Sequencer.Pause] that this round serves, or nil.
+	// pause is the request that [Sequencer.Pause] queued, or nil if this round is not a pause.
 	pause *call
 }
 
@@ -144,8 +144,8 @@ func (s *Sequencer) maybeStartRoundLocked() {
 	}
 	s.round = rd
 	s.noteRoundLocked(rd)
-	// Pause the groups other than core first, and wait for their writes in flight. Core is paused afterwards, so that
-	// it can serve requests during that wait.
+	// Pause the groups other than core, and wait for their writes in flight. Pause core last, so that it can serve
+	// requests during that wait.
 	rd.groups = rd.groups.Without(mvcc.CoreGroup)
 	for _, g := range s.groups {
 		if rd.groups.Has(g.ID()) {
@@ -287,8 +287,8 @@ func (s *Sequencer) proposeLocked(rd *round) {
 // answerUnchangedLocked answers a batch of requests that wrote nothing. To rule out stale reads, it first asks raft to
 // confirm that this member is still the sequencer.
 func (s *Sequencer) answerUnchangedLocked(rd *round) {
-	// The batch stays in s.round while raft confirms. If the epoch ends in the meantime, endLocked finds the batch
-	// there and fails its requests.
+	// The batch stays in s.round until raft answers. If the epoch ends in the meantime, endLocked fails the requests in
+	// s.round.
 	s.groups[0].ConfirmLeadership(func(err error) {
 		s.cfg.Go(func() { s.confirmed(rd, err) })
 	})
@@ -328,8 +328,7 @@ func (s *Sequencer) decideLocked(rd *round) {
 	})
 }
 
-// releaseCoreLocked lets core resume its own requests early, while the other groups are applying the multi-group
-// change.
+// releaseCoreLocked resumes the core group early, while the other groups are still applying the multi-group change.
 //
 // REQUIRES: core has applied the decision.
 func (s *Sequencer) releaseCoreLocked(rd *round) {
@@ -339,8 +338,8 @@ func (s *Sequencer) releaseCoreLocked(rd *round) {
 	s.groups[0].Release(rd.epoch)
 }
 
-// finishLocked answers a batch of multi-group requests, and lets the groups that were paused for the batch resume. Call
-// it after all these groups have applied the changes.
+// finishLocked answers a batch of multi-group requests, and resumes the groups that were paused for the batch. Call it
+// after all these groups have applied the changes.
 func (s *Sequencer) finishLocked(rd *round) {
 	s.cfg.Line.SettleMultiGroup()
 	rd.mark(tracing.Applied)

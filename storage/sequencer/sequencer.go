@@ -50,8 +50,8 @@ type Sequencer struct {
 	// mu guards the fields below. Code that holds mu may take the locks of the [revline.Line] and of the groups'
 	// inboxes.
 	mu sync.Mutex
-	// epoch is this member's epoch, or 0. It is set when the member starts taking over as the sequencer, before it can
-	// serve requests.
+	// epoch is this member's epoch, or 0. It is set when the member starts taking over as the sequencer, before the
+	// member can serve requests.
 	epoch uint64
 	begun bool
 	// fenced is the set of groups that have applied the epoch's first entry, the fence.
@@ -96,7 +96,8 @@ func (s *Sequencer) Start(groups []*group.Group) {
 	s.completed = make([]uint64, len(groups))
 }
 
-// Epoch returns this member's epoch, or 0 if it is not the sequencer. begun reports whether it hands out revisions yet.
+// Epoch returns this member's epoch, or 0 if the member is not the sequencer. It also reports whether the epoch has
+// begun, which means that the member has finished taking over and assigns revisions.
 func (s *Sequencer) Epoch() (epoch uint64, begun bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -251,7 +252,7 @@ func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error
 	}
 	s.counts.points.Add(1)
 	// The current revision covers every write that was acknowledged before this call, unless another sequencer has
-	// taken over. Confirming the leadership afterwards rules that out.
+	// taken over. To rule out a takeover, read the revision first, and then confirm that this member still leads core.
 	revision := s.cfg.Line.Present()
 	s.groups[0].ConfirmLeadership(func(err error) {
 		if err != nil {

@@ -8,8 +8,8 @@ import (
 
 // bounds computes the lowest and the highest revision at which a call could have taken effect.
 type bounds struct {
-	// byEnd has one element per call, sorted by end time. Each element holds the highest revision that any call had
-	// returned by then.
+	// byEnd has one element per call, sorted by end time. Each element holds the highest revision returned by that call
+	// or by any call that ended earlier.
 	byEnd []bound
 	// byBegin has one element per call, sorted by start time. Each element holds the highest revision returned by that
 	// call or by any call that started earlier. An unanswered call counts as math.MaxInt64.

@@ -25,8 +25,8 @@ func DefaultWeights() Weights {
 
 // Keys returns the default keys. Some are prefixes of others, and some contain the boundary bytes 0x00 and 0xff.
 func Keys() [][]byte {
-	// Keep this list to at most twelve keys. With more, etcd's sort becomes unstable, so etcd and the model could order
-	// ties differently.
+	// Keep this list to at most twelve keys. With more keys, etcd's sort is not stable, so etcd and the model could
+	// order ties differently.
 	return [][]byte{
 		[]byte("\x00"), []byte("a"), []byte("a\x00"), []byte("a\x00\x00b"), []byte("aa"), []byte("b\xff"),
 		[]byte("b\xff\xff"), []byte("c/"), []byte("c/1"), []byte("c/10"), []byte("c/2"), []byte("\xff"),

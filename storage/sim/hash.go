@@ -14,15 +14,16 @@ import (
 // HashKV returns etcd's checksum of the key versions up to a revision; 0 means the latest. See also IsHashKV.
 func (m *Model) HashKV(revision int64) (uint32, error) { return m.hashKV(revision, m.compacted) }
 
-// IsHashKV reports whether the given hash is a valid answer to HashKV at that revision. etcd can have several valid
-// answers.
+// IsHashKV reports whether hash is a valid answer to HashKV at the given revision. In etcd, more than one answer can be
+// valid.
 func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	if revision <= 0 {
 		revision = m.revision
 	}
 	before := []int64{m.compacted}
 	// At exactly the compacted revision, etcd may return a hash that it cached while compacting. That hash depends on
-	// the previous compaction that the server finished. A server can skip compactions, so try them all.
+	// the revision of the previous compaction that the server finished. A server can skip compactions, so any of them
+	// may be the previous one. Try them all.
 	if revision == m.compacted {
 		before = m.compactions
 	}

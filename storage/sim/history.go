@@ -30,12 +30,12 @@ type Target interface {
 	Lease(id int64) (ttl int64, keys [][]byte, err error)
 	// Restart closes the store cleanly and reopens it.
 	Restart() error
-	// Crash loses some or all of the data that was not durable, and opens the store again.
+	// Crash simulates a crash that loses some or all of the unsynced data, and then reopens the store.
 	Crash(rng *rand.Rand) error
 }
 
-// Chances sets how often a random test runs each check, restart or crash between requests. For example, Crash: 120
-// means one crash per 120 requests on average. 0 means never.
+// Chances sets how often a random test performs each action between requests: a check, a restart or a crash. For
+// example, if Crash is 120, there is one crash per 120 requests on average. 0 means never.
 type Chances struct {
 	Stream, Pages, Changes, Hash, Leases, Restart, Crash int
 }
@@ -45,7 +45,7 @@ func DefaultChances() Chances {
 	return Chances{Stream: 15, Pages: 40, Changes: 15, Hash: 30, Leases: 50, Restart: 250, Crash: 120}
 }
 
-// Tally counts the operations, to show that a run was not idle.
+// Tally counts the operations of a test run, to show that the run exercised the store.
 type Tally struct {
 	Histories, Ops, Failed, Compactions int
 	Streams, Changes, Events, Hashes    int

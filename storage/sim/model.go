@@ -151,7 +151,7 @@ func within(k string, key, end []byte) bool {
 	}
 }
 
-// live returns the keys of a span at a revision, in order.
+// live returns the keys in a span that exist at the given revision, in key order.
 func (m *Model) live(key, end []byte, revision int64) []*mvccpb.KeyValue {
 	var kvs []*mvccpb.KeyValue
 	for _, k := range slices.Sorted(maps.Keys(m.keys)) {

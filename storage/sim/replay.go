@@ -28,7 +28,7 @@ type Replay struct {
 	//
 	// A crash can leave a gap in the revisions: one group loses the unacknowledged revision 8, while another keeps
 	// revision 9. If Crash is set, the replay skips lost revisions, and ignores mismatches in calls that may have read
-	// them.
+	// a lost write.
 	Crash int64
 	// Compacted is the store's compacted revision after the calls, or 0. If a Compact call got no response, the replay
 	// uses this value to tell whether the call succeeded.
@@ -48,7 +48,7 @@ type Replay struct {
 	unansweredCompact *Call
 }
 
-// compaction records a compacted revision, and the time until which it was the latest one.
+// compaction records the revision of a compaction, and when the next compaction superseded it.
 type compaction struct {
 	revision int64
 	// supersededAt is the logical time at which the next compaction was acknowledged.
@@ -118,8 +118,8 @@ func (r *Replay) sort() error {
 	return nil
 }
 
-// changes reports whether op modified a key, judging by its result. It returns false for a LeaseRevoke, because that
-// result does not tell whether keys were deleted.
+// changes reports whether res shows that op modified a key. It returns false for a LeaseRevoke, whose result does not
+// tell whether keys were deleted.
 func changes(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:
@@ -140,8 +140,8 @@ func changes(op evaluate.Op, res evaluate.Result) bool {
 	return false
 }
 
-// advance moves the model forward by one revision, by replaying the call that created that revision. It returns done =
-// true when no revisions are left.
+// advance moves the model forward by one revision, by replaying the call that created that revision. If no revisions
+// are left, done is true.
 func (r *Replay) advance() (done bool, err error) {
 	revision := r.Model.revision + 1
 	if lost, err := r.lost(revision); lost || err != nil {
@@ -191,8 +191,8 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
-	// The revision was lost. Some calls may have returned it after the simulated crash, because the store keeps running
-	// for a moment. Their results need not be durable, so stop checking the workers that made these calls.
+	// The revision was lost. The store keeps running for a moment after a simulated crash, so some calls may still have
+	// returned this revision. Those results need not be durable, so stop checking the workers that received them.
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
@@ -237,8 +237,8 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no recorded call produces these events of revision %d:\n%s", revision, want)
 }
 
-// place advances each queue past the calls that ran at the model's current revision and created no new revision, such
-// as reads. It replays these calls on the model.
+// place replays the calls that ran at the model's current revision without creating a new revision, such as reads. It
+// removes these calls from the front of each queue.
 func (r *Replay) place() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
@@ -261,8 +261,8 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	case c.Unknown:
 		return !Writes(c.Op), nil
 	case r.gap && c.End > r.Crash && r.changed[c.Result.Revision] != c && (c.Err != nil || c.Result.Revision <= now):
-		// Run the call, but accept any result. It may have read a write that was lost in the crash, which the model
-		// does not have.
+		// Run the call, but accept any result. The call may have read a write that was lost in the crash, and the model
+		// does not have that write.
 		_ = r.try(c)
 		return true, nil
 	case c.Err != nil:

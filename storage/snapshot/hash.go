@@ -24,8 +24,8 @@ func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint3
 		if err := decodeVersion(key, value, &v); err != nil {
 			return err
 		}
-		// Skip the row with an empty key, a placeholder that only records the file's revision. etcd hashes that row,
-		// but this hash must match that of a Pebbledash member, which does not store it.
+		// Skip the row with an empty key, a placeholder that only records the file's revision. etcd hashes the
+		// placeholder, but a Pebbledash member does not store it, and the result must match the member's hash.
 		if len(v.Key) > 0 && v.Rev.Main <= revision && (v.Rev.Main > compacted || live[string(v.Key)] == v.Rev) {
 			sum = crc32.Update(crc32.Update(sum, table, key), table, value)
 		}
@@ -34,7 +34,8 @@ func (f *File) HashKV(ctx context.Context, revision, compacted int64) (sum uint3
 	return sum, maxRevision, err
 }
 
-// liveAt returns the mod revision of each key that exists at revision, and the greatest revision in the file.
+// liveAt returns the mod revision of each key that exists at the given revision. It also returns the greatest revision
+// in the file.
 func (f *File) liveAt(ctx context.Context, revision int64) (live map[string]mvcc.Revision, maxRevision int64, err error) {
 	live = map[string]mvcc.Revision{}
 	maxRevision, err = f.Versions(ctx, func(v *mvcc.Version) error {

@@ -52,9 +52,9 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 	return plain, cleanup, nil
 }
 
-// unlinkEarly deletes the temporary file f while it is open, so that nothing stays on disk if the process is killed. It
-// returns a path under /proc through which the file can be opened. On systems without /proc, it returns the normal
-// path, and cleanup deletes the file.
+// unlinkEarly deletes the temporary file f while f is still open, so that nothing stays on disk if the process is
+// killed. The returned path is under /proc, and can be used to open the deleted file. On systems without /proc, the
+// path is f.Name(), and the file is not deleted until cleanup is called.
 func unlinkEarly(f *os.File) (path string, cleanup func()) {
 	path = fmt.Sprint("/proc/self/fd/", f.Fd())
 	if _, err := os.Stat(path); err == nil && os.Remove(f.Name()) == nil {

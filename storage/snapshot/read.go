@@ -28,8 +28,8 @@ type File struct {
 	db   *bbolt.DB
 }
 
-// hasHash reports whether a snapshot of n bytes ends with a checksum. A bbolt database is a multiple of 512 bytes long,
-// so a checksum shows up as the remainder.
+// hasHash reports whether a snapshot of n bytes ends with a checksum. The size of a bbolt database is a multiple of 512
+// bytes, so any bytes beyond such a multiple belong to the checksum.
 func hasHash(n int64) bool { return n%512 == sha256.Size }
 
 // Open opens a snapshot and verifies the checksum at its end. If skipHash is set, the file needs no checksum, and
@@ -130,8 +130,8 @@ func openPages(path string, size int64) (f *File, err error) {
 	return f, nil
 }
 
-// guard calls fn, which reads the mapped file. It converts bbolt's panics and memory faults on a damaged file to
-// errors.
+// guard calls fn, which reads the memory-mapped file. A damaged file can cause a panic in bbolt or a memory fault.
+// guard turns a panic, a fault or an error from fn into an error that wraps [ErrDamaged].
 func guard(path string, fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
@@ -145,7 +145,7 @@ func guard(path string, fn func() error) (err error) {
 	return nil
 }
 
-// view calls fn in a read transaction. It reports errors and panics as damage.
+// view calls fn in a read transaction. It wraps errors and panics in [ErrDamaged].
 func (f *File) view(fn func(*bbolt.Tx) error) error {
 	return guard(f.path, func() error { return f.db.View(fn) })
 }
@@ -246,7 +246,8 @@ func (f *File) Leases(ctx context.Context, fn func(Lease) error) error {
 // rowsPerCheck is the number of rows between two checks of the context.
 const rowsPerCheck = 1024
 
-// each calls fn for every row of a bucket. A missing bucket counts as empty. An error from fn is reported as damage.
+// each calls fn for every row of a bucket. A missing bucket counts as empty. An error from fn is wrapped in
+// [ErrDamaged].
 func (f *File) each(ctx context.Context, bucket string, fn func(key, value []byte) error) error {
 	var stopped error
 	err := f.view(func(tx *bbolt.Tx) error {

@@ -43,7 +43,7 @@ func Parse(r io.Reader, keep func(name string) bool) ([]Sample, error) {
 	return samples, lines.Err()
 }
 
-// readLabels reads {name="value",...}, if there are any, and returns what follows.
+// readLabels parses an optional label set, {name="value",...}, at the start of text. It returns the remaining text.
 func (s *Sample) readLabels(text string) (rest string, err error) {
 	text, ok := strings.CutPrefix(text, "{")
 	for ok {

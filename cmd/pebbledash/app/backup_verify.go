@@ -114,7 +114,7 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 	slices.Sort(bad)
 	advice := `remove the damaged files, and run "pebbledash backup create --full"`
 	if r.IsEncrypted() {
-		// Tell the user to check the keys first, because a missing key makes an intact file look damaged.
+		// Tell the user to check the encryption keys first, because a missing key makes an intact file look damaged.
 		advice = "first check that the key file contains every key that was used to write backups; if it does, " + advice
 	}
 	return fmt.Errorf("%d of %d backups failed the check (IDs: %s; details above); to repair the repository: %s",

@@ -98,8 +98,8 @@ func (f *clientFlags) config(cmd *cobra.Command, environ []string) (dial.Config,
 	if err = cmp.Or(err, cmd.Context().Err()); err != nil {
 		return cfg, err
 	}
-	// ReadPassword turns the terminal's echo off until it returns. After Ctrl-C it stays blocked, so restore the
-	// terminal here.
+	// ReadPassword turns off the terminal's echo, and turns it on again only when it returns. ReadPassword does not
+	// return on Ctrl-C, so restore the terminal here.
 	defer func() { _ = term.Restore(fd, state) }()
 	fmt.Fprint(cmd.ErrOrStderr(), "Password: ")
 	cfg.Password, err = awaitInput(cmd.Context(), func() (string, error) {

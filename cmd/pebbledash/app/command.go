@@ -46,8 +46,8 @@ type daemonError struct{ error }
 // Unwrap returns the underlying error.
 func (e daemonError) Unwrap() error { return e.error }
 
-// stopLimit is how long the command may take to stop. It is below the 30 seconds after which Kubernetes kills a pod.
-// Only a stalled disk delays the command this long.
+// stopLimit is how long the command may take to stop. The limit is shorter than the 30 seconds that Kubernetes waits
+// before it kills a pod. The command reaches the limit only if the disk stalls.
 const stopLimit = 25 * time.Second
 
 // printLimit is how long a stopping process waits for stderr to accept its error message.
@@ -65,7 +65,7 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return 0
 	}
 	if errors.As(err, &daemonError{}) {
-		// A daemon must exit even if stderr is blocked. Cancel ctx, because printLimit applies only once ctx is done.
+		// A daemon must exit even if stderr is blocked. Cancel ctx to start the printLimit timeout below.
 		stop()
 	}
 	_ = withStopLimit(ctx, clock.Real{}, printLimit, func() error {

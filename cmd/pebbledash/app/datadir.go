@@ -16,7 +16,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// resolveTimeout limits the time to resolve this member's peer URLs when it starts a new cluster, as in etcd.
+// resolveTimeout limits how long a member of a new cluster may take to resolve its own peer URLs, as in etcd.
 const resolveTimeout = 30 * time.Second
 
 // prepareDataDir creates the data directory, accessible only to its owner.

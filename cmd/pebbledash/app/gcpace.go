@@ -24,11 +24,11 @@ const (
 	paceInterval = 250 * time.Millisecond
 	// calmTime is how long the garbage collector must stay mostly idle before the heap's headroom is halved.
 	calmTime = 5 * time.Second
-	// The garbage collector counts as busy if it runs more than busyRate times per second. To count as calm, it must
-	// run less than calmRate times per second.
+	// The garbage collector is busy if it runs more than busyRate times per second. It is mostly idle only if it runs
+	// less than calmRate times per second.
 	busyRate, calmRate = 4.0, 1.0
-	// The collector also counts as busy if it marks more than busyMarking bytes of live heap per second. To count as
-	// calm, it must also mark less than calmMarking.
+	// The collector is also busy if it marks more than busyMarking bytes of live heap per second. It is mostly idle
+	// only if it marks less than calmMarking bytes per second.
 	busyMarking, calmMarking = 64 << 20, 16 << 20
 )
 

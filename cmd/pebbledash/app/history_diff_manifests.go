@@ -229,7 +229,8 @@ func printManifests(cmd *cobra.Command, environ []string, all []*unstructured.Un
 // objectsAtMoment returns the objects at the requested moment, sorted for kubectl apply. It also returns a message for
 // each object that it cannot read.
 func (hr *historyReader) objectsAtMoment(targets []target, selector labels.Selector) (all []*unstructured.Unstructured, unreadable []string, err error) {
-	// Read the most specific targets first. Otherwise a wide target could filter out an object that the user named.
+	// Read the most specific targets first, because each key is handled only by the first target that contains it. A
+	// wider target could filter out an object that the user named.
 	empty, err := hr.distinctVersions(mostSpecificFirst(targets), func(t target, v *historypb.Version) error {
 		if note := hr.coverageNote(); note != "" {
 			return errors.New(note)

@@ -22,7 +22,7 @@ func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
 	if errors.Is(err, errFound) || isForbidden(err) {
 		return true, "", nil
 	}
-	// Another member may have a longer history, so tell the user where this member's history begins.
+	// Tell the user where this member's history begins. Another member's history may reach further back.
 	if note := ask.coverageNote(); note != "" {
 		hint = "\nnote: " + note
 	}
@@ -62,8 +62,8 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 	return nil
 }
 
-// checkObjects searches the history for each object named on the command line, and writes a note if the object is
-// missing. If all targets are missing, it returns an error instead.
+// checkObjects searches the history for each object that the command line names, and writes a note for each missing
+// object. If every target is a missing object, it returns an error instead.
 func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string

@@ -31,7 +31,7 @@ type historyFlags struct {
 	namespace     string
 	allNamespaces bool
 	consistency   string
-	// prefix is etcdPrefix, parsed. The targets method sets it.
+	// prefix is the parsed form of etcdPrefix. It is set by [historyFlags.targets].
 	prefix route.Prefix
 }
 
@@ -123,8 +123,8 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 	return all, nil
 }
 
-// namesOf returns the object names in kubectl-style arguments: "pods a b" gives a and b. It rejects ambiguous arguments
-// such as "deployment ingress", where the name is also a built-in resource type.
+// namesOf returns the object names in kubectl-style arguments, such as "web" and "db" in "pods web db". It rejects
+// ambiguous arguments such as "deployment ingress", where the name is also a built-in resource type.
 func namesOf(args []string) ([]string, error) {
 	resource, names := args[0], args[1:]
 	if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/,") }) {
@@ -210,8 +210,8 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 	return t
 }
 
-// open returns a reader for the history between the moments start and end. It resolves the custom resources in targets,
-// and fails on an unknown resource or namespace.
+// open returns a reader for the history between two moments. It updates each target that names a custom resource from
+// the resource's CRD. It fails if a target names an unknown resource or namespace.
 func (f *historyFlags) open(cmd *cobra.Command, start, end string, targets []target) (*historyReader, error) {
 	hr, err := f.connect(cmd, start, end)
 	if err != nil {

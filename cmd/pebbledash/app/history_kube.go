@@ -114,8 +114,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		}
 	}
 	if k.rejectOldMembers {
-		// Make the request fail on members of older releases, because they may return incomplete objects. Those members
-		// reject any request that has this selector.
+		// Members of older releases may return incomplete objects. They do not know this field selector, so adding it
+		// makes them reject the request.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}

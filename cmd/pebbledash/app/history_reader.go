@@ -189,8 +189,8 @@ func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error)
 	}
 }
 
-// pinRevisions fixes the reader's time range at the revisions h.From and h.To, so that later requests cover the same
-// period.
+// pinRevisions sets the reader's time range to the exact revisions h.From and h.To, so that later requests cover the
+// same period.
 func (hr *historyReader) pinRevisions(h *historypb.Head) {
 	if hr.head != nil {
 		h.Since, h.SinceTime = max(h.Since, hr.head.Since), max(h.SinceTime, hr.head.SinceTime)

@@ -32,7 +32,7 @@ type journalWriter struct {
 	fallback io.Writer
 	name     string
 
-	// mu guards the line buffer, and keeps the log lines in order. Its holder may take logQueue.mu.
+	// mu guards the line buffer, and keeps the log lines in order. logQueue.mu may be taken while mu is held.
 	mu   sync.Mutex
 	line bytes.Buffer
 }

@@ -143,7 +143,7 @@ type textLogHandler struct {
 
 type textLogWriter struct {
 	w io.Writer
-	// mu guards line, which is written to w in a single call. Its holder may take logQueue.mu.
+	// mu guards the line buffer, which is written to w in a single call. logQueue.mu may be taken while mu is held.
 	mu   sync.Mutex
 	line bytes.Buffer
 }

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// maxLogWait limits the total time per second that callers wait for the log output.
+	// maxLogWait limits how long callers wait for the log output in each second, summed over all callers.
 	maxLogWait = 100 * time.Millisecond
 	// maxLogCloseWait is how long the shutdown waits for queued log lines.
 	maxLogCloseWait = 5 * time.Second
@@ -35,7 +35,7 @@ type logQueue struct {
 	mu sync.Mutex
 	// writes holds the pending writes. The first one is in progress.
 	writes []logWrite
-	// size is the total size of writes, in bytes.
+	// size is the total size of the pending writes, in bytes.
 	size int
 	// allowance is the unused part of maxLogWait. It is refilled at refillAt.
 	allowance time.Duration
@@ -67,7 +67,7 @@ func (q *logQueue) add(size int, write func()) {
 	}
 }
 
-// spend subtracts waited from the allowance, and returns the remainder.
+// spend subtracts the given waiting time from q.allowance, and returns the remainder.
 func (q *logQueue) spend(now time.Time, waited time.Duration) time.Duration {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -135,7 +135,7 @@ func (q *logQueue) drain() {
 	q.writes = nil
 }
 
-// wait reports whether done was closed within the limit.
+// wait blocks until the done channel is closed or the time limit expires. It reports whether the channel was closed.
 func (q *logQueue) wait(done <-chan struct{}, limit time.Duration) bool {
 	timer := q.clock.NewTimer(limit)
 	defer timer.Stop()

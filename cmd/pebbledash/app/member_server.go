@@ -56,7 +56,7 @@ type memberServer struct {
 	// lifetime is canceled by Stop.
 	lifetime context.Context
 	end      context.CancelFunc
-	// background counts the goroutines that run until Stop cancels the lifetime context.
+	// background tracks the background goroutines. They exit when Stop cancels the lifetime context.
 	background sync.WaitGroup
 }
 
@@ -335,7 +335,8 @@ func (s *memberServer) Serve() error {
 			if err := s.checkInitialCorruption(); err != nil || s.lifetime.Err() != nil {
 				return err
 			}
-			// Become ready before serving, so that even the first probe succeeds. Early clients wait in the backlog.
+			// Become ready before accepting client connections, so that even the first readiness probe succeeds.
+			// Clients that connected earlier wait in the socket's listen backlog.
 			close(s.ready)
 			for _, l := range slices.Concat(env.ClientListeners, env.GroupListeners) {
 				go func() {

@@ -223,7 +223,7 @@ func newMigrateAbort() *cobra.Command {
 type migrateProgress struct {
 	line  *liveLine
 	clock clock.Clock
-	// hint tells the user what to do next. It is shown once both clusters are in sync.
+	// hint tells the user what to do next. It is shown while the two clusters are in sync.
 	hint string
 	// wasInStep is set once the two clusters have been in sync.
 	wasInStep bool

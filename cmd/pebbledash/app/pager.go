@@ -53,8 +53,9 @@ func colour(text, code string) string {
 	return style(code) + text + style(uncoloured)
 }
 
-// output calls write with a buffered writer for the command's output. The writer escapes control characters. On a
-// terminal, the text is shown in a pager. If the reader quits early, as "head" does, output reports no error.
+// output passes a buffered writer for the command's output to the given function. The writer escapes control
+// characters. On a terminal, the text is shown in a pager. It is not an error if the program that reads the text exits
+// early, as "head" does.
 func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) error {
 	to := terminal.Raw(cmd.OutOrStdout())
 	withColours := func(out *terminal.Writer) error {

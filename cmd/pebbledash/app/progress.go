@@ -132,7 +132,7 @@ func newProgress(out io.Writer, what string, total int64) *progress {
 	return p
 }
 
-// set updates the progress, and redraws it if due. note is shown after the numbers.
+// set records the progress, and redraws the line if an update is due. The note is shown after the numbers.
 func (p *progress) set(done, total int64, note string) {
 	p.done, p.total, p.note = done, total, note
 	if now := time.Now(); p.line.due(now) {

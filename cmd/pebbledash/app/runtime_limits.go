@@ -48,8 +48,8 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 	case given:
 		return goDefault, "GOMAXPROCS is set"
 	case goDefault < processors:
-		// Keep Go's value. More threads would exhaust the CPU quota early, and the kernel would pause the process,
-		// including heartbeats.
+		// Keep Go's default. More threads would exhaust the CPU quota early. The kernel would then pause the whole
+		// process, which would delay raft heartbeats.
 		return goDefault, "the control group has a CPU quota"
 	case goDefault < manyProcessors:
 		// Use more threads than processors, so that short requests do not wait behind long work such as a large list.
@@ -64,7 +64,7 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 	return goDefault, "one thread per processor"
 }
 
-// These constants divide up the memory limit. With 2 GiB or more, all memory flags keep their usual defaults.
+// These constants divide up the memory limit. If the limit is at least 2 GiB, no memory flag's default is lowered.
 const (
 	// By default, each cache gets at most 1/cacheShare of the memory limit.
 	cacheShare = 8

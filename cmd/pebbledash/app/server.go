@@ -52,7 +52,8 @@ func (e *Env) closeListeners() error {
 
 // server is the interface through which Run starts and stops the gateway and its member.
 type server interface {
-	// Serve serves requests until it fails or Stop is called. After Stop it returns nil. It is called only once.
+	// Serve serves requests until an error occurs or Stop is called. After Stop, Serve returns nil. Run calls Serve
+	// only once.
 	Serve() error
 	// Ready returns a channel that is closed once requests can be answered: the log is replayed, and there is a leader.
 	Ready() <-chan struct{}
@@ -81,7 +82,7 @@ type runner struct {
 	open           func(context.Context, *Env) (server, error)
 	clock          clock.Clock
 	stdout, stderr io.Writer
-	// logClock times the waits for a blocked log output.
+	// logClock is the clock of the [logQueue], which limits how long callers wait for a blocked log output.
 	logClock clock.Clock
 	// routeKlog, if not nil, redirects the logs of libraries to the given logger.
 	routeKlog    func(*slog.Logger)

@@ -39,8 +39,8 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if isBelow(dir, flags.Lookup("wal-dir").Value.String()) {
-			// The restore requires --wal-dir to be inside --data-dir, which we are about to point at a staging
-			// directory. So clear --wal-dir; it has no other effect.
+			// The restore checks that --wal-dir is inside --data-dir, and otherwise ignores --wal-dir. That check would
+			// fail after we point --data-dir at the staging directory below, so clear --wal-dir.
 			_ = flags.Set("wal-dir", "")
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.
@@ -83,7 +83,7 @@ func addSkipExisting(cmd *cobra.Command) {
 	}
 }
 
-// replaceEmptyDir checks that a rename can replace dir, by renaming a new empty directory to it.
+// replaceEmptyDir creates an empty directory and renames it to dir. This checks that a later rename can replace dir.
 func replaceEmptyDir(dir string) error {
 	empty, err := os.MkdirTemp(filepath.Dir(dir), filepath.Base(dir)+restoringSuffix)
 	if err != nil {

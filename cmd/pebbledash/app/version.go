@@ -18,7 +18,8 @@ var (
 	gitSHA  = ""
 )
 
-// Version returns the version of Pebbledash and its commit. Without linker flags, it uses Go's build information.
+// Version returns Pebbledash's version and Git commit. If the linker did not set them, they come from Go's build
+// information.
 func Version() (ver, commit string) {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {

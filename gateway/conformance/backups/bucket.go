@@ -28,8 +28,8 @@ const (
 	SecretKey  = "test-secret-key"
 )
 
-// patience is how long a test waits before it assumes a hang. It must be long enough for a killed command's repository
-// lock to expire.
+// patience is how long a test waits before it assumes a hang. A killed command leaves its lock in the repository, so
+// the wait must be long enough for that lock to expire.
 const patience = 5 * time.Minute
 
 // Bucket is a running S3 server with an empty bucket.

@@ -87,8 +87,8 @@ func (r Repository) Follow(tb testing.TB, args ...string) *Follower {
 	return f
 }
 
-// End signals the "backup follow" process, waits for it to exit, and returns its log. The test fails if the process had
-// already exited, or has logged a secret.
+// End sends a signal to the "backup follow" process, waits for it to exit, and returns its log. The test fails if the
+// process had already exited, or has logged a secret.
 func (f *Follower) End(tb testing.TB, signal os.Signal) string {
 	tb.Helper()
 	require.NoError(tb, f.cmd.Process.Signal(signal))
@@ -147,8 +147,8 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 		urls, err := server.FreeURLs(1)
 		require.NoError(tb, err)
 		said := r.Run(tb, "restore", "--at="+at, "--data-dir="+dir, "--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
-		// Find out which revision was restored. The member's current revision will not do, because expiring leases can
-		// advance it.
+		// Read the restored revision from the command's output. The restored member's current revision may be higher,
+		// because leases can expire after the member starts.
 		var restoredAt int64
 		_, err = fmt.Sscanf(said[strings.LastIndex(said, ", revision "):], ", revision %d", &restoredAt)
 		require.NoError(tb, err, said)

@@ -66,13 +66,13 @@
 // each of its operations was interrupted at least once while it was running. The last table of the report counts these
 // interruptions.
 //
-// There are three outage faults, which check that members remember the cluster's membership after a crash. These faults
-// change the membership, kill all members, and restart them in the order in which they were killed. Until a majority is
-// up, only serializable reads may be answered. Soon after a majority is up, writes must succeed.
+// Three faults, called outages, check that members remember the cluster's membership after a crash. These faults change
+// the membership, kill all members, and restart them in the order in which they were killed. Until a majority is up,
+// only serializable reads may be answered. Soon after a majority is up, writes must succeed.
 //
 // The risky case is a member that is killed when the membership change is in its raft log, but not yet in its database.
-// After the restart, this member relies on its saved commit index to apply the change again. A session with an outage
-// fault must produce this case at least once, except on etcd or with -short-logs.
+// After the restart, this member relies on its saved commit index to apply the change. A session with an outage fault
+// must produce this case at least once, except on etcd or with -short-logs.
 //
 // The load is paused during most membership changes. This tests that a member saves its commit index even when no
 // client writes afterwards.

@@ -29,7 +29,7 @@ func (v *Verdict) Violation(format string, args ...any) {
 	}
 }
 
-// Violations returns the number of violations, and the texts of the first ones.
+// Violations returns the number of violations, and the messages of the first maxLines violations.
 func (v *Verdict) Violations() (int, []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

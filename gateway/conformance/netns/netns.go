@@ -26,7 +26,7 @@ func Rerun(marker string) (int, error) {
 	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
 	defer close(signals)
 	defer signal.Stop(signals)
-	// Stay on this thread, because the kernel sends Pdeathsig to the child when the thread that started it ends.
+	// Keep this thread alive, because the kernel sends Pdeathsig to a child as soon as its parent thread exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd := exec.Command(self, os.Args[1:]...)

@@ -13,9 +13,9 @@ import (
 
 // The environment variables that select the program under test.
 const (
-	// BinaryVariable names the variable that gives the path of the pebbledash executable.
+	// BinaryVariable is the environment variable that holds the path of the pebbledash executable.
 	BinaryVariable = "PEBBLEDASH_BINARY"
-	// TargetVariable names the variable that selects "pebbledash" (the default) or "etcd".
+	// TargetVariable is the environment variable that selects "pebbledash" (the default) or "etcd".
 	TargetVariable = "PEBBLEDASH_CONFORMANCE_TARGET"
 	// TransportVariable sets the members' --grpc-transport. etcd ignores it.
 	TransportVariable = "PEBBLEDASH_GRPC_TRANSPORT"

@@ -85,8 +85,8 @@ func (c *Config) args() []string {
 }
 
 func (c *Config) environ() []string {
-	// Read these variables so that "go test" discards cached results when they change. TestMain also reads them, but
-	// "go test" notices only reads made during a test.
+	// Read these variables so that "go test" discards its cached results when a variable changes. The reads in TestMain
+	// are not enough, because "go test" notices only reads made during a test.
 	_, _ = os.Getenv(TargetVariable), os.Getenv(BinaryVariable)
 	var env []string
 	for _, kv := range os.Environ() {
@@ -112,7 +112,7 @@ type Server struct {
 }
 
 // New returns a member that is not running. Start it with [Server.Restart] or [Server.Begin] before calling any method
-// that uses its process. The only exception is [Server.Kill].
+// that uses its process. [Server.Kill], however, may be called at any time.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err
@@ -237,7 +237,7 @@ func (s *Server) Kill() error {
 }
 
 // Stop sends SIGTERM and waits for the process to exit. After stopTimeout, it kills the process and returns an error.
-// Unlike Pebbledash, etcd dies from the signal, and so has no exit code.
+// Pebbledash exits with an exit code. etcd is terminated by the signal, and so has none.
 func (s *Server) Stop() (*os.ProcessState, error) {
 	p := s.current()
 	if err := p.signal(syscall.SIGTERM); err != nil {

@@ -20,8 +20,8 @@ type wholeAnswers struct{ http.RoundTripper }
 func (t wholeAnswers) RoundTrip(r *http.Request) (*http.Response, error) {
 	for attempt := 1; ; attempt++ {
 		answer, err := t.try(r)
-		// minio-go retries after a broken connection, except in the lookup of the bucket's region. So retry that
-		// lookup here.
+		// If the connection breaks, minio-go retries every request except the lookup of the bucket's region. So retry
+		// that lookup here.
 		broken := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
 		if !broken || attempt == maxAttempts || !r.URL.Query().Has("location") {
 			return answer, err

@@ -132,8 +132,9 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 		// A lock has expired if it is older than lockLife. Ignore the sign of the age, because the bucket's clock may
 		// have been set back.
 		//
-		// A lock that changed between our two listings is in use, however old it seems. Ages are measured from the
-		// write of our own lock. If this process was suspended after that write, a fresh lock can seem old.
+		// A lock that changed between our two listings is in use, however old it seems. Ages are relative to the time
+		// when we wrote our own lock. If this process was then suspended, a lock that was renewed much later has a
+		// large negative age.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

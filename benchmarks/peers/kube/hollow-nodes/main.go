@@ -35,7 +35,8 @@ import (
 //go:linkname defaultRegistry k8s.io/component-base/metrics/legacyregistry.defaultRegistry
 var defaultRegistry metrics.KubeRegistry
 
-// firstOnly is a registry that ignores duplicate collectors. Nothing reads the metrics of hollow kubelets.
+// firstOnly is a registry that ignores duplicate collectors. This is harmless, because nothing reads the metrics of
+// hollow kubelets.
 type firstOnly struct{ metrics.KubeRegistry }
 
 func (r firstOnly) CustomMustRegister(cs ...metrics.StableCollector) {

@@ -63,8 +63,9 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	return found, nil
 }
 
-// lookUpServices returns the SRV records of the services etcd-server-ssl and etcd-server. One of the two may be
-// missing. Any other lookup error is fatal, because members that see different records could form different clusters.
+// lookUpServices returns the SRV records of the services etcd-server-ssl and etcd-server. It allows one of the two
+// services to have no records. Any other lookup error is fatal, because members that see different records could form
+// different clusters.
 func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (records [2][]*net.SRV, _ error) {
 	var names [2]string
 	var errs [2]error

@@ -28,8 +28,8 @@ const registry = "/_etcd/registry/"
 // maxBackoff is the longest wait between two failed requests.
 const maxBackoff = 30 * time.Second
 
-// maxWatch is the longest wait between two reads of the member list. A watch alone is not enough, because it stays
-// silent on a partitioned server.
+// maxWatch is the longest wait between two reads of the member list. The list must be polled, because a watch on a
+// partitioned server receives neither events nor an error.
 const maxWatch = 30 * time.Second
 
 // service is one member's client of a discovery service.

@@ -149,8 +149,8 @@ func defaultKeepAlive() KeepAliveConfig {
 // withDefaults returns k with zero values replaced by defaults.
 func (k KeepAliveConfig) withDefaults() KeepAliveConfig {
 	d := defaultKeepAlive()
-	// In etcd, a MinTime of 0 selects gRPC's default, which disconnects clients that ping more often than every five
-	// minutes. kube-apiserver does ping more often, so use our shorter default.
+	// In etcd, a MinTime of 0 selects gRPC's default of five minutes, and clients that ping more often are
+	// disconnected. That would disconnect kube-apiserver, so use our shorter default instead.
 	k.MinTime = cmp.Or(k.MinTime, d.MinTime)
 	// As in etcd, a value of 0 selects the defaults rather than disabling pings.
 	if k.Interval == 0 || k.Timeout == 0 {

@@ -119,7 +119,7 @@ type CompletedConfig struct {
 	// before opening the member.
 	History *member.HistoryConfig
 
-	// CacheBytes limits the size of the store's block cache. MemTableBytes limits the size of its memtable.
+	// CacheBytes limits the size of Pebble's block cache. MemTableBytes limits the size of a Pebble memtable.
 	CacheBytes    int64
 	MemTableBytes uint64
 
@@ -155,7 +155,7 @@ type CompletedConfig struct {
 	AuthTokenTTL time.Duration
 	// BcryptCost is the cost of hashing a password.
 	BcryptCost int
-	// ClientCertAuth uses the common name of a client's certificate as the client's user name.
+	// If ClientCertAuth is set, the common name in a client's certificate is used as the client's user name.
 	ClientCertAuth bool
 
 	Tracing TracingConfig

@@ -57,7 +57,7 @@ func (o *CheckOptions) AddFlags(fs *pflag.FlagSet) {
 		"How often the leader checks for a new compaction if CompactHashCheck is enabled.")
 }
 
-// gatesValue implements pflag.Value for --feature-gates. As in etcd, a repeated flag adds to the earlier ones.
+// gatesValue implements pflag.Value for --feature-gates. As in etcd, the values accumulate if the flag is repeated.
 type gatesValue string
 
 func (v *gatesValue) String() string { return string(*v) }

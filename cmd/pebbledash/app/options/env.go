@@ -56,7 +56,7 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 				continue
 			}
 			if strings.Contains(strings.ReplaceAll(clean, "\t", " "), " #") && name != passwordFlag {
-				// Do not quote the value, which may be a secret.
+				// Leave the value out of the error message, because the value may be a secret.
 				errs = append(errs, fmt.Errorf("%s: the value contains a comment (#); in an environment file, put comments on separate lines", key))
 				continue
 			}

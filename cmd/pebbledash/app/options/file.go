@@ -25,8 +25,7 @@ const ConfigFileFlag = "config-file"
 type section struct {
 	// prefix turns a YAML key into a flag name. With the prefix "discovery-", the key "cert" sets --discovery-cert.
 	prefix string
-	// flags maps keys of the configuration file to flag names. It overrides the default flag name,
-	// section.prefix + key.
+	// flags maps YAML keys to flag names. If a key is not in this map, its flag name is the prefix followed by the key.
 	flags map[string]string
 	// ignoredKeys holds the YAML keys that Pebbledash ignores. Each value explains why.
 	ignoredKeys map[string]string
@@ -61,7 +60,8 @@ var (
 				"allowed-cn": "peer-cert-allowed-cn", "allowed-hostname": "peer-cert-allowed-hostname",
 				"allowed-hostnames": "peer-cert-allowed-hostname",
 			}},
-			// etcd's file can set a CRL only in these two sections, which are named after fields of embed.Config.
+			// In etcd's configuration file, only the next two sections can set a certificate revocation list. They are
+			// named after fields of etcd's embed.Config.
 			"clienttlsinfo":  {onlyListed: true, flags: map[string]string{"crlfile": "client-crl-file"}},
 			"peertlsinfo":    {onlyListed: true, flags: map[string]string{"crlfile": "peer-crl-file"}},
 			"socket-options": {prefix: "socket-"},
@@ -140,8 +140,8 @@ func (r *fileReader) complain(n *yaml.Node, format string, args ...any) {
 	r.errs = append(r.errs, fmt.Errorf("line %d: %w", n.Line, fmt.Errorf(format, args...)))
 }
 
-// read applies the YAML mapping n by setting the corresponding command-line flags. For a nested mapping, path is its
-// key followed by a dot.
+// read sets the flags that correspond to the keys of the YAML mapping n. The path argument locates n in the file, as
+// in "discovery-config.client.", and is empty at the top level.
 func (r *fileReader) read(path string, n *yaml.Node, s section) {
 	if n == nil || isEmpty(n) {
 		return

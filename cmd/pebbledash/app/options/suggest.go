@@ -21,10 +21,10 @@ func nearest(input string, names []string) string {
 	return meant
 }
 
-// distance returns the number of insertions, deletions, replacements and swaps of adjacent letters
-// that turn a into b.
+// distance returns the edit distance between two strings. An edit inserts, deletes or replaces one letter, or swaps two
+// adjacent letters.
 func distance(a, b string) int {
-	// Each row holds the edit distances from one prefix of string a to every prefix of string b.
+	// Row i holds the edit distance from a[:i] to b[:j], for every j.
 	before, last, row := make([]int, len(b)+1), make([]int, len(b)+1), make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j

@@ -165,8 +165,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag prepends "client-" to a flag name if o holds the client TLS options, as in --client-crl-file. For the peer
-// options it returns the name unchanged, because the caller prepends "peer-".
+// flag turns a name such as "crl-file" into "client-crl-file" if o holds the client options. If o holds the peer
+// options, the name is returned unchanged, because the caller prepends "peer-".
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name
@@ -177,7 +177,9 @@ func (o *sideOptions) flag(name string) string {
 // hasCert reports whether a serving certificate is configured or will be generated.
 func (o *sideOptions) hasCert() bool { return o.CertFile != "" || o.AutoTLS }
 
-// applyTo must run after the applyTo methods of the sections that set the listen URLs.
+// applyTo copies the TLS options to c.
+//
+// REQUIRES: the listen URLs in c are set.
 func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	c.TLS, c.PeerTLS = o.config(&o.Client), o.config(&o.Peer)
 	// A member never dials its own client port over TLS, so it needs no client certificate for that port.
@@ -187,8 +189,8 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	}
 	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
 	if o.Peer.TrustedCAFile == "" {
-		// If --discovery-srv is set, verify peer certificates against the SRV domain instead of the peer's host name.
-		// etcd does the same.
+		// If --discovery-srv is set and --peer-trusted-ca-file is not, verify a peer's certificate against the SRV
+		// domain instead of the peer's host name. etcd does the same.
 		c.PeerTLS.DialHost = c.Discovery.SRV
 	}
 	c.ClientCertAuth = o.Client.ClientCertAuth

@@ -23,8 +23,8 @@ const (
 	maxRequests = 8
 	// pollInterval is the time between two polls of kube-apiserver.
 	pollInterval = 500 * time.Millisecond
-	// catchUpTimeout is how long to retry writes that fail because an earlier write, such as a new CRD, has not taken
-	// effect yet. The timeout starts once per resource, not once per object.
+	// catchUpTimeout is how long to retry writes that fail because an earlier step, such as creating a CRD, has not
+	// taken effect yet. All objects of one resource type share one deadline.
 	catchUpTimeout = 30 * time.Second
 	// stalledDeletionTimeout is how long to wait for a deletion that makes no progress. It exceeds the pods' default
 	// grace period of 30 seconds.
@@ -135,7 +135,7 @@ func isStuck(obj *unstructured.Unstructured) bool {
 	return false
 }
 
-// remaining returns the messages of the conditions that delay the deletion of obj.
+// remaining explains why the deletion of obj has not finished. It joins the messages from obj's status.conditions.
 func remaining(obj *unstructured.Unstructured) string {
 	var messages []string
 	for _, c := range itemsAt(obj, "status", "conditions") {

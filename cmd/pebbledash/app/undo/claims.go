@@ -26,8 +26,8 @@ const (
 type claimUsers struct {
 	// workloads maps each claim to the workloads that mount it.
 	workloads map[Ref][]*Step
-	// statefulSets finds a StatefulSet by the name prefix of the claims that it creates. For the claims data-web-0 and
-	// data-web-1, the prefix is "data-web-".
+	// statefulSets maps a prefix of claim names to the StatefulSets that create those claims. For the claims data-web-0
+	// and data-web-1, the prefix is "data-web-".
 	statefulSets map[Ref][]*Step
 	// byOldUID indexes the steps that recreate deleted objects. The key is the object's UID before the deletion.
 	byOldUID map[types.UID][]*Step
@@ -60,9 +60,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers finds the objects that would automatically replace a missing PersistentVolumeClaim, and returns their steps.
-// If the claim belongs to a StatefulSet, that StatefulSet replaces it. Otherwise the claim's direct and indirect owners
-// do.
+// makers returns the steps for the objects that would automatically recreate a missing PersistentVolumeClaim. These
+// objects are the claim's StatefulSet if it has one, or else its direct and indirect owners.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
@@ -91,8 +90,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// A claim with s.onDemand set is restored only together with its namespace or with a workload that uses it. If
-		// the plan restores one of these, clear the flag. Otherwise skip the claim.
+		// If s.onDemand is set, skip the claim unless the plan restores its namespace or a workload that uses the
+		// claim. Clear the flag if the claim is needed.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}

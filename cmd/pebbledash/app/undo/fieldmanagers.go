@@ -108,7 +108,8 @@ func (all owners) hasController() bool {
 
 func (all owners) onlyControllers() bool { return len(all) > 0 && !all.hasPerson() }
 
-// names lists either the field managers that act for a person, or the controllers.
+// names returns the comma-separated names of the field managers that act for a person. If forPerson is false, it
+// returns the names of the controllers instead.
 func (all owners) names(forPerson bool) string {
 	var names []string
 	for _, o := range all {
@@ -122,8 +123,8 @@ func (all owners) names(forPerson bool) string {
 // isDeclared reports whether a person rather than a controller wrote obj. An object without field managers is assumed
 // to come from a person.
 func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
-	// Look separately at the managers of the object's content: everything except metadata and status. If controllers
-	// wrote all the content, the object is theirs, although a person may have added a label.
+	// Collect the managers of the object's content, which is everything except metadata and status. If controllers
+	// wrote all the content, the object counts as theirs even if a person added a label.
 	var content owners
 	for name := range obj.Object {
 		if name != "metadata" && name != "status" {
@@ -136,8 +137,8 @@ func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
 // transferFields removes the undo's own entry from a managedFields list, and gives that entry's fields to other field
 // managers. It returns the updated list.
 //
-// Each field goes to the first preferred manager that lists it, or else to all fallback managers that list it. The
-// remaining fields get no new owner.
+// Each field goes to the first preferred manager whose entry contains the field. If there is none, the field goes to
+// every fallback manager whose entry contains it. The remaining fields get no new owner.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
 	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 	if ours < 0 {

@@ -36,8 +36,8 @@ func (m *merger) merge(path string, was, is field) field {
 	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
 		return was
 	}
-	// Merge a map or list element by element if its elements have their own field managers. Otherwise choose either the
-	// old or the current value as a whole.
+	// If the elements of a map or list have their own field managers, merge each element separately. Otherwise choose
+	// either the old or the current value as a whole.
 	if element, divided := anyElement(both); divided && both.hasPerson() {
 		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
 			return m.mergeMaps(path, was, is)

@@ -24,7 +24,7 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the values before Last, starting with the value at the target time. It is set only for
+	// Between holds the stored values from the target time up to, but not including, [Change.Last]. It is set only for
 	// PersistentVolumes.
 	Between [][]byte
 }
@@ -37,8 +37,8 @@ type Config struct {
 	// Selector filters the objects by their labels at the undo's target time. If an object did not exist then, its
 	// newest labels are used.
 	Selector labels.Selector
-	// Managers lists name patterns for additional field managers that, like kubectl, count as people rather than
-	// controllers. Their changes are undone.
+	// Managers lists name patterns for additional field managers that act for people, as kubectl does. Their changes
+	// are undone, unlike the changes of controllers.
 	Managers []string
 }
 

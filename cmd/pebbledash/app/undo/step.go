@@ -63,8 +63,8 @@ type Step struct {
 	old *unstructured.Unstructured
 	// newest is the object's last known version, even if the object has since been deleted.
 	newest *unstructured.Unstructured
-	// onDemand is set if the object is restored only when another restored object needs it. It applies to namespaces,
-	// CRDs and PersistentVolumeClaims.
+	// onDemand marks an optional step, which runs only if another restored object needs this step's object. The flag is
+	// used for namespaces, CRDs and PersistentVolumeClaims.
 	onDemand bool
 	// needs lists the steps that must succeed before this step runs.
 	needs []*Step

@@ -75,8 +75,8 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	// Give up if another client has already recreated the claim. We are about to plan an update of the volume's
 	// claimRef, which could take the volume away from that new claim.
 	//
-	// NB: the volume must be read before this check. If a claim is created and bound after the check, the volume
-	// then differs from what we read. The planned update fails, and the new claim keeps the volume.
+	// NB: the volume must be read before this check. If a new claim binds to the volume after the check, our copy of
+	// the volume is stale. So the planned update fails, and the new claim keeps the volume.
 	restored, err := p.get(ctx, claim.Ref)
 	if err != nil {
 		return fmt.Errorf("cannot check whether another client has restored the PersistentVolumeClaim: %w", err)
@@ -150,8 +150,8 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 		return nil, fmt.Errorf("the volume is being reclaimed (reclaim policy %s); to keep any remaining data, "+
 			"set the policy to Retain", policy)
 	case liveVolume != nil || named:
-		// Accept a volume that exists. Also accept a deleted volume that the user asked for by name, and trust the user
-		// that its disk is intact.
+		// Accept a volume that exists. Also accept a deleted volume if the user named it on the command line, and
+		// assume that its disk is intact.
 	case !isRetained(last):
 		return nil, fmt.Errorf("the volume was deleted with the reclaim policy %s: %w", policy, errDiskErased)
 	case last.GetAnnotations()["pv.kubernetes.io/provisioned-by"] != "":
