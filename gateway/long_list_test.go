@@ -32,7 +32,7 @@ func longStore(kvs []*mvccpb.KeyValue) *fakeStore {
 	store := newFakeStore()
 	res := evaluate.Result{Revision: fakeRevision, Count: int64(len(kvs)) + 5, More: true}
 	store.read = func(ctx context.Context, _ evaluate.Op, _ bool) (evaluate.Result, error) {
-		if evaluate.MaxAnswer(ctx) != 0 {
+		if evaluate.MaxAnswer(ctx) < evaluate.MaxAnswer(context.Background()) {
 			return evaluate.Result{}, evaluate.ErrAnswerTooLong
 		}
 		whole := res

@@ -24,14 +24,11 @@ func WithMaxAnswer(ctx context.Context, bytes int) context.Context {
 	return context.WithValue(ctx, maxAnswerKey{}, bytes)
 }
 
-// MaxAnswer returns the limit set by WithMaxAnswer, or 0.
+// MaxAnswer returns the limit that [WithMaxAnswer] has set, or else the default of 2 GiB.
 func MaxAnswer(ctx context.Context) int {
 	limit, _ := ctx.Value(maxAnswerKey{}).(int)
-	return limit
+	return cmp.Or(limit, defaultMaxAnswer)
 }
-
-// answerLimit is like MaxAnswer, but returns defaultMaxAnswer instead of 0.
-func answerLimit(ctx context.Context) int { return cmp.Or(MaxAnswer(ctx), defaultMaxAnswer) }
 
 // answerSize is the size of an answer that is being built. A small transaction can read one large value thousands of
 // times, so the limit must be checked before the answer is complete.
@@ -39,7 +36,7 @@ type answerSize int
 
 // grow adds bytes to the size. It returns ErrAnswerTooLong if the size exceeds the limit.
 func (n *answerSize) grow(ctx context.Context, bytes int) error {
-	if *n += answerSize(bytes); int(*n) > answerLimit(ctx) {
+	if *n += answerSize(bytes); int(*n) > MaxAnswer(ctx) {
 		return ErrAnswerTooLong
 	}
 	return nil

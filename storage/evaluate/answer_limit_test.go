@@ -49,23 +49,26 @@ func eachLargeKey(op func(key []byte) evaluate.Op) *evaluate.Txn {
 // when its answer reaches the limit.
 func TestAnswerLimitStopsEarly(t *testing.T) {
 	const allowed = 10
-	for name, op := range map[string]evaluate.Op{
-		"gets":    eachLargeKey(func(k []byte) evaluate.Op { return &evaluate.Range{Key: k} }),
-		"ranges":  eachLargeKey(func(k []byte) evaluate.Op { return &evaluate.Range{Key: k, End: append(k, 0)} }),
-		"puts":    eachLargeKey(func(k []byte) evaluate.Op { return &evaluate.Put{Key: k, PrevKV: true} }),
-		"deletes": eachLargeKey(func(k []byte) evaluate.Op { return &evaluate.DeleteRange{Key: k, PrevKV: true} }),
-		"prefix":  &evaluate.DeleteRange{Key: []byte("k"), End: []byte("l"), PrevKV: true},
+	for name, tc := range map[string]struct {
+		op evaluate.Op
+		// scans is the number of scans that start before the limit is reached. Each also lets raft run.
+		scans int
+	}{
+		"gets":    {op: eachLargeKey(func(k []byte) evaluate.Op { return &evaluate.Range{Key: k} })},
+		"ranges":  {op: eachLargeKey(func(k []byte) evaluate.Op { return &evaluate.Range{Key: k, End: append(k, 0)} }), scans: allowed},
+		"puts":    {op: eachLargeKey(func(k []byte) evaluate.Op { return &evaluate.Put{Key: k, PrevKV: true} })},
+		"deletes": {op: eachLargeKey(func(k []byte) evaluate.Op { return &evaluate.DeleteRange{Key: k, PrevKV: true} })},
+		"prefix":  {op: &evaluate.DeleteRange{Key: []byte("k"), End: []byte("l"), PrevKV: true}, scans: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newLargeBench(t)
 			b.eval.Begin(nil)
-			_, err := b.eval.Do(evaluate.WithMaxAnswer(t.Context(), allowed*largeValue), op)
+			_, err := b.eval.Do(evaluate.WithMaxAnswer(t.Context(), allowed*largeValue), tc.op)
 			require.ErrorIs(t, err, evaluate.ErrAnswerTooLong)
-			require.GreaterOrEqual(t, b.meanwhileCalls, allowed-1)
-			require.LessOrEqual(t, b.meanwhileCalls, 2*(allowed+1), "one call for each value, and one for each scan")
+			require.InDelta(t, allowed+tc.scans, b.meanwhileCalls, 1)
 			require.Zero(t, b.eval.Len())
 
-			res, err := b.eval.Do(t.Context(), op)
+			res, err := b.eval.Do(t.Context(), tc.op)
 			require.NoError(t, err)
 			require.Greater(t, res.Bytes(), largeKeys*largeValue)
 		})

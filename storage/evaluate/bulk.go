@@ -121,9 +121,9 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits how often the scan for the keys to delete may check its context, which it does every 1024
-	// rows. A longer scan gives up, and the delete becomes a bulk delete.
-	maxScanChecks = 16
+	// maxScanChecks limits the scan that finds the keys to delete. A range scan checks its context at its start and
+	// after every 1024 rows. If it needs more checks than this, the delete becomes a bulk delete.
+	maxScanChecks = 1 + 16
 )
 
 // errMany means that there are too many keys to delete one by one.

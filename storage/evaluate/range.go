@@ -254,7 +254,7 @@ func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r
 	// If the sort target is not the key, etcd sorts even if no order is given.
 	sorted := r.SortTarget != SortByKey || r.SortOrder == SortDescend
 	filtered := r.MinMod != 0 || r.MaxMod != 0 || r.MinCreate != 0 || r.MaxCreate != 0
-	limit, maxBytes := r.Limit, answerLimit(ctx)
+	limit, maxBytes := r.Limit, MaxAnswer(ctx)
 	if sorted || filtered {
 		// Read all keys. As in etcd, r.Limit applies after the filters and the sort.
 		limit, maxBytes = 0, defaultMaxAnswer
