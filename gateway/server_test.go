@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -276,6 +277,7 @@ func TestWritesAreBounded(t *testing.T) {
 	res, err := kv.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
 	require.NoError(t, err)
 	require.EqualValues(t, 7, res.Deleted)
+	require.EqualValues(t, 2, attempts.Load())
 }
 
 // TestRetriedWritesAreBounded changes the users during every attempt of a write.
@@ -295,10 +297,10 @@ func TestRetriedWritesAreBounded(t *testing.T) {
 // TestSlowDeleteIsRetried changes the users during the first attempt of a delete, which outlasts the request timeout.
 func TestSlowDeleteIsRetried(t *testing.T) {
 	store, manual := newFakeStore(), clock.NewManual(time.Unix(0, 0))
-	attempts := 0
+	var attempts atomic.Int32
 	store.do = func(context.Context, evaluate.Op) (evaluate.Result, error) {
 		manual.Advance(2 * time.Second)
-		if attempts++; attempts == 1 {
+		if attempts.Add(1) == 1 {
 			return evaluate.Result{}, evaluate.ErrRecordsChanged
 		}
 		return evaluate.Result{Deleted: 7}, nil
@@ -307,6 +309,7 @@ func TestSlowDeleteIsRetried(t *testing.T) {
 	res, err := pb.NewKVClient(dial(t, addr)).DeleteRange(within(t), &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
 	require.NoError(t, err)
 	require.EqualValues(t, 7, res.Deleted)
+	require.EqualValues(t, 2, attempts.Load())
 }
 
 func TestRequireLeader(t *testing.T) {

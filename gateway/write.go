@@ -104,7 +104,7 @@ func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reus
 }
 
 // doAs runs a write on behalf of a [Caller], if the given rule permits the write. If users or roles change in the
-// meantime, doAs checks the permissions again and retries. All attempts share one timeout.
+// meantime, doAs checks the permissions again and retries. It stops retrying after the request timeout.
 func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
 	bounded := ctx
 	deadline, ok := ctx.Deadline()
