@@ -20,8 +20,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// backupEvery selects the keys that are rewritten between two backups: every 101st. It is prime, so that the writes
-// reach all resources and namespaces.
+// backupEvery selects the keys that are rewritten between two backups: every 101st. The number is prime, so that the
+// writes reach all resources and namespaces.
 const backupEvery = 101
 
 // followEvery selects the keys that are rewritten during "backup follow": every 11th.

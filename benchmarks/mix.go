@@ -43,8 +43,8 @@ var (
 	}
 )
 
-// runMix runs the mixed workload for each node count in t.nodes. With -find, it instead searches for the largest count
-// that stays within mixLimit.
+// runMix runs the mixed workload for each node count in t.nodes. With -find, it instead searches for the largest node
+// count at which the p99 latency stays within mixLimit.
 func runMix(ctx context.Context, t *turn) error {
 	if t.find {
 		most, err := largest(t.nodes[0], findMaxNodes, findSteps, func(n int) (bool, error) {

@@ -9,7 +9,7 @@ import (
 // epoch is the creation time of the first object.
 var epoch = time.Date(2026, time.January, 1, 0, 0, 0, 0, time.UTC)
 
-// Pod returns version v of pod i. The result has exactly size bytes. Versions of a pod differ in their status.
+// Pod returns version v of pod i, with exactly the given size in bytes. Versions of a pod differ in their status.
 func Pod(i, v, size int) []byte {
 	same := rand.New(rand.NewPCG(uint64(i), 1))
 	uid, owner := uid(same), uid(same)

@@ -81,7 +81,7 @@ func Run(ctx context.Context, cfg Config) error {
 // Batch selects the n keys of one transaction: first, first+stride, and so on.
 type Batch struct{ first, stride, n int }
 
-// Batches divides the keys [from, to) into transactions of at most size keys.
+// Batches divides the keys [from, to) into transactions. No transaction exceeds the given size, in keys.
 func Batches(from, to, stride, size int) []Batch {
 	var batches []Batch
 	for block := from; block < to; block += stride * size {

@@ -53,7 +53,7 @@ func (c *child) start() error {
 
 func (c *child) log() string { return filepath.Join(c.dir, c.name+".log") }
 
-// alive returns an error if the process has exited by itself. The error includes the last lines of its log.
+// alive returns an error if the process has exited by itself. The error includes the end of the process's log.
 func (c *child) alive() error {
 	select {
 	case <-c.gone:

@@ -1,8 +1,8 @@
 //go:build linux
 
-// Command kubemark runs a Kubernetes control plane and hollow nodes on Pebbledash or etcd, and puts
-// them under load. It compares the latencies that the clients and kube-apiserver observe with
-// Kubernetes' SLOs. README.md explains how to run it.
+// Command kubemark runs a Kubernetes control plane and hollow nodes on Pebbledash or etcd, and puts them under load. It
+// measures latencies at the clients and in kube-apiserver, and checks them against Kubernetes' SLOs. README.md explains
+// how to run it.
 //
 // The program re-executes itself in a new network namespace, so that ports are always free and
 // nothing is reachable from outside.

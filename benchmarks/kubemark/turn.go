@@ -131,8 +131,8 @@ func (t *turn) phases(ctx context.Context) error {
 	go func() {
 		err := t.operate(ctx)
 		operated <- err
-		// The maintenance operation has finished. Keep the load running until its planned end, and for long enough to
-		// observe the recovery.
+		// The maintenance operation has finished. Keep the load running for the rest of the steady phase, and at least
+		// long enough to observe the recovery.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
 			over()
 		}

@@ -48,7 +48,7 @@ type pod struct {
 	Status struct{ Phase string }
 }
 
-// run watches all pods until ctx is done. If a watch ends, it resumes from the last revision.
+// run watches all pods until ctx is done. If a watch ends, run starts another from the last revision.
 func (w *podWatcher) run(ctx context.Context, c *client) error {
 	revision, err := w.list(ctx, c)
 	if err != nil {

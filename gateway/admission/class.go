@@ -161,8 +161,8 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 	return c
 }
 
-// pointClass returns the class of a request for a single key. If the key holds a Kubernetes Lease object or is under
-// masterleases/, the result is [Leases]. Otherwise it is the given class.
+// pointClass classifies a request for a single key. It returns [Leases] if the key holds a Kubernetes Lease object or
+// is under masterleases/. For any other key, it returns its argument class.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
 		// Also match the root key itself, such as /registry/leases. kube-apiserver reads that key before it serves a

@@ -170,7 +170,7 @@ func (f *fairQueues) remove(w *waiter) {
 
 // settle replaces the estimated charge for a finished request with its actual cost.
 func (f *fairQueues) settle(t queueCharge, seats int64, now time.Time) {
-	const weight = 16 // Each request moves the average duration, f.guess, by 1/16 of the difference.
+	const weight = 16 // f.guess is a moving average, in which the newest duration counts for 1/16.
 	took := now.Sub(t.began)
 	t.queue.executing--
 	t.queue.seats -= seats

@@ -1,4 +1,4 @@
-// Package tracing records the time at which a request passes each step of its path. The tracer puts a Request into the
+// Package tracing records the time at which a request passes each step of its path. The gateway puts a Request into the
 // request's context, and each package marks its own steps on that Request. gateway/tracing.go turns the marks into
 // spans.
 //

@@ -2,7 +2,7 @@
 // is a row in a table of records, which the core raft group replicates (storage/mvcc/records.go). The gateway raises
 // and enforces the alarms.
 //
-// A row's name describes the alarm, and its value is empty. These names are stored on disk, and should not be changed:
+// Rows have empty values. A row's name describes the alarm. These names are stored on disk, and should not be changed:
 //
 //	NOSPACE/<member>            the store has reached its quota
 //	NOSPACE/<member>/<group>    a group has reached its quota

@@ -63,8 +63,9 @@ func (l *Log) trim(ctx context.Context) error {
 	}
 }
 
-// deleteBefore deletes the requests that ended before the given minute. It also enforces each resource's own retention
-// period. It returns a lower bound on the end times of the remaining requests. Times are in minutes since 1970.
+// deleteBefore deletes the requests that ended before floor, or before their resource's retention cutoff
+// (Config.Horizon). It returns a lower bound on the end times of the remaining requests. Times are in minutes since
+// 1970.
 func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err error) {
 	resources, err := l.oldestMinutes()
 	if err != nil {
@@ -89,7 +90,7 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 }
 
 // trimOutbox deletes old entries from the outbox, the table from which other members copy audit events. An entry is old
-// if it was added before the given time, or if its age exceeds Config.CatchUp.
+// if it was added before floor, or if its age exceeds Config.CatchUp.
 func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	now := l.cfg.Clock.Now()
 	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.CatchUp).UnixNano()))

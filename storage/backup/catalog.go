@@ -189,8 +189,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
 		// Prune may have removed segments on purpose, so missing revisions count as a hole only if they make later
-		// segments unusable. Segments that reach the next backup's revision stay usable, because a restore can start
-		// from that backup. So ignore them.
+		// segments unusable. A restore can start from the next backup. So consider only the segments that end before
+		// that backup's revision.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

@@ -91,7 +91,7 @@ func (s *State) sum() uint32 {
 	return w.sum
 }
 
-// ChangesWriter writes a change set. After a failed write all methods return that error.
+// ChangesWriter writes a change set. If a write fails, all later calls return that write's error.
 type ChangesWriter struct {
 	out     *bufio.Writer
 	sum     uint32

@@ -83,8 +83,8 @@ func (r *Repository) pointAfter(ctx context.Context, m *Manifest) (Point, error)
 func (c *Creation) generationOf(f File) string {
 	switch generation, ok := c.generations[f.SHA]; {
 	case !c.store.LocksExpire():
-		// This store's locks prevent a concurrent Prune, so the file needs no generation to protect it. Omit the
-		// generation, so that older releases can read the backup.
+		// This repository's locks cannot expire, so no Prune runs concurrently, and the file needs no generation. Omit
+		// the generation, so that older releases can read the backup.
 		return ""
 	case ok:
 		return generation
@@ -119,7 +119,7 @@ func (c *Creation) Has(ctx context.Context, f File) (bool, error) {
 	if _, inPrevious := c.generations[f.SHA]; c.key != nil && !inPrevious {
 		switch err := c.get(ctx, f.object(), func(io.Reader) error { return nil }); {
 		case errors.As(err, new(*age.NoIdentityMatchError)):
-			// Another writer used a different key. Replacing the file would break that writer's backups.
+			// Another writer used a different encryption key. Replacing the file would break that writer's backups.
 			return false, fmt.Errorf("cannot decrypt a file in the repository; all writers must use the same encryption keys: %w", err)
 		case isDamage(err):
 			return false, nil

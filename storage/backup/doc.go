@@ -1,5 +1,6 @@
-// Package backup keeps a cluster's backups and changes in a repository. It restores any moment (a revision or a time)
-// that they cover. A repository is a directory, or a bucket (storage/backup/s3).
+// Package backup manages repositories. A repository is a directory or a bucket (storage/backup/s3) that holds a
+// cluster's backups and later changes. The package can restore any moment (a revision or a time) that a repository
+// covers.
 //
 // gateway/backupclient fills a repository, and storage/member makes a data directory from it. storage/snapshot owns
 // etcd's snapshot files.
@@ -18,7 +19,7 @@
 //   - A generation is a backup ID that is appended to a file's name. It tells which backup was the newest when the file
 //     was uploaded, so that pruning can spare recent uploads ([File.Generation]).
 //
-// A restore takes the newest backup before the moment, and applies the segments up to the moment.
+// A restore to a moment starts from the newest backup before that moment, and applies the segments up to the moment.
 //
 // # Files
 //

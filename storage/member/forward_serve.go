@@ -11,7 +11,7 @@ import (
 )
 
 // serveBatch serves calls that arrived together from another member. Small, simple writes are submitted as one batch.
-// Every other call gets its own goroutine.
+// Each remaining call gets its own goroutine.
 func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 	b := wp.newBatch()
 	isCorrupt := wp.corruptAlarm.Load() // If so, doLocal refuses the writes.

@@ -123,8 +123,8 @@ func (ho *handover) transferCoreLeadership(ctx context.Context, to uint64) error
 	}
 }
 
-// transferGroupLeadership hands the other groups that this member leads to core's new leader. It returns early if that
-// leader cannot take over.
+// transferGroupLeadership makes core's new leader take over the other groups that this member leads. It returns early
+// if the new leader cannot do so.
 func (ho *handover) transferGroupLeadership(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()

@@ -39,8 +39,8 @@ type Check struct {
 	Run func(context.Context) error
 }
 
-// Alive is a liveness probe: it checks that key can be read from the local state. It needs no quorum, and works while a
-// raft snapshot is being installed.
+// Alive is a liveness probe: it checks that the given key can be read from the local state. It needs no quorum, and
+// works while a raft snapshot is being installed.
 func (m *Member) Alive(key []byte) error {
 	_, err := heldReader{m.backend.space, m.env}.Get(key, m.backend.line.CompleteRevision(m.backend.groups))
 	if errors.Is(err, mvcc.ErrCompacted) {

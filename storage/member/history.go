@@ -91,13 +91,13 @@ func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
 	return nil
 }
 
-// EachReplacedSize reports to fn the size of the old versions in the history. Each call covers versions of one resource
-// that were replaced in one ten-minute period. A resource and period can occur several times, so fn should add up the
-// sizes.
+// EachReplacedSize reports to fn the size of the old versions in the history. Each call of fn covers one resource and
+// the versions that were replaced in one ten-minute period. The same resource and period can occur in several calls, so
+// fn should add up the sizes.
 //
 // The result is false if the member has no usable history.
 //
-// NB: after history.ErrFailed is returned, another goroutine may still call fn.
+// NB: after history.ErrFailed is returned, another goroutine might still call fn.
 func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.withDatabases(ctx, func(ctx context.Context) error {
 		a := m.history.usable()

@@ -36,8 +36,9 @@ func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing
 // Scrub deletes the versions that compactions have freed. It works through the changes in revision order, and does not
 // visit unchanged keys. It stops early if it reaches an unfinished [BulkDelete]. Only one goroutine may call it.
 //
-// Scrub calls the pause function after about every stepRows rows. That function may block to slow Scrub down, or return
-// false to stop it. The next Scrub continues from there.
+// Scrub works in steps, and stepRows is the approximate number of rows per step. After each step, Scrub calls the pause
+// function. That function may block to slow Scrub down, or return false to stop it. The next Scrub continues from
+// there.
 func (s *Store) Scrub(stepRows int, pause func() bool) error {
 	return s.ScrubTo(math.MaxInt64, stepRows, pause)
 }

@@ -74,8 +74,8 @@ func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause fun
 }
 
 // preparePart reads the next changes from the revision index, and looks up the version that each of them replaced. It
-// begins at startKey, and reads at most limit changes. It returns the startKey for the next call, or nil if no changes
-// remain.
+// begins at startKey, and stops at the given limit on the number of changes. It returns the startKey for the next call,
+// or nil if no changes remain.
 func (r *scrubRound) preparePart(startKey []byte, limit int) (next []byte, err error) {
 	s := r.store
 	it, err := s.db.NewIter(&engine.IterOptions{LowerBound: startKey, UpperBound: s.group.revsKey(nil, Revision{Main: r.to + 1})})
@@ -95,7 +95,8 @@ func (r *scrubRound) preparePart(startKey []byte, limit int) (next []byte, err e
 	return next, err
 }
 
-// listPart reads up to limit changes. It returns the index key at which to continue, or nil at the end.
+// listPart reads changes until their number reaches the given limit. It returns the index key at which to continue, or
+// nil at the end.
 func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err error) {
 	for ok := it.First(); ok; ok = it.Next() {
 		if len(r.changes) == limit {

@@ -45,8 +45,8 @@ type Store struct {
 	// commitMu keeps the applier and [Store.WriteTombstones] from writing at the same time. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// bulk holds the BulkDeletes that still have tombstones to write. The applying goroutine changes this field under
-	// either scrubMu or commitMu. To exclude that goroutine, WriteTombstones (the only other writer) holds both locks.
+	// The field bulk lists the unfinished BulkDeletes. The applying goroutine changes this field under either scrubMu
+	// or commitMu. So WriteTombstones, the only other writer, must hold both locks.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
 	// locks as changing Store.bulk.

@@ -118,8 +118,8 @@ const timesSlack = time.Hour
 
 // ForgetTimes deletes the timestamps that are older than t, whether or not their revisions are compacted.
 //
-// The last timestamp before t is kept, because a revision without its own timestamp takes its time from the preceding
-// timestamp.
+// The last timestamp before t is kept, because it also dates the following revisions that have no timestamp of their
+// own.
 func (s *Store) ForgetTimes(t, now time.Time) error {
 	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()

@@ -89,7 +89,7 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
 		func() error {
 			// Look for rows of the revision index that have no stored version. Skip the search if dataRow has already
-			// matched every row with a version.
+			// found a version for every row of the index.
 			if revs == v.revsFound {
 				return nil
 			}

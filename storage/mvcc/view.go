@@ -10,8 +10,8 @@ import (
 
 // View reads several stores at one revision, in order to write a snapshot file. The stores must share one database.
 //
-// A View can be read many times, by one goroutine at a time. An open View keeps Pebble from deleting the files that it
-// reads. It does not keep memtables in memory.
+// A View can be read many times, by one goroutine at a time. While a View is open, Pebble cannot delete the files that
+// the View reads. The View does not keep memtables in memory.
 type View struct {
 	walk walk
 	// core is an iterator over the core group's store, which is walk.stores[0].

@@ -37,7 +37,7 @@ type storeWalk struct {
 	sortKey []byte
 	// number is the index of this storeWalk in walk.stores.
 	number int
-	// bulk holds the store's bulk deletes that had tombstones left to write when the walk began.
+	// The field bulk lists the store's bulk deletes that were unfinished when the walk began.
 	bulk bulkDeletes
 	// keys is set if this storeWalk reads an unfinished [BulkDelete] instead of the revision index. It yields the
 	// deleted keys that have no tombstone yet.
@@ -257,7 +257,7 @@ func (s *Store) cloneForData(it *engine.Iterator) (*engine.Iterator, error) {
 }
 
 // recordAt returns the encoded version of key at exactly rev. The caller must first seek the iterator to rowKey, the
-// Pebble key of that version, and pass the seek's result as the found argument.
+// Pebble key of that version, and set found to the result of that seek.
 func recordAt(data *engine.Iterator, found bool, rowKey, key []byte, rev Revision) ([]byte, error) {
 	if !found || string(data.Key()) != string(rowKey) {
 		if err := data.Error(); err != nil {

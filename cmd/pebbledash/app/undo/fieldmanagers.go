@@ -12,7 +12,7 @@ import (
 	"sigs.k8s.io/structured-merge-diff/v6/fieldpath"
 )
 
-// tools lists name patterns for the field managers that write on behalf of people. Every other manager counts as a
+// tools matches the names of the field managers that write on behalf of people. Every other manager counts as a
 // controller.
 var tools = []string{
 	"kubectl*", "oc", "kubeadm", "calicoctl*", "istioctl", "k9s",

@@ -69,8 +69,8 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 // choose returns the old version of a field. If the field was changed only by controllers, it returns the current
 // version instead.
 func (m *merger) choose(path string, was, is field) field {
-	// Find the field managers that changed the field. Normally these are its current owners. Kubernetes does not record
-	// who removed a field, so in that case assume that the former owners did.
+	// Find the field managers that changed the field. Normally these are its current owners. If the field was removed,
+	// assume that its former owners removed it, because Kubernetes does not record who did.
 	writers := is.owners
 	if !is.exists || len(writers) == 0 {
 		writers = was.owners

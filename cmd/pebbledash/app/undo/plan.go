@@ -37,8 +37,8 @@ type Config struct {
 	// Selector filters the objects by their labels at the undo's target time. If an object did not exist then, its
 	// newest labels are used.
 	Selector labels.Selector
-	// Managers lists name patterns for additional field managers that act for people, as kubectl does. Their changes
-	// are undone, unlike the changes of controllers.
+	// Managers holds patterns for the names of additional field managers that act for people, as kubectl does. Their
+	// changes are undone, unlike the changes of controllers.
 	Managers []string
 }
 
