@@ -277,7 +277,6 @@ func TestWritesAreBounded(t *testing.T) {
 	res, err := kv.DeleteRange(t.Context(), &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l")})
 	require.NoError(t, err)
 	require.EqualValues(t, 7, res.Deleted)
-	require.EqualValues(t, 2, attempts.Load())
 }
 
 // TestRetriedWritesAreBounded changes the users during every attempt of a write.
