@@ -158,8 +158,8 @@ func bytesOf(r *pb.RangeResponse) int64 {
 	return int64(sum)
 }
 
-// admitStream runs send once a RangeStream call is admitted. The call holds its seats until send returns, or until
-// maxHold has passed.
+// admitStream waits until a RangeStream call is admitted, and then runs the send function. The call holds its seats
+// until that function returns, or until maxHold has passed.
 func (a *admitter) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, send func(*pb.RangeRequest, grpc.ServerStream) error) error {
 	if a.cfg.Admission == nil {
 		return send(r, stream)

@@ -14,8 +14,8 @@ import (
 
 // A wireMessage is a response that is already encoded, so that many streams can share it.
 type wireMessage interface {
-	// WireBuffers returns the encoding. The caller owns one reference to each buffer, and frees it when
-	// the bytes are sent.
+	// WireBuffers returns the encoding. The caller owns one reference to each buffer, and must release these references
+	// once the bytes are sent.
 	WireBuffers() mem.BufferSlice
 }
 

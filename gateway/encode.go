@@ -10,9 +10,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// This file has a hand-written protobuf encoder for list responses. Their speed matters, because lists make up most of
-// the bytes that a server sends. A response is encoded into many small buffers, so that each buffer can be freed as
-// soon as it is sent.
+// This file has a hand-written protobuf encoder for list responses. The encoder's speed matters, because lists make up
+// most of the bytes that a server sends. A response is encoded into many small buffers, so that each buffer can be
+// freed as soon as it is sent.
 
 const (
 	// listChunk is the size of the buffers into which a list response is encoded.

@@ -119,8 +119,8 @@ func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Grpc-Message", status.Convert(err).Message())
 		return
 	}
-	// Use the second gRPC server. The main one, s.grpc, is stopped with GracefulStop, which cannot drain a ServeHTTP
-	// call.
+	// Use s.inner instead of the main gRPC server. The main server is stopped with GracefulStop, which cannot drain a
+	// ServeHTTP call.
 	s.inner.ServeHTTP(w, r)
 }
 

@@ -19,8 +19,8 @@ import (
 // The answer to a Range is one message, and may be as large as the store. With gateway/transport, a long answer is sent
 // while it is still being read, so it needs only a few buffers.
 //
-// A gRPC message begins with its length, so the store first measures the range. It may overestimate by a few bytes for
-// each key, and the server pads the message to match.
+// A gRPC message begins with its length, so the store first measures the range. The measured size might be a few bytes
+// too high for each key, and the server pads the message to match.
 
 // maxInMemoryBytes limits the total size of the keys and values in an answer that is built in memory. The limit applies
 // only if the answer can be sent in parts instead (see [mayBeLong]).

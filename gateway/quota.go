@@ -22,7 +22,7 @@ const (
 // allGroups is the set of all groups.
 const allGroups = ^mvcc.GroupSet(0)
 
-// cost returns the bytes that a request may add to the given groups.
+// cost returns how many bytes a request might add to the given groups.
 func (w *writer) cost(op evaluate.Op, groups mvcc.GroupSet) int64 {
 	switch op := op.(type) {
 	case *evaluate.Put:

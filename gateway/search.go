@@ -52,7 +52,7 @@ func (s *searchServer) findAs(ctx context.Context, by Caller, r *searchpb.FindRe
 	return found, nil
 }
 
-// Search calls Config.Search. If this member's data may be corrupt, it returns an error instead.
+// Search calls Config.Search. If this member's data might be corrupt, Search returns an error instead.
 func (s *Server) Search(ctx context.Context, r *searchpb.FindRequest, visible func(key []byte) (bool, error)) (*searchpb.FindResponse, error) {
 	return s.search.run(ctx, r, visible)
 }

@@ -53,8 +53,8 @@ type snapshotSender struct {
 // snapshotSum is the length of the checksum at the end of a snapshot.
 const snapshotSum = 32
 
-// Write implements io.Writer. It never sends p without copying it, because a send that has timed out may continue to
-// read the data after Write returns.
+// Write implements io.Writer. It always copies p, because a send that has timed out might still be reading the data
+// after Write returns.
 func (s *snapshotSender) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {

@@ -83,7 +83,7 @@ func (m *stallMonitor) guardStream(method string, stream grpc.ServerStream) grpc
 	return &guardedStream{stream, m.newGuard(method)}
 }
 
-// SendMsg implements grpc.ServerStream. NB: after an error, another goroutine may still read m.
+// SendMsg implements grpc.ServerStream. NB: after an error, another goroutine might still be reading m.
 func (s *guardedStream) SendMsg(m any) error {
 	if r, ok := s.ServerStream.(transport.Readier); ok && r.Ready() {
 		s.left = nextStallBudget(s.left, 0)

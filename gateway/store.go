@@ -20,7 +20,7 @@ type Store interface {
 	// version. If the table has changed since, Do writes nothing and returns evaluate.ErrRecordsChanged.
 	Do(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (evaluate.Result, error)
 	// NewWriteBatch returns a batch that submits writes without blocking. Call ObserveWrite or ObserveAbandonedWrite
-	// for each write that it accepts.
+	// for each write that the batch accepts.
 	NewWriteBatch() member.WriteBatch
 	// ObserveWrite updates the metrics when a batched write has finished.
 	ObserveWrite(p *group.Proposal)
@@ -90,7 +90,7 @@ type Store interface {
 	// Snapshot writes a snapshot file in etcd's format. It calls begin(size) to get the writer. If a quorum is
 	// reachable, the file includes every write acknowledged before Snapshot was called.
 	Snapshot(ctx context.Context, begin func(size int64) io.Writer) error
-	// Checkpoint pins the state's files for a backup. It includes the same writes as Snapshot.
+	// Checkpoint pins the state's files for a backup. The checkpoint includes the same writes as a file from Snapshot.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
 	// WriteChanges writes all changes after mark.Revision to w. It fails if some changes have been compacted. If
 	// allowGap is set, it skips the compacted changes instead of failing.

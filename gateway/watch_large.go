@@ -284,8 +284,8 @@ type wholeResponse struct {
 
 var _ wireMessage = (*wholeResponse)(nil)
 
-// add calls encode to append data to the response. The encode function must append exactly n bytes to the buffer that
-// it is given.
+// add appends data to the response by calling the function encode. That function must append exactly n bytes to the
+// buffer that it is given.
 func (r *wholeResponse) add(n int, encode func([]byte) []byte) {
 	r.size += n
 	last := len(r.parts) - 1

@@ -20,8 +20,8 @@ import (
 // interval.
 //
 // Pebbledash sends a progress notification as soon as the root key is read. The watch may be on any member, so the
-// member that serves the read tells all the others. Losing this message is harmless, because kube-apiserver soon asks
-// for progress anyway.
+// member that serves the read sends a message to all other members. Losing that message is harmless, because
+// kube-apiserver soon asks for progress anyway.
 
 // resourceWatches is an index of watches by resource, such as pods. It holds only whole-resource watches that accept
 // progress notifications.
@@ -129,16 +129,16 @@ func (rw *resourceWatches) remove(w *watch) {
 
 // pushProgress sends the progress notifications that ProgressWanted has requested.
 func (ws *watchStream) pushProgress(idle bool) error {
-	// The loop below visits every watch, which is costly. So a busy stream skips the loop on most calls: with N
-	// watches, the loop runs about once in N calls.
+	// The loop below visits every watch, which is costly. So a busy stream usually skips the loop: with N watches, it
+	// runs the loop about once in N calls of pushProgress.
 	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}
 	// NB: clear the flag first, so that a request that arrives during the loop is not lost.
 	ws.progressWanted.Store(false)
 	for w := range ws.progressWatches {
-		// pushProgressOf handles only one requested revision at a time. The first call may answer an older request, so
-		// call it again for the newest request.
+		// Call pushProgressOf twice, because it handles only one requested revision at a time. The first call might
+		// answer an older request, and leave the newest one for the second call.
 		for range 2 {
 			if err := ws.pushProgressOf(w); err != nil {
 				return err

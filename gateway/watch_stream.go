@@ -135,7 +135,7 @@ func (ws *watchStream) receive() {
 	}
 }
 
-// serve answers requests and sends events until the call ends.
+// serve is the stream's main loop. It answers requests and sends events until the call ends.
 func (ws *watchStream) serve(ctx context.Context) error {
 	d := &ws.delivery
 	for {
@@ -261,8 +261,8 @@ func (ws *watchStream) handle(r *pb.WatchRequest) error {
 	return nil
 }
 
-// create starts a watch. If r has no start revision, the watch begins right after the revision in the response's
-// header.
+// create starts a watch, and confirms it with a response. If r has no start revision, the watch begins right after the
+// revision in that response's header.
 func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	key, end := r.Key, r.RangeEnd
 	if len(key) == 0 {

@@ -89,7 +89,8 @@ func Reads(loads []Load) bool {
 // Full reports whether the load needs the full etcd API, which kine lacks.
 func (l Load) Full() bool { return l.kind == put || l.kind == serializableGet }
 
-// folders returns a key prefix for each of the load's resources. In a key, the load's folder follows this prefix.
+// folders returns a key prefix for each of the load's resources, such as "/registry/pods/benchmark/". The prefixes do
+// not include l.folder.
 func (l Load) folders() []string {
 	if len(l.resources) == 0 {
 		return []string{"/registry/benchmark/"}
@@ -109,7 +110,8 @@ func ParseLoads(names string) ([]Load, error) {
 // Names returns the names of loads, separated by commas.
 func Names(loads []Load) string { return NamesOf(loads, func(l Load) string { return l.Name }) }
 
-// Pick returns the elements with the given comma-separated names. noun, such as "load", is for error messages.
+// Pick returns the elements with the given comma-separated names. Error messages call an element by the given noun,
+// such as "load".
 func Pick[T any](noun string, all []T, nameOf func(T) string, names string) (picked []T, err error) {
 	for name := range strings.SplitSeq(names, ",") {
 		i := slices.IndexFunc(all, func(one T) bool { return nameOf(one) == name })

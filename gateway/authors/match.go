@@ -233,9 +233,9 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// The match is certain if the revisions are equal. It is also certain if r names this object's UID and was not
-		// a dry run. When c.prev is known, change.match has already checked the UID. When r.HadBodies is set,
-		// event.requests has already ruled out a dry run.
+		// The match is certain if r and the change have the same revision. It is also certain if r names this object's
+		// UID and was not a dry run. Both conditions have been checked earlier: the UID by change.match if c.prev is
+		// known, and the dry run by event.requests if r.HadBodies is set.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

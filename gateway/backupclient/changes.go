@@ -57,7 +57,7 @@ func checkMark(ctx context.Context, client backuppb.BackupClient, m backup.Mark)
 type changeStream struct {
 	source *backuppb.Head
 	head   backup.ChangesHead
-	// progress, if not nil, is called with the bytes received so far.
+	// progress, if not nil, is called with the number of bytes received so far.
 	progress func(int64)
 	close    context.CancelFunc
 

@@ -125,9 +125,9 @@ func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
 
 // isFatal reports whether to give up after an error from the Changes RPC, instead of falling back to a full backup.
 func (c *creator) isFatal(err error) bool {
-	// "backup create" (onBegin == nil) always falls back to a full backup. "backup follow" falls back only if the
-	// cluster was restored or replaced. Other errors may be temporary, such as a lost quorum. A full backup at such a
-	// time could needlessly start a new line of backups.
+	// "backup create" (onBegin == nil) always falls back to a full backup. "backup follow" falls back only if the error
+	// shows that the cluster was restored or replaced. Any other error, such as a lost quorum, might be temporary, and
+	// a full backup could then needlessly start a new line of backups.
 	return c.onBegin != nil && err != nil && !isDiverged(err)
 }
 
@@ -193,7 +193,7 @@ func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, 
 	}
 	for line := backup.LineName(seed); ; line = backup.LineName(line) {
 		// A failed backup may have left a line with this name in the repository. Reuse that line only if the member
-		// confirms that its revisions match the cluster's.
+		// confirms that the line's revisions are part of the cluster's past.
 		tip, _, err := c.to.Tip(ctx, line, nil)
 		if err != nil || tip.Revision == 0 {
 			return line, err

@@ -19,8 +19,8 @@ const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
 	// minSpacing limits how often unscheduled backups are taken. Such a backup is needed when a compaction discards
-	// changes that were not copied yet. After a successful backup, the next one is delayed until their start times are
-	// minSpacing*FollowConfig.Interval apart, unless the schedule calls for it sooner.
+	// changes that were not copied yet. It starts at least minSpacing*FollowConfig.Interval after the start of the last
+	// successful backup. Scheduled backups are not delayed.
 	minSpacing = 5
 )
 

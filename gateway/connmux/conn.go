@@ -23,7 +23,7 @@ type conn struct {
 	tlsOptional bool
 	// peeked holds bytes that were read ahead. Read returns them first.
 	peeked []byte
-	// passedToHTTP is set once the HTTP server has the connection. Only the handshake's goroutine accesses it.
+	// passedToHTTP is set once the HTTP server has the connection. Only the handshake's goroutine uses this field.
 	passedToHTTP bool
 	// offersBoth is set if the client offered both HTTP/2 and HTTP/1.1 in the TLS handshake.
 	offersBoth bool

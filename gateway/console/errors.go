@@ -100,8 +100,8 @@ type problem struct {
 	code    int
 }
 
-// capture stores err in p and returns nil if err is a mistake that the user can correct. It returns any other error
-// unchanged.
+// capture handles errors that the user can correct: it stores such an error in p, and returns nil. It returns any other
+// error unchanged.
 func (p *problem) capture(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
 		p.Problem, p.code = failureOf(err).Text, code

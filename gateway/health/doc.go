@@ -1,6 +1,5 @@
-// Package health serves etcd's probes: /health, /livez and /readyz, with etcd's responses and metrics. Package
-// gateway installs them on the client ports and on the metrics listeners. docs/http.md describes when each probe
-// fails.
+// Package health serves etcd's probes: /health, /livez and /readyz, with etcd's responses and metrics. Package gateway
+// installs the probes on the client ports and on the metrics listeners. docs/http.md describes when each probe fails.
 //
 // Liveness fails only if a restart may help. Readiness fails whenever a client's read would fail.
 //

@@ -92,7 +92,7 @@ func parseAgo(text string, now time.Time) (time.Time, bool) {
 // zone matches a trailing time zone, as in "14:30 UTC" or "14:30+02:00".
 var zone = regexp.MustCompile(`(:[0-9.]+) ?(Z|UTC|GMT|[+-][0-9]{2}:?[0-9]{2})$`)
 
-// parseClockTime parses a date or a time of day. If the text has no time zone, it uses now.Location().
+// parseClockTime parses a date or a time of day. The time zone defaults to now.Location().
 func parseClockTime(text string, now time.Time) (time.Time, bool) {
 	if m := zone.FindStringSubmatchIndex(text); m != nil {
 		offset, err := time.Parse("-0700", strings.NewReplacer(":", "", "Z", "+0000", "UTC", "+0000", "GMT", "+0000").Replace(text[m[4]:]))

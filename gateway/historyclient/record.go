@@ -152,7 +152,7 @@ func weight(c objects.Change) int {
 }
 
 // IsHeartbeat reports whether the key belongs to a resource whose changes are routine noise, such as Leases or Events.
-// The root argument is --etcd-prefix with a trailing slash.
+// The root argument is kube-apiserver's --etcd-prefix, with a trailing slash.
 func IsHeartbeat(root, key string) bool {
 	resource, _, _ := strings.Cut(strings.TrimPrefix(key, root), "/")
 	return slices.Contains(route.EphemeralResources(), resource)

@@ -84,8 +84,8 @@ func (h *Handler) serveWebSocket(conn *websocket.Conn, r *http.Request, next htt
 			}
 			_, _ = in.Write(append(message, '\n'))
 			if !streamsRequests(r) {
-				// This method takes a single request. End the body now, because the handler reads to EOF before it
-				// starts the RPC.
+				// This RPC takes a single request. End the body now, because the handler reads to EOF before it starts
+				// the RPC.
 				_ = in.Close()
 			}
 		}

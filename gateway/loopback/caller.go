@@ -24,7 +24,8 @@ const (
 
 // forwardedKeys lists the gRPC metadata keys that [Loopback.OnBehalfOf] copies from the client's request. The list must
 // include every key that affects authentication, so that the loopback call runs as the same user. For example,
-// users.JSONHeader marks a call from the JSON API, whose TLS certificate must not be used to identify the user.
+// users.JSONHeader marks a call from the JSON API. In such a call, the client's TLS certificate must not be used to
+// identify the user.
 var forwardedKeys = []string{
 	rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger, users.JSONHeader, rpctypes.MetadataClientAPIVersionKey,
 }

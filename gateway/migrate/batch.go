@@ -217,8 +217,8 @@ func (b *batch) receive(sendErr error) error {
 		// Check whether the destination refused a batch as too large. Match only the word "batch", because the rest of
 		// the message differs between releases.
 		if status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "batch") {
-			// The oversized revision must be the batch's last. It alone fills the batch, and a full batch takes no more
-			// revisions.
+			// An oversized revision is always the last one in its batch: it fills the batch, and a full batch takes no
+			// more revisions.
 			revision := b.sent[0].lastRevision
 			return fmt.Errorf("source revision %d: %w; if that revision deletes many keys, compact the source at "+
 				"revision %d or later (etcdctl compact --physical), then run this command again; "+

@@ -206,7 +206,7 @@ func (c *cluster) ttl(ctx context.Context, id int64) (int64, error) {
 // maxLeaseLookups limits the number of concurrent calls in [cluster.ttls].
 const maxLeaseLookups = 64
 
-// ttls returns the result of [cluster.ttl] for each lease. The API needs a call for each, so they run concurrently.
+// ttls returns the result of [cluster.ttl] for each lease. Each lease needs its own RPC, so the RPCs run concurrently.
 func (c *cluster) ttls(ctx context.Context, ids []int64) ([]int64, error) {
 	ttls := make([]int64, len(ids))
 	lookups, ctx := errgroup.WithContext(ctx)

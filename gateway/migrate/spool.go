@@ -26,8 +26,8 @@ type spool struct {
 	// mu guards the fields below, and the file.
 	mu            sync.Mutex
 	read, written int64
-	// completeEnd is the file offset at which the last complete watch response ends. Data after this offset is not
-	// ready to be read, because it is the start of a fragmented response and may hold only part of a revision.
+	// completeEnd is the file offset at which the last complete watch response ends. The bytes after this offset are
+	// not ready to be read. They are the first fragments of a response, and might hold only part of a revision.
 	completeEnd int64
 	// newest is the highest header revision of all WatchResponses written to the spool.
 	newest int64
@@ -125,7 +125,7 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 // errLeftBehind means that a compaction has overtaken the watch. The next attempt copies a new snapshot.
 const errLeftBehind = transientError("changes were compacted on the source before they could be mirrored")
 
-// watchFrom creates a watch on the source, which fills the spool until ctx ends.
+// watchFrom starts watching the source. The watch fills the spool until ctx ends.
 func (m *mirror) watchFrom(ctx context.Context, revision int64) error {
 	w, err := m.src.watchAll(ctx, &pb.WatchCreateRequest{StartRevision: revision, ProgressNotify: true, Fragment: true})
 	if err != nil {

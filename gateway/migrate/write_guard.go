@@ -50,7 +50,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 
 // writes summarizes the client writes that mirror.writesAfter has found at the source.
 type writes struct {
-	// head is the source's revision when the search began. Later writes are not counted.
+	// head is the source's revision at the start of writesAfter. Later writes are not counted.
 	head int64
 	// count is the number of revisions that clients have written. Lease expiries do not count.
 	count int64

@@ -22,7 +22,7 @@ func holdsSecret(path string) bool {
 	return top == "data" || top == "stringData" || isAnnotation && holdsCopy(annotation)
 }
 
-// holdsCopy reports whether an annotation may contain a copy of its object. kubectl, kapp and Rancher write such
+// holdsCopy reports whether an annotation might contain a copy of its object. kubectl, kapp and Rancher write such
 // annotations.
 func holdsCopy(annotation string) bool {
 	return strings.Contains(annotation, "applied") || strings.Contains(annotation, "original")

@@ -31,8 +31,8 @@
 //
 //  1. A direct caller logs in as a Pebbledash user, with a password, a token or a client certificate. Every user may
 //     see members and groups, as with etcd's API. To see a stored resource, a user needs permission to read its keys.
-//  2. kube-apiserver forwards the requests of Kubernetes users if an APIService points to this API. It proves its
-//     identity with its front proxy certificate. The member asks kube-apiserver which objects these users may see
+//  2. kube-apiserver forwards the requests of Kubernetes users if an APIService points to this API. The member
+//     recognizes kube-apiserver by its front proxy certificate, and asks it which objects these users may see
 //     (delegation.go).
 //  3. Anonymous direct calls are allowed only if Pebbledash's authentication is off and access through kube-apiserver
 //     is not configured. The second condition keeps users from bypassing RBAC by connecting directly.

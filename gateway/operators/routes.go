@@ -83,7 +83,7 @@ func (rt *router) addResources(resources map[string]rest.Storage) error {
 		Serializer: rt.codecs, ParameterCodec: metav1.ParameterCodec, Namer: meta.NewAccessor(), MinRequestTimeout: minWatchTimeout,
 		Typer: rt.scheme, Defaulter: rt.scheme, Creater: rt.scheme, //nolint:misspell // The field has this name.
 		Convertor: rt.scheme, ConvertabilityChecker: rt.scheme, UnsafeConvertor: runtime.UnsafeObjectConvertor(rt.scheme),
-		// The installer requires these two fields, but only writes use them.
+		// The installer requires these two fields, but uses them only for write requests.
 		TypeConverter: managedfields.NewDeducedTypeConverter(), EquivalentResourceRegistry: runtime.NewEquivalentResourceRegistry(),
 	}
 	installed, _, err := api.InstallREST(rt.services)
@@ -94,7 +94,8 @@ func (rt *router) addResources(resources map[string]rest.Storage) error {
 	version := metav1.GroupVersionForDiscovery{GroupVersion: gv.String(), Version: gv.Version}
 	group := metav1.APIGroup{Name: gv.Group, Versions: []metav1.GroupVersionForDiscovery{version}, PreferredVersion: version}
 	rt.services.Add(discovery.NewAPIGroupHandler(rt.codecs, group).WebService())
-	// /apis lists the API groups. If the client asks for aggregated discovery, it also lists their resources.
+	// /apis lists the API groups. If the client asks for aggregated discovery, the response also lists each group's
+	// resources.
 	address := discovery.DefaultAddresses{DefaultAddress: "localhost:443"} // Discovery needs an address, but clients ignore it.
 	short := discovery.NewRootAPIsHandler(address, rt.codecs)
 	short.AddGroup(group)

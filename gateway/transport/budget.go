@@ -12,7 +12,7 @@ import (
 // room, and runs the handler again.
 
 // A budget limits the memory of unary answers that the client has not read yet. Each connection has several budgets,
-// for different kinds of answers. conn.mu guards them.
+// for different kinds of answers. conn.mu guards all budgets.
 //
 // Invariant: while the connection is open, calls wait only if the budget is full.
 type budget struct {
@@ -23,8 +23,8 @@ type budget struct {
 
 func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 
-// These are the kinds of answers. Each kind has a separate memory [budget]. So if a client stops reading its large list
-// responses, writes and small reads can continue. This matters when several clients share one connection through a
+// These are the kinds of answers. Each kind has a separate memory [budget]. So writes and small reads can continue even
+// if a client stops reading its large list responses. This matters when several clients share one connection through a
 // proxy.
 const (
 	// keptAnswers covers small answers and answers to writes. When their budget is full, new calls must wait.

@@ -147,7 +147,7 @@ func (c *conn) registerLocked(s *Call) {
 	c.sendResetLocked(s.id, code)
 }
 
-// beginLocked reports whether the caller should start the call's handler. If so, it marks the call as running.
+// beginLocked reports whether the caller should start the call's handler. If so, beginLocked marks the call as running.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
 	case s.over, s.ending: // The call was refused before its request was complete.

@@ -81,7 +81,7 @@ func (x *callContext) AfterFunc(f func()) (stop func() bool) {
 	}
 }
 
-// end cancels the context. Only the first call has an effect.
+// end cancels the context. It does nothing if the context has already ended.
 func (x *callContext) end(err error) {
 	x.ctxMu.Lock()
 	if x.err != nil {

@@ -125,7 +125,7 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	}
 	if stream > c.lastID {
 		// Tolerate the reset of a stream that was never opened. gRPC's C library sends such a reset if a call is
-		// canceled early. The reset counts toward the flood limit unless its stream ID is higher than in all earlier
+		// canceled early. The reset counts toward maxIdleFrames, unless its stream ID is higher than in all earlier
 		// resets of this kind.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
@@ -136,7 +136,7 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	if s := c.find(stream); s != nil {
 		c.drop(s)
 	}
-	// Allow the client one reset for each stream that it has opened. Count any extra resets toward the flood limit.
+	// Allow the client one reset for each stream that it has opened. Count any extra resets toward maxIdleFrames.
 	if c.freeResets > 0 {
 		c.freeResets--
 		return nil
@@ -169,7 +169,7 @@ func (c *conn) handlePriority(stream uint32, p []byte) error {
 	return c.countIdle()
 }
 
-// grant sends a WINDOW_UPDATE that widens the window of stream by n bytes.
+// grant sends a WINDOW_UPDATE that widens the given stream's window by n bytes.
 func (c *conn) grant(stream uint32, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

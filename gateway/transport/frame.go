@@ -106,7 +106,7 @@ var (
 	errPings        = &connError{codeEnhanceYourCalm, "too_many_pings"} // grpc-go's clients look for this text
 )
 
-// appendFrame appends a frame header that announces a payload of length bytes.
+// appendFrame appends the header of a frame whose payload has the given length.
 func appendFrame(b []byte, length int, kind, flags byte, stream uint32) []byte {
 	return append(b, byte(length>>16), byte(length>>8), byte(length), kind, flags,
 		byte(stream>>24), byte(stream>>16), byte(stream>>8), byte(stream))

@@ -211,8 +211,8 @@ func appendStatus(b []byte, st *status.Status, maxBytes int) []byte {
 	return b
 }
 
-// encodeMessage percent-encodes text for a field of at most room bytes. It truncates at a character
-// boundary.
+// encodeMessage percent-encodes the text of an error message. The argument room limits the length of the result, in
+// bytes. A text that is too long is truncated at a character boundary.
 func encodeMessage(text string, room int) string {
 	escaped := func(r rune) bool { return r < ' ' || r > '~' || r == '%' }
 	if len(text) <= min(room, maxText) && !strings.ContainsFunc(text, escaped) {

@@ -8,8 +8,9 @@ import (
 
 // This file decodes header blocks (HPACK, RFC 7541).
 //
-// A client sends the same fields with nearly every call, so each field is validated only once, when it enters the
-// table. A decoded block is a list of pointers to table entries, which makes a repeated request cheap to recognize.
+// A client sends the same fields with nearly every call, so each field is validated only once, when it enters HPACK's
+// dynamic table. A decoded block is a list of pointers to table entries, which makes a repeated request cheap to
+// recognize.
 
 const (
 	// staticEntries is the length of the static table.
@@ -78,7 +79,7 @@ func (d *decoder) at(i uint64) *field {
 	return d.table[(d.newest-int(i-staticEntries-1))&(tableSlots-1)]
 }
 
-// shrink evicts the oldest entries until the table takes at most size bytes.
+// shrink evicts the oldest entries until the table fits in the given size, in bytes.
 func (d *decoder) shrink(size int) {
 	for d.size > size {
 		oldest := (d.newest - d.entries + 1) & (tableSlots - 1)

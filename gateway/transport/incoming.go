@@ -10,17 +10,17 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// incoming buffers a stream's data until the handler reads it. The buffer holds at most the stream's window plus one
-// message.
+// incoming is the buffer in which a stream's data waits until the handler reads it. The buffer holds at most the
+// stream's window plus one message.
 type incoming struct {
 	call *Call
 
-	// current[at:] is the data that the handler reads next. Only the handler uses current, at and charged, so they need
-	// no lock.
+	// current[at:] is the data that the handler reads next. The fields current, at and charged need no lock, because
+	// only the handler uses them.
 	current []byte
 	at      int
-	// charged is how many bytes this stream counts against maxIncompleteBytes, the connection's memory limit for
-	// incomplete messages.
+	// charged is the number of bytes that this stream has counted against maxIncompleteBytes, the connection's memory
+	// limit for incomplete messages.
 	charged int
 
 	// mu guards the fields below; conn.mu may be taken while it is held.
@@ -43,8 +43,8 @@ func (s *Call) openStream() {
 	s.drained = sync.NewCond(&s.conn.mu)
 }
 
-// put buffers the payload of a DATA frame. It returns false if the frame, with its padding, exceeds the stream's
-// flow-control window.
+// put adds the payload of a DATA frame to the buffer. It returns false if the frame, with its padding, exceeds the
+// stream's flow-control window.
 func (in *incoming) put(p []byte, paddedLen int) bool {
 	in.mu.Lock()
 	in.window -= paddedLen

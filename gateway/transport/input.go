@@ -15,7 +15,7 @@ const (
 
 type inputBuffer = [inputBytes]byte
 
-// input buffers the bytes that were read from a client and not parsed yet.
+// input holds the bytes that were read from a client and not parsed yet.
 type input struct {
 	nc     net.Conn
 	socket *socket // nil if reads go through nc

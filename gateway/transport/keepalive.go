@@ -8,8 +8,8 @@ import (
 // Pings detect dead connections. Clients may ping at a limited rate, and the server pings clients that have
 // been silent for a long time.
 
-// maxStrikes is how many times a client may ping sooner than Config.KeepaliveMinTime allows. If the client exceeds this
-// limit, the server closes the connection.
+// maxStrikes is how many early pings the server tolerates before it closes the connection. A ping is early if it
+// follows the previous one within Config.KeepaliveMinTime.
 const maxStrikes = 2
 
 // maxAckDelay is how long a ping ack may wait to share a socket write with other data. This saves many writes, because

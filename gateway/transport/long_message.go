@@ -69,8 +69,8 @@ func (l *LongMessage) Send(part mem.Buffer) error {
 	return l.call.sendPart(part)
 }
 
-// Ready reports whether the send queue has room for the next part. It also returns true once the call has ended.
-// Sending before Ready is true makes parts pile up in memory.
+// Ready reports whether the send queue has room for the next part. It also returns true once the call has ended. If the
+// handler keeps sending while Ready returns false, the parts pile up in memory.
 func (l *LongMessage) Ready() bool { return l.call.ready() }
 
 // Wait blocks until Ready is true or the call has ended.

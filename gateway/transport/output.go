@@ -35,7 +35,7 @@ func freeAll(ps []piece) {
 	}
 }
 
-// reference points to message data that goes to the socket directly, to avoid a copy into the output buffer.
+// reference is a piece of a message that goes to the socket directly, without a copy into the output buffer.
 type reference struct {
 	piece
 	// at is the position in the output buffer where this data belongs.

@@ -110,8 +110,8 @@ func (c *conn) sendQueueLocked(s *Call) {
 	c.scheduleSendLocked(s)
 }
 
-// scheduleSendLocked adds call s to the queue of calls that take turns to send, if s has data and flow control allows
-// it.
+// scheduleSendLocked adds s to the queue of calls that take turns to send. It does nothing if s has no data, or if its
+// flow-control window is closed.
 func (c *conn) scheduleSendLocked(s *Call) {
 	if len(s.queue) > 0 && s.lineElem == nil && s.sendWindow > 0 {
 		s.lineElem = c.line.PushBack(s)

@@ -98,8 +98,7 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Server is a gRPC server. It implements the subset of grpc.Server's methods that services and programs
-// need.
+// Server is a gRPC server. It has only those methods of grpc.Server that are needed to register and run services.
 type Server struct {
 	// maxCorkDelay lets tests override the constant of that name.
 	maxCorkDelay time.Duration
@@ -203,8 +202,8 @@ func (s *Server) add(desc *grpc.ServiceDesc, impl any, name string, unary *grpc.
 // GetServiceInfo returns the registered services by name.
 func (s *Server) GetServiceInfo() map[string]grpc.ServiceInfo { return maps.Clone(s.services) }
 
-// Serve accepts connections until l fails or the server stops, and then closes l. It returns nil after Stop or
-// GracefulStop, or grpc.ErrServerStopped if the stop began before Serve was called.
+// Serve accepts connections until l fails or the server stops, and then closes l. It returns nil if Stop or
+// GracefulStop ends it. It returns grpc.ErrServerStopped if the server began to stop before Serve was called.
 func (s *Server) Serve(l net.Listener) error {
 	s.mu.Lock()
 	if s.isStopping() {

@@ -51,7 +51,7 @@ func (s *Call) unbudgetedBytesLocked() int {
 	return min(s.queued, maxCharge) // One huge message must not use up maxUnreadBytes on its own.
 }
 
-// unreadForLocked returns how long the client has left the answer to call s unread, in clock ticks. Any progress in
+// unreadForLocked returns how long the client has left the call's answer unread, in clock ticks. Any progress in
 // reading the answer restarts the count.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
 	sent, moved := s.lastDataEnd, s.movedAt

@@ -70,7 +70,7 @@ func (c *conn) handleData(stream uint32, flags byte, p []byte) error {
 	return nil
 }
 
-// collect buffers a part of a unary request. It returns false if the call has ended.
+// collect appends a part of a unary request to s.body. It returns false if the call has ended.
 func (c *conn) collect(s *Call, p []byte) bool {
 	most := c.server.cfg.MaxMessageBytes
 	length := lengthOf(s.body, p)

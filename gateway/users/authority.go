@@ -120,8 +120,8 @@ func (a *Authority) latest(ctx context.Context) (*auth.State, error) {
 	return a.load(version, rows, nil), nil
 }
 
-// load decodes the table of users and roles. If err is not nil or decoding fails, it returns a state that
-// permits nothing.
+// load decodes the table of users and roles. The argument err is the error, if any, from reading the table. If reading
+// or decoding has failed, load returns a state that permits nothing.
 func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth.State {
 	st, bad := auth.Load(version, rows)
 	if err = errors.Join(err, bad); err != nil {

@@ -105,7 +105,7 @@ func (c Caller) Recheck(may Rule) error {
 	return may(c)
 }
 
-// PredatesUsers reports whether this member may have learned of its first users or roles since it identified the
+// PredatesUsers reports whether this member might have learned of its first users or roles after it identified the
 // caller. If so, the caller's permission must be checked again.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && mayBeNewer(a.Current(), by.State)

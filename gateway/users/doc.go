@@ -18,7 +18,7 @@
 // # Invariants
 //
 //  1. Once the revocation of a permission is acknowledged, it applies to all later writes and linearizable reads of
-//     keys. This holds on every member, including one that lags so far that it believes authentication is off. Long
+//     keys. This holds on every member, even on a lagging member that still believes that authentication is off. Long
 //     requests (snapshots, backups, history and search) check the permission again before they send data
 //     ([Caller.Recheck]). So they never send data that was written after the revocation.
 //  2. A revocation need not stop a write that has already passed its check. Open watches continue, as in etcd.

@@ -11,8 +11,9 @@ const (
 	// maxLogins limits the number of cached tokens. A full cache is emptied, and each user's next request then logs in
 	// again.
 	maxLogins = 256
-	// maxWrongPasswords limits the failed attempts per user. At the limit, the user's token is evicted. Otherwise an
-	// attacker could test passwords against the cache, which is much faster than bcrypt.
+	// maxWrongPasswords limits the failed attempts per user. At the limit, the user's login is evicted from the cache.
+	// Otherwise an attacker could keep guessing passwords against the cached hash, which is much faster to check than
+	// bcrypt.
 	maxWrongPasswords = 10
 )
 

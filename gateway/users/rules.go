@@ -44,7 +44,7 @@ func (c Caller) Visible(key []byte) (bool, error) {
 	return err == nil, err
 }
 
-// RecheckRange checks that the caller is still allowed to read the keys from key to end. See [Caller.Recheck].
+// RecheckRange checks that the caller is still allowed to read the keys in [key, end). See [Caller.Recheck].
 func (c Caller) RecheckRange(key, end []byte) error {
 	return c.Recheck(func(now Caller) error { return now.CheckRange(key, end) })
 }

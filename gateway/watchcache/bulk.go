@@ -75,8 +75,8 @@ func (b *bulk) touches(key, end []byte) bool {
 	return false
 }
 
-// PublishBulk is like Publish, for a revision that contains a bulk delete. The spans cover the deleted keys. The events
-// are the revision's other changes.
+// PublishBulk is like Publish, for a revision that contains a bulk delete. The given key ranges cover the deleted keys.
+// The given events are the revision's other changes.
 func (h *Hub) PublishBulk(events []*mvccpb.Event, spans []mvcc.Span, revision int64) {
 	b := &bulk{spans: spans, revision: revision}
 	if h.watchers.Load() > 0 {

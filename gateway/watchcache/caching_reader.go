@@ -15,8 +15,8 @@ type cachingReader struct {
 	rs *resources
 }
 
-// CachingReader returns a Reader that gives the same answers as store, from the cache where possible. It
-// must be called before Start.
+// CachingReader returns a Reader that gives the same answers as the given store, from the cache where possible.
+// CachingReader must be called before Start.
 func (h *Hub) CachingReader(store evaluate.Reader) evaluate.Reader {
 	h.resources.store = store
 	if h.resources.of == nil {
@@ -25,7 +25,7 @@ func (h *Hub) CachingReader(store evaluate.Reader) evaluate.Reader {
 	return cachingReader{store, &h.resources}
 }
 
-// canServe reports whether the cache may serve a read at revision.
+// canServe reports whether the cache may serve a read at the given revision.
 func (cr cachingReader) canServe(revision int64) bool {
 	return revision <= cr.rs.published.Load() && revision >= cr.Compacted()
 }

@@ -84,5 +84,5 @@
 // # Concurrency
 //
 // Publish, Restored and Start may be called concurrently, but calls of Publish must be in revision order. A [Stream]
-// belongs to one goroutine, except for Poke. The events that it returns are shared and read-only.
+// belongs to one goroutine, but any goroutine may call Poke. The events that a Stream returns are shared and read-only.
 package watchcache

@@ -105,8 +105,8 @@ func (b *eventBuffer) prepend(base, to int64, events []*Event) {
 	b.growLocked(bytesOf(events))
 }
 
-// fromLocked returns the index in b.events of the first event at or above revision. ok is false if the buffer no
-// longer reaches back that far.
+// fromLocked returns the index in b.events of the first event at or above the given revision. It returns false if the
+// buffer no longer reaches back that far.
 func (b *eventBuffer) fromLocked(revision int64) (at int, ok bool) {
 	if revision <= b.start {
 		return 0, false
@@ -115,7 +115,8 @@ func (b *eventBuffer) fromLocked(revision int64) (at int, ok bool) {
 	return b.head + sort.Search(len(rest), func(i int) bool { return rest[i].revision >= revision }), true
 }
 
-// read appends up to n events to dst, starting at revision. ok is false if the buffer no longer reaches back that far.
+// read appends up to n events to dst, starting at the given revision. It returns false if the buffer no longer reaches
+// back that far.
 func (b *eventBuffer) read(revision int64, n int, dst []*Event) (events []*Event, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

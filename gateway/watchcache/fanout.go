@@ -100,8 +100,8 @@ func (h *Hub) wakeStreams() {
 	// Watchers have been notified of all their events up to revision h.appended, so streams may now report that
 	// revision as progress.
 	//
-	// NB: another goroutine may have advanced h.appended meanwhile. That is safe, because other goroutines advance it
-	// only past events that have no live watchers.
+	// NB: another goroutine might have advanced h.appended meanwhile. That is safe, because other goroutines skip only
+	// events that have no live watchers.
 	fanned := h.appended
 	h.fanned.Store(fanned)
 	h.mu.Unlock()

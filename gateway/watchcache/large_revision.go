@@ -28,8 +28,8 @@ func (d *Delivery) AsLarge(first int) *Delivery {
 	return &Delivery{Watcher: d.Watcher, Events: d.Events[first:end], Large: true, Revision: revision}
 }
 
-// fillLargeDelivery fills d with a placeholder for revision w.large, whose events are too large for memory. The
-// receiver of d must fetch the events with [Stream.ReadLarge].
+// fillLargeDelivery fills d with a placeholder for revision w.large, whose events are too large for memory. The caller
+// of [Stream.Next] must then fetch the events with [Stream.ReadLarge].
 func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 	d.Watcher, d.Revision, d.Large = w, w.large, true
 	s.maxShown = max(s.maxShown, w.large)

@@ -23,7 +23,7 @@ type counts struct {
 
 func (h *Hub) register(reg prometheus.Registerer) {
 	auto := promauto.With(reg)
-	// These metrics keep etcd's names, although the linter objects to some of the names.
+	// These metrics keep etcd's names, although the linter complains about some of the names.
 	gauge := func(name, help string, value *atomic.Int64) {
 		auto.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: "etcd_debugging", Subsystem: "mvcc", Name: name, Help: help,

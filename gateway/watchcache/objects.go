@@ -62,8 +62,8 @@ func objectBytes(kv *mvccpb.KeyValue) int64 {
 	return int64(len(kv.Key) + len(kv.Value) + objectOverhead)
 }
 
-// fill caches a tree of objects that were read from the store at the given revision. Keeping the tree current requires
-// all later events, so fill returns false if o.buffer has already dropped some of them.
+// fill puts a tree of objects into the cache. The objects were read from the store at the given revision. Keeping the
+// tree current requires all later events, so fill returns false if o.buffer has already dropped some of them.
 func (o *objects) fill(tree *btree.BTreeG[*mvccpb.KeyValue], size, revision int64) (ok bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -192,8 +192,9 @@ func (o *objects) changesAfterLocked(revision int64) (changed []*Event, old []*m
 	return changed, o.replaced[number-o.oldest:], true
 }
 
-// get returns a key as of revision, or nil if it did not exist. ok is false if the cache cannot answer.
-// REQUIRES: revision is at most window.published.
+// get returns a key as of the given revision, or nil if the key did not exist then. ok is false if the cache cannot
+// answer.
+// REQUIRES: the revision is at most window.published.
 func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool) {
 	if !o.isLoaded() {
 		return nil, false
@@ -219,9 +220,10 @@ func (o *objects) get(key []byte, revision int64) (kv *mvccpb.KeyValue, ok bool)
 	return kv, true
 }
 
-// scan returns a cursor over the keys in span, as they were at revision. ok is false if the cache lacks the data.
+// scan returns a cursor over the keys in a range, as they were at the given revision. It returns false if the cache
+// lacks the data.
 //
-// REQUIRES: Hub.Publish has reached revision, and all keys in span belong to this resource.
+// REQUIRES: Hub.Publish has reached that revision, and all keys in the range belong to this resource.
 func (o *objects) scan(ctx context.Context, span mvcc.Span, revision int64) (cur *cursor, ok bool) {
 	if !o.isLoaded() {
 		return nil, false

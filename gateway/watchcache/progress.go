@@ -9,8 +9,8 @@ import (
 // client would get that event twice.
 //
 // This means that all watchers must be at the same revision. Under constant load they rarely are, so the stream sets a
-// barrier: if the fastest watcher is at revision 15, it pauses there until the others reach 15. The stream sets no
-// barrier while a watcher is catching up on old events, because the pause could be long.
+// barrier: if the fastest watcher is at revision 15, that watcher pauses there until the others reach 15. The stream
+// sets no barrier while a watcher is catching up on old events, because the pause could be long.
 
 // RequestProgress asks the stream to deliver a progress notification once its watchers have reached the current
 // revision. One notification may answer several requests.
@@ -25,7 +25,7 @@ func (s *Stream) RequestProgress() {
 	}
 }
 
-// allBegun reports whether the stream has watchers and all of them start at or below revision.
+// allBegun reports whether the stream has watchers and all of them start at or below the given revision.
 func (s *Stream) allBegun(revision int64) bool {
 	if s.latestStart > revision {
 		// Recompute the highest start revision, because the watcher that had it may have been removed.
@@ -112,8 +112,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 	return true
 }
 
-// wakeAtRevision arranges to wake stream s once the hub has fanned out all events up to revision. Each stream has only
-// one such alarm, and the lowest revision wins. So after waking, s must ask again for any higher revision.
+// wakeAtRevision arranges to wake stream s once the hub has fanned out all events up to the given revision. Each stream
+// has only one such alarm, and the lowest revision wins. So after waking, s must ask again for any higher revision.
 func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()

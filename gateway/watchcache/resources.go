@@ -265,7 +265,8 @@ func (rs *resources) evict(r *resource) {
 	r.objects.clear()
 }
 
-// leastRecentlyRead returns the resource, other than skip, whose cached objects have gone unread the longest.
+// leastRecentlyRead returns the resource whose cached objects have gone unread the longest. It ignores the given
+// resource.
 func (rs *resources) leastRecentlyRead(skip *resource) (oldest *resource) {
 	for _, r := range *rs.byPath.Load() {
 		if r != skip && r.objects.isLoaded() && (oldest == nil || r.lastRead.Load() < oldest.lastRead.Load()) {
@@ -341,8 +342,8 @@ func (rs *resources) recordListMiss(r *resource) {
 	})
 }
 
-// startLoad runs load on a new goroutine, and cancels it when the hub closes. It returns false if the hub is already
-// closed.
+// startLoad runs the given function on a new goroutine, with a context that ends when the hub closes. startLoad returns
+// false if the hub is already closed.
 func (rs *resources) startLoad(load func(context.Context)) bool {
 	rs.startMu.Lock()
 	defer rs.startMu.Unlock()

@@ -124,7 +124,7 @@ func split(n *node, sp *span) (left, right *node) {
 	return left, n
 }
 
-// merge joins two trees. All nodes of a must sort before all nodes of b.
+// merge joins two trees. All nodes of the first tree must sort before all nodes of the second.
 func merge(a, b *node) *node {
 	switch {
 	case a == nil:

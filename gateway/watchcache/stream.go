@@ -103,8 +103,8 @@ func (h *Hub) NewStream() *Stream {
 	return &Stream{hub: h, wake: make(chan struct{}, 1)}
 }
 
-// OnFanOut registers a callback that runs just before the hub wakes many watchers at once. The callback must not block,
-// and may run after Close.
+// OnFanOut registers a callback that runs just before the hub wakes many watchers at once. The callback must not block.
+// It might still run after Close.
 //
 // REQUIRES: the stream has had no watcher yet.
 func (s *Stream) OnFanOut(announce func()) { s.announce = announce }

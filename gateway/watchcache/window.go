@@ -96,7 +96,7 @@ func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 	return dst
 }
 
-// window buffers the recently published events of all keys, in revision order.
+// window holds the recently published events of all keys, in revision order.
 type window struct {
 	// maxBytes and maxEvents limit the window, but its last two segments are always kept.
 	maxBytes, maxEvents int64

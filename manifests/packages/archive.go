@@ -84,7 +84,7 @@ func (t *tarWriter) copy(name, source string, mode int64) {
 	}
 }
 
-// tree adds everything under folder to the archive, sorted by path.
+// tree adds everything under the given folder to the archive, sorted by path.
 func (t *tarWriter) tree(folder string) {
 	var names []string
 	err := filepath.WalkDir(folder, func(path string, d os.DirEntry, err error) error {

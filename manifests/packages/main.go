@@ -125,7 +125,7 @@ func commitTime(root string) (time.Time, error) {
 // compiler is a cross compiler.
 type compiler struct {
 	command string
-	// packages names the Debian packages that provide the compiler.
+	// packages is a list of the Debian packages that provide the compiler.
 	packages string
 }
 

@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	// MinBytes is the size of the smallest pooled buffer. Smaller buffers would never be reused, because gRPC gives
-	// back only buffers larger than 1 KiB.
+	// MinBytes is the size of the smallest pooled buffer. gRPC gives back only buffers larger than 1 KiB, and MinBytes
+	// is the next power of two.
 	MinBytes = 2 << 10
 
 	defaultMaxBytes = 1 << 20

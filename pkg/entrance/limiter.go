@@ -35,7 +35,7 @@ type Limiter struct {
 	// mu guards the fields below, and also Slot.place and Slot.released. No other lock is taken while it is held.
 	mu   sync.Mutex
 	open int
-	// pending lists the connections that have not finished their handshake, oldest first. Its elements are *Slot.
+	// pending is the list of connections that have not finished their handshake, oldest first. Its elements are *Slot.
 	pending list.List
 	hosts   map[netip.Addr]*host
 	closed  bool

@@ -47,10 +47,10 @@ func escape(s string, allowed []string) string {
 }
 
 // Writer applies [EscapeText] to each write separately. So each write must contain whole UTF-8 characters and whole
-// escape sequences. Do not put a bufio.Writer in front of it, because that splits text at arbitrary bytes.
+// escape sequences. Do not wrap a Writer in a bufio.Writer, which splits text at arbitrary bytes.
 type Writer struct {
 	To io.Writer
-	// Allowed lists escape sequences that pass unchanged, such as the program's own colours.
+	// Allowed holds the escape sequences that pass unchanged, such as the program's own colours.
 	Allowed []string
 }
 

@@ -14,8 +14,8 @@ type Key struct {
 	recipient  age.Recipient
 }
 
-// ParseKey reads a file of age identities, as age-keygen writes it. Encryption uses the first identity. Decryption
-// tries all of them.
+// ParseKey reads a key file in the format that age-keygen writes. The file holds one or more identities (private keys).
+// Encryption uses the first identity. Decryption tries all of them.
 func ParseKey(in io.Reader) (*Key, error) {
 	identities, err := age.ParseIdentities(in)
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 const (
 	// basicFormat is the only format that older releases accept.
 	basicFormat = 1
-	// extendedFormat adds the fields Manifest.Increments and File.Generation. The new number makes older releases
+	// extendedFormat adds the fields Manifest.Increments and File.Generation. This format number makes older releases
 	// reject the manifest. Otherwise they would ignore these fields, and delete the backup's files as unused.
 	extendedFormat = 2
 )

@@ -127,8 +127,8 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e looks stale compared with the given line end. This happens if e was backed up from a
-// lagging member.
+// isBehind reports whether e looks stale compared with the end of another [Line]. This happens if e was backed up from
+// a lagging member.
 //
 // REQUIRES: of the two lines, e's line was backed up last.
 func (e lineEnd) isBehind(other lineEnd) bool {

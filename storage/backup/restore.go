@@ -36,7 +36,7 @@ func (r *Repository) Copy(ctx context.Context, m *Manifest, to engine.FS, dir st
 	return engine.SyncDir(to, dir)
 }
 
-// readFile passes the content of f to fn, and then checks its size and checksum. fn must read to the end.
+// readFile passes the content of f to fn, and then verifies the file's size and checksum. fn must read to the end.
 func (r *Repository) readFile(ctx context.Context, f File, progress func(int64), fn func(io.Reader) error) error {
 	name, opened := r.nameOf(f.object()), false
 	err := r.get(ctx, f.object(), func(in io.Reader) error {

@@ -39,7 +39,8 @@ func (c *checker) readMeta(size int64) (root uint64, err error) {
 	var txid uint64
 	found := false
 	// The two meta pages are at offset 0 and at an offset of one page. The page size is stored in the meta pages
-	// themselves, and the first may be damaged. So look for the second at every common page size.
+	// themselves, and the first meta page might be damaged. So try every common page size as the offset of the second
+	// meta page.
 	for _, at := range []int64{0, 1 << 10, 2 << 10, PageSize, 8 << 10, 16 << 10, 32 << 10, 64 << 10} {
 		b := make([]byte, headerLen+metaLen)
 		if _, err := c.r.ReadAt(b, at); err != nil {

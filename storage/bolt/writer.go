@@ -58,7 +58,8 @@ func Plan(addRows func(*Writer) error) (Layout, error) {
 	return w.run(addRows)
 }
 
-// Write writes the file to out. The layout must come from [Plan], and addRows must produce the same rows in both calls.
+// Write writes the file to out. The layout must come from [Plan], and addRows must produce the same rows as it did for
+// Plan.
 func Write(out io.Writer, l Layout, addRows func(*Writer) error) error {
 	w := &Writer{out: out, next: firstPage, planned: l.namesPage}
 	for i := range uint64(2) {
@@ -384,7 +385,8 @@ func (w *Writer) flush(b []byte) {
 
 var zeros [PageSize]byte
 
-// pad writes zeros up to page w.next. The caller has just written size bytes at the given page.
+// pad writes zeros up to page w.next. The arguments give the first page and the length in bytes of the data that the
+// caller has just written.
 func (w *Writer) pad(page uint64, size int) {
 	w.flush(zeros[:roundUp(size)-size])
 	for range w.next - page - uint64(roundUp(size)/PageSize) {

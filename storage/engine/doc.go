@@ -1,6 +1,7 @@
 // Package engine opens Pebble, the log-structured merge tree that holds a member's state, history and audit log. The
 // package chooses Pebble's options, key order and format version, and logs Pebble's events. No other package imports
-// Pebble. Callers use most of Pebble's types through aliases. [DB] is a wrapper with only the methods that they need.
+// Pebble. Callers use most of Pebble's types through aliases. [DB] is a wrapper with only the methods that callers
+// need.
 //
 // The package does not interpret keys: see storage/mvcc, storage/history and storage/auditlog. The raft logs are plain
 // files (storage/raftlog). Older releases kept them in Pebble, and storage/member moves such logs to files.

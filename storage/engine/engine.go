@@ -42,7 +42,7 @@ var (
 const formatVersion = pebble.FormatValueSeparation
 
 // valueSeparation keeps values in blob files, apart from their keys, so that LSM compactions do not rewrite the values.
-// Without this policy, 1 KiB puts to random keys write 1.7 times as many bytes to disk.
+// Without this policy, a benchmark of 1 KiB puts with random keys writes 1.7 times as many bytes to disk.
 //
 // See L. Lu et al.: WiscKey, FAST 2016, section 3.
 var valueSeparation = pebble.ValueSeparationPolicy{
@@ -130,7 +130,8 @@ func Open(cfg Config) (*DB, error) {
 		if cfg.handleCorruption == nil || !pebble.IsCorruptionError(err) || !cfg.handleCorruption(err) {
 			stop.fail(err)
 			if stop.excises.Load() > 0 {
-				select {} // During an excise, Pebble would take a corrupt block for the end of a table (see failStop).
+				// During an excise, Pebble would mistake a corrupt block for the end of a table (see failStop).
+				select {}
 			}
 		}
 	}
@@ -167,8 +168,8 @@ func Open(cfg Config) (*DB, error) {
 		separation.MaxBlobReferenceDepth *= cfg.runs() / minRuns
 		opts.Experimental.ValueSeparationPolicy = func() pebble.ValueSeparationPolicy { return separation }
 	}
-	// Pebble may defer an ingestion until a later flush. Forbid this without a write-ahead log, because the ingestion
-	// would not be durable. Also forbid it during an excise, which must finish before guardExcise returns.
+	// Pebble may defer an ingestion until a later flush. Forbid this if there is no write-ahead log, because the
+	// ingestion would not be durable. Also forbid it during an excise, which must finish before guardExcise returns.
 	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.Log || stop.excises.Load() > 0 }
 	// NB: leave IngestSplit and EnableDeleteOnlyCompactionExcises off. failStop does not guard their excises.
 	db, err := stop.open(cfg.Dir, opts)

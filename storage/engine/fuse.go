@@ -17,8 +17,8 @@ const closeTimeout = 10 * time.Second
 // be reused.
 var ErrStillOpen = errors.New("engine: the damaged database did not close, so it cannot be replaced; restart the member")
 
-// Fuse keeps the failure of a non-essential database, such as the history, from crashing the process. Callers run all
-// database operations through [Fuse.Do], which returns an error once the database has failed. A Fuse is safe for
+// Fuse prevents the failure of a non-essential database, such as the history, from crashing the process. Callers run
+// all database operations through [Fuse.Do], which returns an error once the database has failed. A Fuse is safe for
 // concurrent use.
 type Fuse struct {
 	onFailure func(error) error

@@ -27,9 +27,10 @@ type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
-	// hasLog is set if the database has a write-ahead log. If so, Open checks the manifest for damage. Pebble would
-	// drop the tables listed after the damage but still replay the log, which would leave a gap in the data. Without a
-	// log, such damage only rolls the database back to an earlier state, and the caller must detect the rollback.
+	// hasLog is set if the database has a write-ahead log. If so, Open checks the manifest for damage. Without this
+	// check, Pebble would drop the tables listed after the damage but still replay the log, which would leave a gap in
+	// the data. Without a log, such damage only rolls the database back to an earlier state, and the caller must detect
+	// the rollback.
 	hasLog bool
 	// opened is set once the database is open. Manifests are then no longer shortened, because Pebble's checkpoints
 	// must copy the original file.

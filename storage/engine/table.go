@@ -51,7 +51,7 @@ func pack(opts *pebble.Options) {
 	opts.Experimental.ReadSamplingMultiplier = -1
 }
 
-// bottomLevel is the last LSM level. Pebble puts the tables that Replace ingests there.
+// bottomLevel is the last LSM level. When Replace ingests tables, Pebble puts them in this level.
 const bottomLevel = 6
 
 // TableWriter writes one SSTable, which [Replace] or [DB.Ingest] can add to a database.

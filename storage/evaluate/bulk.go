@@ -122,7 +122,7 @@ const (
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
 	// maxScanChecks limits the scan that finds the keys to delete. A range scan checks its context at its start and
-	// after every 1024 rows. If it needs more checks than this, the delete becomes a bulk delete.
+	// after every 1024 rows. If the number of checks would exceed maxScanChecks, the delete becomes a bulk delete.
 	maxScanChecks = 1 + 16
 )
 
@@ -217,7 +217,7 @@ func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	return true, nil
 }
 
-// deleteBulk deletes the keys that match sel with a bulk delete, and returns their number. It returns an
+// deleteBulk uses a bulk delete to remove the keys that match sel, and returns their number. It returns an
 // [*UncountedError] if the keys were not counted in advance.
 func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	need, found, err := r.lookUpCounts(sel)

@@ -30,7 +30,7 @@ type Config struct {
 	// the request can no longer fail.
 	Next func() int64
 	// NextAt is like Next, but the caller chooses the revision, which must exceed all earlier ones. A migration uses it
-	// to keep the source cluster's revisions. It is set only for a [MultiGroup].
+	// to keep the source cluster's revisions. This field is set only for a [MultiGroup].
 	NextAt func(revision int64)
 	// Meanwhile is called periodically during a long evaluation, so that the caller can attend to urgent
 	// tasks. It must not call the evaluator.

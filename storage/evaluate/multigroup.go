@@ -29,7 +29,7 @@ type groupBuilder struct {
 	revisions []int64
 }
 
-// GroupEffects holds the effects of a batch of multi-group requests on one group.
+// GroupEffects holds one group's share of the effects of a batch of multi-group requests.
 type GroupEffects struct {
 	Group   mvcc.GroupID
 	Effects []byte
@@ -148,7 +148,7 @@ func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
 // advanceRevision implements [scope]. It adds an effect to core that raises the revision without changing any key.
 func (m *MultiGroup) advanceRevision(main int64) { m.setRevision(m.of(mvcc.CoreGroup), main) }
 
-// join records in core that group g may hold keys of the lease.
+// join adds group g to core's list of the groups that use the lease.
 func (m *MultiGroup) join(id int64, g mvcc.GroupID) {
 	before := m.Groups(id)
 	if slices.Contains(before, g) {

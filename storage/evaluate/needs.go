@@ -13,7 +13,7 @@ type Router interface {
 // Needs returns the groups that a request touches. For a transaction, it considers all compares and both branches. For
 // a request without keys, it returns core.
 //
-// NB: the result can be incomplete. The first time that a group attaches a key to a given lease, the put also writes to
+// NB: the result can be incomplete. If a put is the first in its group to use a lease, that put also writes to
 // core. Evaluation detects this case later, and returns ErrMultiGroup.
 func Needs(op Op, r Router, l Leases) mvcc.GroupSet {
 	groups := needs(op, r)

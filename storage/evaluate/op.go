@@ -121,7 +121,7 @@ type LeaseGrant struct{ ID, TTL int64 }
 // LeaseRevoke removes a lease and deletes its keys, all at one revision.
 type LeaseRevoke struct{ ID int64 }
 
-// LeaseCheckpoint records the remaining time of leases. Without a checkpoint, a new leader would give each lease its
+// LeaseCheckpoint records the remaining time of leases. Without a checkpoint, a new sequencer would give each lease its
 // full TTL again.
 type LeaseCheckpoint struct{ Remaining []LeaseRemaining }
 

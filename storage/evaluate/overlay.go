@@ -26,7 +26,7 @@ type overlay struct {
 	leases map[int64]leaseInFlight
 	// records holds the newest version of each table that has changes in flight.
 	records map[string]recordsInFlight
-	// bulk holds the bulk deletes in flight. A key that one of them covers counts as deleted, unless the key was
+	// bulk holds the bulk deletes in flight. If one of them covers a key, that key counts as deleted, unless it was
 	// written again afterwards.
 	bulk []bulkInFlight
 }

@@ -228,7 +228,7 @@ func dropValue(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	return kv
 }
 
-// largeValue is the size from which [checkAfter] checks the context.
+// largeValue is the minimum size of a value for which [checkAfter] checks the context.
 const largeValue = 32 << 10
 
 // checkAfter returns ctx.Err() if kv has a large value. A scan checks its context only every thousand keys, and a

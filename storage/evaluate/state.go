@@ -50,6 +50,6 @@ type Leases interface {
 	// Joined reports whether core has recorded that group g uses the lease. Groups other than core must join a lease
 	// before they attach keys to it.
 	Joined(id int64, g mvcc.GroupID) bool
-	// Groups returns the groups, other than core, that may have keys attached to the lease.
+	// Groups returns the groups, other than core, that might have keys attached to the lease.
 	Groups(id int64) []mvcc.GroupID
 }

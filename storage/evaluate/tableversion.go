@@ -3,17 +3,17 @@ package evaluate
 import "context"
 
 // A TableVersion identifies one version of a table of records, such as the table of users and roles. A request carries
-// the version that was used to check its permissions, so that it can be refused if the table changes. The zero value
-// means that no check was made.
+// the version that was used for the permission check. If the table changes before evaluation, the request is refused.
+// The zero value means that no check was made.
 type TableVersion struct {
 	Table   string
 	Version int64
 }
 
-// DoIfCurrent is like Do, but returns ErrRecordsChanged if the table version is outdated.
+// DoIfCurrent is like Do, but returns ErrRecordsChanged if the given table version is outdated.
 //
 // The version must be checked here, and not when the request is queued. Otherwise a waiting request could read data
-// that was written after its user lost the permission.
+// that was written after its user lost read permission.
 func (s *stage) DoIfCurrent(ctx context.Context, op Op, checked TableVersion) (Result, error) {
 	if checked.Table != "" {
 		if err := s.cfg.CheckVersion(checked); err != nil {

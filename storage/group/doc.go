@@ -54,7 +54,7 @@
 //	snapshot.go       offering, receiving and restoring snapshots; the fallback for an unreadable log
 //
 //	readindex.go      leadership confirmation for reads (ReadIndex)
-//	leadership.go     leadership transfers, reports that a member is down, and the followers' progress
+//	leadership.go     transferring leadership, reporting that a member is down, reading the followers' progress
 //	lagging.go        rules for elections and transfers with lagging replicas
 //	replicas.go       the list of voters and learners
 //	conf.go           proposing, encoding and applying configuration changes

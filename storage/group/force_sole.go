@@ -102,8 +102,8 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	return errors.Join(err, bad)
 }
 
-// MakeSole durably makes the given member the group's only replica. It commits the log up to index last, and discards
-// the later entries.
+// MakeSole durably makes the given member the group's only replica, by removing the other members. The argument last is
+// the index of the last log entry to keep. MakeSole commits the log up to that entry, and discards the later ones.
 //
 // It also makes the raft term greater than aboveTerm. This matters for the core group, whose term becomes the number of
 // the next epoch. That number must exceed all earlier epochs.

@@ -94,8 +94,9 @@ type Transport interface {
 
 // Core lets a group confirm that this member is still the sequencer. The core *Group implements it.
 type Core interface {
-	// ConfirmLeadership asks a quorum to confirm that this member is still the sequencer. It calls answer with nil on
-	// success, or with an error. It always uses a fresh round of heartbeats, never a round that is already under way.
+	// ConfirmLeadership asks a quorum to confirm that this member is still the sequencer. It passes the callback nil on
+	// success, and an error on failure. It always uses a fresh round of heartbeats, never a round that is already under
+	// way.
 	ConfirmLeadership(answer func(error))
 	// IsSoleVoter reports whether this member is the sequencer and the only voter. If so, no other member can have
 	// replaced it.

@@ -39,7 +39,8 @@ type Logs interface {
 type Log struct {
 	logs  Logs
 	group mvcc.GroupID
-	// written is the index of the last entry passed to Logs.Write, durable or not. Only the log writer uses it.
+	// written is the index of the last entry passed to Logs.Write, durable or not. Once the group is open, only the log
+	// writer uses this field.
 	written uint64
 	// appended counts the bytes of the entries passed to Logs.Write.
 	appended atomic.Int64
@@ -68,7 +69,7 @@ type Log struct {
 	//
 	// Invariant: sizes[0] has an index before the log's first entry.
 	sizes []sizeMark
-	// applied is the index of the last applied entry. Entries up to it may be evicted from tail.
+	// applied is the index of the last applied entry. Entries up to it may be evicted from the cache (Log.tail).
 	applied uint64
 	// raftApplied is the applied index as raft knows it. Truncate keeps the entries after it, because raft may still
 	// request them.
@@ -180,8 +181,8 @@ func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	return index, err
 }
 
-// change converts a raft message to a raftlog.Change. It returns false if there is nothing to write. Only the log
-// writer calls it.
+// change converts a raft message to a raftlog.Change. It returns false if there is nothing to write. Once the group is
+// open, only the log writer calls this method.
 func (l *Log) change(m *raftpb.Message) (c raftlog.Change, ok bool) {
 	c.Group, c.Before, c.Entries = l.group, l.written, m.GetEntries()
 	if m.Term != nil {

@@ -83,7 +83,7 @@ func (w *LogWriter) submit(r appendRequest) {
 	w.signal()
 }
 
-// writeNow is like submit, but runs on the caller's goroutine. If the writer is busy, it does nothing and returns
+// writeNow is like submit, but runs on the caller's goroutine. If the writer is busy, writeNow does nothing and returns
 // false.
 //
 // REQUIRES: no message for r.log is queued.

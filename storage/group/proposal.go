@@ -17,7 +17,7 @@ type Proposal struct {
 	Executor Executor
 	// Op is the request.
 	Op evaluate.Op
-	// Checked is the version of the table of users and roles with which the request was authorized.
+	// Checked identifies the table version that was used to authorize the request. The table holds users and roles.
 	Checked evaluate.TableVersion
 
 	ctx  context.Context
@@ -78,8 +78,8 @@ func (p *Proposal) Size() int { return p.size }
 // REQUIRES: p has been passed to Listener.Finished.
 func (p *Proposal) Outcome() (*evaluate.Result, error) { return &p.res, p.err }
 
-// GiveUp records that the caller has stopped waiting for p. Callers that get their answers through a [Listener] must
-// call it when the request's context ends.
+// GiveUp records that the caller has stopped waiting for p. A caller that uses a [Listener] must call GiveUp when the
+// request's context ends.
 //
 // GiveUp does not cancel anything. If evaluation has already begun, the request can take effect. The listener must be
 // prepared to receive p after GiveUp returns.

@@ -29,7 +29,7 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex makes a majority of the voters store a commit index on disk that is at least this replica's applied
+// SpreadCommitIndex makes a majority of the voters durably store a commit index that is at least this replica's applied
 // index. The group's loop then calls onApplied, unless the epoch has ended.
 //
 // SpreadCommitIndex does nothing if [Group.Begin] has not been called in this epoch.
@@ -44,7 +44,8 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 		e := entry{kind: KindEffects, epoch: g.seq.epoch, number: g.seq.number}
 		g.propose(inflightEntry{epoch: e.epoch, number: e.number, data: e.encode(), applied: func(index uint64) {
 			// The voters stored the commit index that the leader sent with the entry. If the term has changed, a new
-			// leader sent the entry, and its commit index may have been lower than our applied index. Try again.
+			// leader sent the entry, and that leader's commit index might have been lower than our applied index. Try
+			// again.
 			if term, err := g.cfg.Log.Term(index); err != nil || term != appliedTerm {
 				g.SpreadCommitIndex(onApplied)
 				return
@@ -210,8 +211,8 @@ func (g *Group) evaluateEntry() {
 			break
 		}
 		taken++
-		// Return the error at once if it is only a signal to retry the request (see isRedirect). Any other error
-		// reaches the client and may reveal uncommitted writes. Such an error is held back, like a result, until those
+		// Return the error at once if it is only a signal to retry the request (see isRedirect). Any other error is
+		// meant for the client, and might reveal uncommitted writes. So it is held back, like a result, until those
 		// writes commit.
 		if err != nil && isRedirect(err) {
 			g.queue[i] = nil

@@ -10,7 +10,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Interval is a range (From, To] of a group's revisions. Since is the approximate time of revision From.
+// Interval is a range (From, To] of a group's revisions. The field Since holds the approximate time of revision From.
 type Interval struct {
 	From, To int64
 	Since    time.Time

@@ -57,7 +57,7 @@
 //     copy fails, the loss shows as a gap in the revision intervals that [Store.Covered] returns.
 //  2. Apart from such gaps, the history is complete after its start time (see [Store.Since]). Every version that
 //     was current at that time or later is in the history or in the state.
-//  3. If scrubs pass the same version to the history twice, it may be stored in two slots. A read may thus return
+//  3. If scrubs pass the same version to the history twice, it might be stored in two slots. A read might thus return
 //     it twice.
 //  4. Writing or trimming the history can delay a scrub. This also delays a physical Compact request, which waits for
 //     the scrub. Reads and writes of etcd clients do not wait for the history.

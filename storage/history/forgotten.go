@@ -79,8 +79,9 @@ func (st *Store) updateForgotten() error {
 	return batch.Commit(engine.Sync)
 }
 
-// noteMissing must be called before versions are deleted from the ten-minute period s. It records that versions from
-// before the given time may be missing. It also drops the period's size statistics up to revision rev.
+// noteMissing must be called before versions are deleted from a ten-minute period. It records that the history might be
+// incomplete before the time given by the argument until. It also drops the period's size statistics up to revision
+// rev.
 //
 // Only the classes of keys (see [class]) for which match returns true are affected.
 //

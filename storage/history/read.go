@@ -20,7 +20,7 @@ var ErrNextSlot = errors.New("history: the caller asked to skip to the next ten-
 // Read calls fn for each version in span that was overwritten or deleted during [from, to]. fn must not retain its
 // argument, and may see a version twice.
 //
-// Versions are stored in ten-minute periods, and Read reads every period that overlaps [from, to] in full. Versions
+// Versions are stored in ten-minute periods. If a period overlaps [from, to], Read reads the whole period. Versions
 // arrive ordered by period, then by key, then newest first.
 //
 // NB: after ErrFailed is returned, another goroutine may still call fn.

@@ -17,7 +17,7 @@ type slot uint32
 
 func slotOf(t time.Time) slot { return slot(max(t.UnixMilli(), 0) / slotSpan.Milliseconds()) }
 
-// begin returns the time at which the ten-minute period s starts.
+// begin returns the time at which this ten-minute period starts.
 func (s slot) begin() time.Time { return time.UnixMilli(int64(s) * slotSpan.Milliseconds()) }
 
 // slotPrefixLen is the length of a row key's prefix: one byte for the table, and four for the [slot].
@@ -27,12 +27,12 @@ func (s slot) table(dst []byte, table byte) []byte {
 	return binary.BigEndian.AppendUint32(append(dst, table), uint32(s))
 }
 
-// bounds returns the range of engine keys that holds the versions of the ten-minute period s.
+// bounds returns the range of engine keys that holds the versions of this ten-minute period.
 func (s slot) bounds() (lower, upper []byte) {
 	return engine.AppendPrefix(s.table(nil, tableVersions)), engine.AppendPrefix((s + 1).table(nil, tableVersions))
 }
 
-// versionsKey returns the position in Pebble at which the versions of key begin, within the ten-minute period s.
+// versionsKey returns the position in Pebble at which the versions of key begin, within this ten-minute period.
 func (s slot) versionsKey(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
 }
@@ -67,7 +67,7 @@ func (st *Store) slots() (all []slot, err error) {
 	return all, errors.Join(it.Error(), it.Close())
 }
 
-// rangeBounds returns the Pebble bounds of the key range st.classes.ranges[at] within the ten-minute period s.
+// rangeBounds returns the Pebble bounds of the key range st.classes.ranges[at] within the given ten-minute period.
 func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
 	lower = s.versionsKey(nil, []byte(st.classes.ranges[at].start))
 	if at+1 < len(st.classes.ranges) {

@@ -30,7 +30,7 @@ type Config struct {
 	Resources map[string]Limits
 	Clock     clock.Clock
 	Logger    *slog.Logger
-	// Closed returns the member's closed revision. If it is nil, all revisions count as closed.
+	// Closed returns the member's closed revision. If this field is nil, all revisions count as closed.
 	Closed func() int64
 }
 

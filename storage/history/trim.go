@@ -123,7 +123,7 @@ func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		// Find the key ranges that no longer keep period s. Delete adjacent ranges in one step.
+		// Find the key ranges whose versions in this period must be deleted. Delete adjacent ranges in one step.
 		for from := 0; from < len(st.classes.ranges); from++ {
 			to := from
 			for to < len(st.classes.ranges) && s < firstKept[st.classes.ranges[to].class] {
@@ -143,8 +143,8 @@ func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
 	return nil
 }
 
-// excise deletes the versions in [lower, upper), and records that they are missing. The range must lie within the
-// ten-minute period s.
+// excise deletes the versions in [lower, upper), and records that they are missing. The range must lie within the given
+// ten-minute period.
 func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, upper []byte) error {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -187,7 +187,7 @@ func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut b
 				return &cut{s, -1, keep}, nil
 			}
 		}
-		// Delete the whole period s. Reset skipCut, because it applies only to the first period.
+		// Delete the whole period. Reset skipCut, because it applies only to the first period.
 		skipCut = false
 		for i := range firstKept {
 			firstKept[i] = max(firstKept[i], s+1)

@@ -114,8 +114,8 @@ func (st *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, res
 // Step is the resolution of UsageOverTime.
 const Step = slotSpan
 
-// forgetUsage deletes size statistics from the ten-minute period s. Each row of statistics covers one resource and a
-// range of revisions. A row is deleted if its range ends at or before rev and the match function selects the row's
+// forgetUsage deletes size statistics from the given ten-minute period. Each row of statistics covers one resource and
+// a range of revisions. A row is deleted if its range ends at or before rev and the match function selects the row's
 // resource.
 func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
 	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))

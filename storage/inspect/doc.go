@@ -21,9 +21,9 @@
 //     part of the write-ahead logs that has not been flushed to tables.
 //     [Dir.History] also holds up to Config.HistoryBytes of values.
 //
-// The package shows the state as a starting member finds it, before it applies the log. After a
-// crash some log entries may be missing from the state ([Group.Unapplied]). Even after a clean stop,
-// a multi-group change may be applied in some groups but not in others ([Dir.Incomplete]).
+// The package shows the state as it is stored, without replaying the raft log. After a crash some log entries may be
+// missing from the state ([Group.Unapplied]). Even after a clean stop, a multi-group change may be applied in some
+// groups but not in others ([Dir.Incomplete]).
 //
 // A Dir is not safe for concurrent use.
 package inspect

@@ -176,7 +176,7 @@ func (s *Space) LeaseKeys(id int64) ([][]byte, error) {
 	return s.AttachedKeys(context.Background(), id, 0)
 }
 
-// AttachedKeys returns up to limit keys that are attached to a lease, in order. A limit of 0 means no limit.
+// AttachedKeys returns the keys that are attached to a lease, in order. A non-zero limit caps their number.
 func (s *Space) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte, error) {
 	var keys [][]byte
 	for _, st := range s.all {

@@ -1,8 +1,8 @@
 // Package lease tracks the cluster's leases in memory. storage/mvcc stores them on disk, with their attached keys.
 //
 // Every member knows which leases exist, but only core's leader counts down their time. That member is called the
-// primary. It periodically writes a checkpoint to the log, which says how much time a lease has left. The next primary
-// continues from there.
+// primary. It periodically writes a checkpoint to the log. The checkpoint says how much time a lease has left. The next
+// primary continues from there.
 //
 // storage/member makes two kinds of calls:
 //

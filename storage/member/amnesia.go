@@ -10,8 +10,8 @@ import (
 	"sync/atomic"
 )
 
-// amnesiaGuard keeps a member that has lost its data out of raft. Such a member could help to elect a leader that lacks
-// acknowledged writes.
+// amnesiaGuard stops a member from taking part in raft if the member has lost its data. Such a member could help to
+// elect a leader that lacks acknowledged writes.
 //
 // An initial member with an empty log cannot tell whether it is new or its disk was wiped. So it drops all raft
 // messages until its peers confirm that it is new. If the peers are down, it keeps asking.
@@ -38,7 +38,7 @@ func (g *amnesiaGuard) looksNew() bool {
 // arm turns the guard on if this member is one of several initial members and its raft log is empty. The member then
 // drops raft messages until its peers confirm that it is new.
 //
-// Call it after handling --force-new-cluster, which writes to the log.
+// Call arm after handling --force-new-cluster, which writes to the log.
 func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 
 // awaitUsedLog waits until a newly bootstrapped member has written to its raft log. Call it before publishing the

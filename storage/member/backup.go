@@ -128,7 +128,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 }
 
 // maxBulkTries limits the attempts to take a checkpoint that holds no unfinished bulk delete. We prefer such a
-// checkpoint because older releases may delete too many keys when they restore an unfinished bulk delete. Once the
+// checkpoint because older releases might delete too many keys when they restore an unfinished bulk delete. Once the
 // limit is reached, the checkpoint is used anyway.
 const maxBulkTries = 5
 

@@ -19,7 +19,7 @@ type leaseJournal struct {
 	// id is a random name for this journal, used to reject a [leaseCursor] from another member or an earlier run. It is
 	// "" until the first backup turns the journal on.
 	id string
-	// first counts the changes that have been dropped from the front of the journal.
+	// first is the number of changes that have been dropped from the front of the journal.
 	first   int
 	changes []mvcc.Lease
 }

@@ -101,8 +101,8 @@ type Config struct {
 	// RecordsChanged is called after a table of cluster data, such as users or alarms, has changed. It runs while the
 	// log is being applied, so it must not wait for a request to this member. May be nil.
 	RecordsChanged func(table string)
-	// ProgressWanted handles another member's [Member.RequestProgress]. It must not block or retain the key. May be
-	// nil.
+	// ProgressWanted handles another member's [Member.RequestProgress]. It must not block, and must not retain the key.
+	// May be nil.
 	ProgressWanted func(key []byte, revision int64)
 	// Report returns this member's encoded health report when another member calls [Member.AskReport]. May be nil.
 	Report func(context.Context) []byte

@@ -144,7 +144,7 @@ func (d *DataDir) loadUnderLock() error {
 	}
 	d.version = version
 	if version != nil {
-		// Sync the directory, because the process that wrote VERSION may have been killed before it did so.
+		// Sync the directory, because the process that wrote VERSION might have been killed before its own sync.
 		if err := engine.SyncDir(d.fs, d.dir); err != nil {
 			return fmt.Errorf("cannot sync data directory %s: %w", d.dir, err)
 		}
@@ -178,7 +178,7 @@ func (d *DataDir) CreatedBy() string {
 // Bind ties the data directory to one member.
 //
 // In a new directory, it durably stores the given identity, which must be complete. In an existing directory, it checks
-// the given name, IDs and routes against the stored ones, and skips those that are unset.
+// the given name, IDs and routes against the stored ones. Fields that the caller leaves unset are not checked.
 func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
 	if d.version != nil {
 		if err := d.check(want); err != nil {

@@ -36,7 +36,7 @@
 //	join.go                  joining a running cluster, on both sides
 //	restore.go               creates a data directory from a backup or a snapshot file
 //	force.go                 --force-new-cluster
-//	amnesia.go               amnesiaGuard: keeps a member that has lost its data out of raft
+//	amnesia.go               amnesiaGuard: keeps a member out of raft if it has lost its data
 //	readiness.go             readiness: when a starting member can serve; publishes its name and client URLs
 //
 // The data directory and its databases:
@@ -61,7 +61,7 @@
 //
 //	write.go                 writePath: Do, which runs one write and waits for it
 //	writebatch.go            WriteBatch, which submits writes without blocking
-//	forward.go               sends writes to the sequencer, and holds their answers until they are applied here
+//	forward.go               sends writes to the sequencer, and holds the answers until the writes are applied here
 //	forward_serve.go         the sequencer's side of forwarded writes
 //	progress_timeout.go      extends the timeout of a large delete while the sequencer works
 //	read.go                  readPath: Read, RangeStream, ReadIndex, and the revision of a linearizable read

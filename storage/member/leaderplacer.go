@@ -90,7 +90,7 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 		// negative.
 		p.leader[i], p.ticksSinceMove[i] = s.Leader, max(p.ticksSinceMove[i], 0)
 	} else if last := p.leader[i]; last != 0 && isLost(last) {
-		// The leader is gone. If this member has asked that leader for a leadership transfer, stop waiting for it.
+		// The leader is gone. Stop waiting for any leadership transfer that this member has requested.
 		p.leader[i], p.ticksSinceMove[i] = 0, p.cfg.ElectionTicks
 	}
 	if p.ticksSinceMove[i] < p.cfg.ElectionTicks/2 {

@@ -141,8 +141,7 @@ func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
 	return m.backend.space.LeaseKeys(id)
 }
 
-// Leases returns the IDs of all leases. The sequencer returns them in order of expiry, and other members in order of
-// ID.
+// Leases returns the IDs of all leases. The IDs are sorted by expiry on the sequencer, and by value on other members.
 //
 // The read is normally linearizable. If no leader appears within two election timeouts, Leases falls back to the local
 // list, which may be stale.

@@ -89,8 +89,8 @@ func (be *backend) removeLogRows() error {
 	if be.cfg.FS.Remove(be.dir.LogDir()) == nil {
 		return nil // The directory was a symbolic link. Leave the link's target alone.
 	}
-	// Remove the numbered files, such as 000123.log, first. Otherwise an interrupted removal could leave only .log
-	// files, and the check above would keep them forever.
+	// Sort the names, so that numbered files such as 000123.log are removed first. Otherwise an interrupted removal
+	// could leave only .log files, and the check above would keep them forever.
 	slices.Sort(names)
 	for _, name := range names {
 		err = errors.Join(err, be.cfg.FS.Remove(be.cfg.FS.PathJoin(be.dir.LogDir(), name)))

@@ -25,8 +25,8 @@ const (
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// maxCostlyPause limits the backoff after a snapshot that failed slowly. Such a backoff lasts as long as the failed
-	// attempt did, so it may exceed maxPause.
+	// maxCostlyPause limits the backoff after a snapshot that took a long time to fail. That backoff lasts as long as
+	// the failed attempt did, and so can exceed maxPause.
 	maxCostlyPause = time.Minute
 )
 
@@ -68,8 +68,8 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 			}
 			rt.waitBackoff(ctx, r, l, max(snapshotBackoff(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
 		}
-		// Tell raft the outcome only if this is the latest snapshot, because raft cannot tell the outcomes of different
-		// snapshots apart.
+		// Report the outcome to raft only if this is the latest snapshot, because raft cannot distinguish the outcomes
+		// of different snapshots.
 		if r.Status().Term == l.term && r.laggards.isLast(l) {
 			r.SnapshotSent(l.to, err == nil)
 		}

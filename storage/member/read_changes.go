@@ -9,9 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Changes calls fn for every change in the main revisions [from, to], in order, until fn fails. key and end select the
-// keys, as in etcd. The events have no PrevKv. If from is below the compacted revision, Changes returns
-// mvcc.ErrCompacted without calling fn.
+// Changes calls fn for every change in the main revisions [from, to], in order, until fn fails. The key range is given
+// by key and end, as in etcd. The events have no PrevKv. If the first requested revision is below the compacted
+// revision, Changes returns mvcc.ErrCompacted without calling fn.
 //
 // REQUIRES: the revisions are closed.
 func (m *Member) Changes(
@@ -47,8 +47,8 @@ func (m *Member) ChangesAt(rev int64) (forEach func(context.Context, func(*mvccp
 	}, nil
 }
 
-// Previous returns key as it was just before main revision rev, or nil if it did not exist. It may return
-// mvcc.ErrCompacted.
+// Previous returns the version of the key that was current just before main revision rev, or nil if the key did not
+// exist then. Previous can fail with mvcc.ErrCompacted.
 func (m *Member) Previous(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	return heldReader{m.backend.space, m.env}.Get(key, rev-1)
 }

@@ -138,7 +138,7 @@ func (sl *sequencerLink) servePoint(ctx context.Context, payload []byte) ([]byte
 		reply = binary.AppendUvarint(reply, index)
 	}
 	if len(payload) > n && payload[n] == askMinCoreIndex {
-		// Make the read wait for the latest change to users and roles, so that it is checked against current
+		// Make the read wait for the latest change to users and roles, so that the read is checked against current
 		// permissions.
 		reply = binary.AppendUvarint(reply, sl.recordsIndex.Load())
 	}

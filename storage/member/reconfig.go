@@ -198,9 +198,9 @@ func (rc *reconfig) settle(ctx context.Context) error {
 	return err
 }
 
-// commitExtraEntry commits an empty entry in each group after a membership change. A member that appends the entry also
-// saves its commit index, and so still knows after a crash that the change was committed. Without the extra entry,
-// members could restart with the old membership and be unable to elect a leader.
+// commitExtraEntry commits an empty entry in each group after a membership change. Appending the entry makes a member
+// save the group's commit index. So after a crash, the member still knows that the change was committed. Without the
+// extra entry, members could restart with the old membership and be unable to elect a leader.
 func (rc *reconfig) commitExtraEntry(ctx context.Context) error {
 	// With one or two voters, the extra entry is unnecessary: every election involves this member, which knows the new
 	// membership. If no quorum is reachable, the entry cannot commit, so report success at once, as etcd does.

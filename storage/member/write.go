@@ -92,8 +92,8 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked evalu
 // doLocal runs a request on this member, which must be the sequencer.
 func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (evaluate.Result, error) {
 	for {
-		// The gateway has already checked for the alarm. But a forwarded request was checked on another member, which
-		// may not know of the alarm yet.
+		// The gateway has already checked for a CORRUPT alarm. But a forwarded request was checked on another member,
+		// which might not know of the alarm yet.
 		if wp.corruptAlarm.Load() && !runsDuringCorruptAlarm(op) {
 			return evaluate.Result{}, ErrCorruptAlarm
 		}

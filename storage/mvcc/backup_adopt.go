@@ -112,7 +112,7 @@ func (ad *adopter) group(s *Store) error {
 	// take effect.
 	s.DeferCompactions()
 	// Write the remaining tombstones of any pending bulk deletes. A member finishes its bulk deletes before it takes a
-	// backup, but it may receive new ones in a raft snapshot during the backup.
+	// backup, but a raft snapshot might bring new bulk deletes during the backup.
 	err := s.FinishDeletes(ad.ctx, ad.At)
 	for errors.Is(err, ErrBulkDiffers) {
 		err = s.FinishDeletes(ad.ctx, ad.At)

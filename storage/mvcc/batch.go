@@ -20,8 +20,8 @@ type Batch struct {
 	// separate only for a log entry that is too large for one batch (see long_entry.go).
 	rows *engine.Batch
 	long bool
-	// written is the number of bytes that the batch has already written to Pebble, if its log entry needs several
-	// Pebble batches.
+	// written is the number of bytes that this Batch has already written to Pebble. It is used for a log entry that is
+	// too large for one Pebble batch.
 	written int
 	out     Outcome
 	next    Applied

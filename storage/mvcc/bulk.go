@@ -47,7 +47,7 @@ func (d *BulkDelete) Deletes(key []byte, h Head) bool {
 	return h.Mod < d.Rev.Main && (d.Lease == 0 || d.Lease == h.Lease) && d.spans(key)
 }
 
-// Touches reports whether d may delete a key in span.
+// Touches reports whether d might delete a key in span.
 func (d *BulkDelete) Touches(span Span) bool {
 	return bytes.Compare(span.Key, d.Last) <= 0 && (span.End == nil || bytes.Compare(d.First, span.End) < 0)
 }
@@ -141,7 +141,7 @@ func (bd bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
 
-// in returns the BulkDeletes that may delete keys within span. It ignores BulkDeletes after maxRev.
+// in returns the BulkDeletes that might delete keys within span. It ignores BulkDeletes after maxRev.
 func (bd bulkDeletes) in(span Span, maxRev int64) (some bulkDeletes) {
 	for _, d := range bd {
 		if d.Rev.Main <= maxRev && d.Touches(span) {

@@ -27,8 +27,8 @@ type bulkKeys struct {
 	begun   bool
 	// visitSpared makes the iterator also return the keys that are in the lease index but must not be deleted.
 	visitSpared bool
-	// spared is set if the current key must not be deleted, because it did not have the lease at the time of the
-	// revocation.
+	// spared is set if d revokes a lease that the current key did not have at the time of the revocation. Such a key
+	// must not be deleted.
 	spared bool
 
 	key  []byte
@@ -308,8 +308,8 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether a key that was deleted at revision minRev has been recreated with the given lease.
 // seekKey is the Pebble key at which to find the key's newest version.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
-	// Checking only the newest version is not enough, because it may come from a partly written log entry. That entry
-	// may revoke the lease and then put the key without a lease. The key must stay in the lease index, so that the
+	// Checking only the newest version is not enough, because it might come from a partly written log entry. That entry
+	// might revoke the lease and then put the key without a lease. The key must stay in the lease index, so that the
 	// revocation finds the key. So check every version, back to the newest fully applied one (see
 	// TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {

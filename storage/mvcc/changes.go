@@ -12,7 +12,7 @@ import (
 )
 
 // Changes calls fn for every change in span with a main revision in [from, to], in order, until fn fails. The events
-// have no PrevKv. If from is below the compacted revision, Changes returns ErrCompacted without calling fn.
+// have no PrevKv. If the interval starts below the compacted revision, Changes returns ErrCompacted without calling fn.
 //
 // REQUIRES: the store has applied its changes in [from, to].
 func (s *Store) Changes(ctx context.Context, span Span, from, to int64, fn func(*mvccpb.Event) error) error {
@@ -115,8 +115,8 @@ func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 // for concurrent use.
 type ChangesView struct{ w *walk }
 
-// OpenChanges pins a view of the stores' changes in the main revisions [from, to]. It returns
-// ErrCompacted if from is below the compacted revision.
+// OpenChanges pins a view of the stores' changes in the main revisions [from, to]. It returns ErrCompacted if the
+// interval starts below the compacted revision.
 func OpenChanges(stores []*Store, from, to int64) (*ChangesView, error) {
 	return openChanges(stores, Span{}, from, to)
 }

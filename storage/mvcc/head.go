@@ -23,7 +23,7 @@ func appendRecord(dst []byte, h Head, value []byte) []byte {
 }
 
 // splitRecord decodes rec, a stored version of a key, into its metadata and value. The returned value shares memory
-// with rec. Do not call it for a tombstone.
+// with rec. The version must not be a tombstone.
 func splitRecord(rec []byte, mod int64) (h Head, value []byte, err error) {
 	h.Mod = mod
 	value = rec

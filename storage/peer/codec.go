@@ -40,7 +40,7 @@ var _ encoding.CodecV2 = codec{}
 // Name returns the codec's name, which gRPC puts in the content-type header.
 func (codec) Name() string { return "pebbledash-peer" }
 
-// Marshal returns the message's buffers without copying them. gRPC takes over the message's references to them.
+// Marshal returns the message's buffers without copying them. gRPC then owns the buffers, and frees them.
 func (codec) Marshal(v any) (mem.BufferSlice, error) {
 	m, ok := v.(*message)
 	if !ok {

@@ -234,8 +234,8 @@ func (d *dialer) exchange(ctx context.Context, l *link, method string, h hello) 
 	return s, h.handshake(s)
 }
 
-// afterFunc is like [time.AfterFunc], but uses the given clock. Call stop exactly once. It returns false if the timer
-// has already fired.
+// afterFunc is like [time.AfterFunc], but uses the given clock. The returned function must be called exactly once. That
+// function returns false if the timer has already fired.
 func afterFunc(c clock.Clock, d time.Duration, fn func()) (stop func() bool) {
 	timer, stopped := c.NewTimer(d), make(chan struct{})
 	go func() {

@@ -5,9 +5,9 @@
 // is a request that gets a reply. A notice is a one-way status update, such as the sequencer's promise. Only the latest
 // notice matters, so older ones may be dropped.
 //
-// Each member dials every other member, so each pair has two connections. A member uses the connection that it dialed
-// to send the messages of all groups, and to receive the replies to its calls. Each snapshot gets an extra connection,
-// so that it delays nothing else.
+// Each member dials every other member, so each pair has two connections. On the connection that it dialed, a member
+// sends the messages of all groups, and receives the replies to its calls. Each snapshot gets an extra connection, so
+// that it delays nothing else.
 //
 // A firewall may allow dialing in only one direction. The blocked member then asks its peer to "call back", which means
 // to open a connection on the blocked member's behalf.

@@ -31,7 +31,7 @@ type inbound struct {
 	count int
 }
 
-// serveTalk serves another member's call of the gRPC method Talk. Its stream carries raft messages, calls and replies.
+// serveTalk implements the gRPC method Talk. The stream carries raft messages, calls and replies.
 func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 	h, ok, err := t.admit(st, raw)
 	if !ok {

@@ -255,8 +255,8 @@ const maxPeers = 256
 // addUnknownPeer adds a peer that has connected to this member, but whose URLs are unknown. This member can then send
 // to the peer by asking it to dial back (see callback.go).
 //
-// For example, the peer joined and became the leader while this member was down. The peer's URLs are in the raft log,
-// but this member must answer the peer to receive that log.
+// This is needed if, for example, the peer joined and became the leader while this member was down. The peer's URLs are
+// in the raft log, but this member cannot receive that log until it has answered the peer.
 func (t *Transport) addUnknownPeer(in *inbound) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -369,8 +369,8 @@ func (t *Transport) Call(ctx context.Context, to uint64, method byte, payload []
 	return s.call(ctx, method, payload)
 }
 
-// HasPendingCall reports whether any call to the member is still unanswered. It considers only the methods for which
-// matches returns true.
+// HasPendingCall reports whether any call to the member is still unanswered. It considers only the methods that the
+// given function accepts.
 func (t *Transport) HasPendingCall(to uint64, matches func(method byte) bool) bool {
 	s := t.session(to)
 	return s != nil && len(s.calls.find(matches)) > 0

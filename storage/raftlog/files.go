@@ -160,8 +160,8 @@ func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s St
 	return l.Stored, true, nil
 }
 
-// PinnedBytes returns the total size of the log files that cannot be removed until group g drops the entry at index.
-// The newest file is not counted.
+// PinnedBytes returns the total size of the log files that cannot be removed until group g drops the entry at the given
+// index. The newest file is not counted.
 func (f *Files) PinnedBytes(g mvcc.GroupID, index uint64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()

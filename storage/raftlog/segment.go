@@ -58,8 +58,8 @@ func parseName(name string) (*segment, bool) {
 	return s, n == 2 && err == nil && len(name) == len("0123456789abcdef-0123456789abcdef.log")
 }
 
-// beginRecord starts a log record of about the given size, in a new segment if the current one is full. It also adds
-// any log truncations that are not yet on disk to the record.
+// beginRecord starts a log record of about the given size, in a new segment if the current one is full. The record also
+// gets any log truncations that are not yet on disk.
 func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes {
 		if err := f.beginSegment(); err != nil {

@@ -186,8 +186,8 @@ func (l *Line) Begin(epoch uint64) (ok bool) {
 	return ok
 }
 
-// End ends this member's epoch as the sequencer. Writes in flight may still be applied. If they are not, the next
-// sequencer may reuse their revisions.
+// End ends this member's epoch as the sequencer. Writes in flight might still be applied. If they are not, the next
+// sequencer might reuse their revisions.
 func (l *Line) End() { l.update(l.endLocked) }
 
 func (l *Line) endLocked() {

@@ -45,8 +45,8 @@ const eventOverhead = 200
 
 func eventBytes(e *mvccpb.Event) int { return len(e.Kv.Key) + len(e.Kv.Value) + eventOverhead }
 
-// missed records that the events up to the given revision are incomplete, and drops the queued events up to that
-// revision. It does nothing if the revision is already closed.
+// missed is called when the events up to the given revision are incomplete. It records the gap, and drops the queued
+// events up to that revision. It does nothing if the revision is already closed.
 func (m *merge) missed(revision, closed int64) {
 	if revision <= closed {
 		return

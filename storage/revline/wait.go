@@ -19,8 +19,8 @@ type Point struct {
 	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
 	Compacted int64
-	// MinCoreIndex is the log index that the core group must apply before the read is served. The read waits for it
-	// even if its keys are in other groups, because core holds the users and their permissions.
+	// MinCoreIndex is the log index that the core group must apply before the read is served. Even a read of other
+	// groups' keys waits for this index, because core holds the users and their permissions.
 	MinCoreIndex uint64
 }
 
@@ -93,7 +93,7 @@ func (l *Line) wait(ctx context.Context, isReady func(w *waiter) bool) error {
 	}
 }
 
-// WhenSettled calls fn once the given groups have applied all their changes at or below revision. fn receives the
+// WhenSettled calls fn once the given groups have applied all their changes up to the given revision. fn receives the
 // [Point] at which to serve a read. If the given epoch ends first, fn receives ErrEpochEnded.
 func (l *Line) WhenSettled(epoch uint64, groups mvcc.GroupSet, revision int64, fn func(Point, error)) {
 	p := Point{Revision: revision}
@@ -113,15 +113,15 @@ func (l *Line) WhenSettled(epoch uint64, groups mvcc.GroupSet, revision int64, f
 	}, func(err error) { fn(p, err) })
 }
 
-// IsSettled reports whether the given groups have applied all their changes at or below revision. It returns false if
-// this member is not the sequencer.
+// IsSettled reports whether the given groups have applied all their changes up to the given revision. It returns false
+// if this member is not the sequencer.
 func (l *Line) IsSettled(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.epoch != 0 && !l.outstandingLocked(groups, revision)
 }
 
-// WaitSettled blocks until the given groups have applied all their changes at or below revision. It returns
+// WaitSettled blocks until the given groups have applied all their changes up to the given revision. It returns
 // ErrEpochEnded if this member is no longer the sequencer.
 func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision int64) error {
 	return l.wait(ctx, func(w *waiter) bool {
@@ -134,8 +134,8 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 }
 
 // HasAppliedOwnChanges reports whether this member, as a former sequencer, can read the groups at the given revision
-// without waiting. The revision must be from this member's last epoch or earlier, and the groups must have applied all
-// writes up to that revision. The result is always false on the current sequencer.
+// without waiting. That is the case if the revision is from this member's last epoch or earlier, and the groups have
+// applied all writes up to that revision. The result is always false on the current sequencer.
 func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -182,7 +182,8 @@ func (l *Line) WaitPoint(ctx context.Context, groups mvcc.GroupSet, p Point) err
 	})
 }
 
-// WaitClosed blocks until this member has applied all changes up to revision, in all groups. See [Line.Closed].
+// WaitClosed blocks until this member has applied all changes up to the given revision, in all groups. See
+// [Line.Closed].
 func (l *Line) WaitClosed(ctx context.Context, revision int64) error {
 	if l.closed.Load() >= revision {
 		return nil

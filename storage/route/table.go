@@ -175,8 +175,8 @@ func (t *Table) Touches(span mvcc.Span) mvcc.GroupSet {
 	}
 }
 
-// cut clips span at the end of the table's i-th key range. It returns the clipped end, and reports whether span
-// continues into the next range.
+// cut limits the given span to the end of the table's i-th key range. It returns the resulting end, and reports whether
+// the span continues into the next range.
 func (t *Table) cut(i int, span mvcc.Span) (end []byte, spanContinues bool) {
 	if i+1 < len(t.borders) {
 		if next := t.borders[i+1]; span.End == nil || string(next) < string(span.End) {

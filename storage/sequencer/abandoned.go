@@ -34,12 +34,12 @@ type Findings struct {
 	Unverified bool
 }
 
-// FindAbandoned searches one member's raft logs for abandoned entries: entries that a sequencer logged, but failed to
-// commit before it was replaced. --force-new-cluster must discard them, because the next sequencer may have given their
+// FindAbandoned searches one member's raft logs for abandoned entries: entries that a former sequencer logged, but that
+// were never committed. --force-new-cluster must discard them, because the next sequencer may have given their
 // revisions to other writes. replicas[0] must be core's.
 //
-// NB: an entry is reported only if there is proof that it was abandoned. An entry above the stored commit index may
-// still be committed, because that index can be stale after a crash.
+// NB: an entry is reported only if there is proof that it was abandoned. Even an entry above the stored commit index
+// might have been committed, because that index can be stale after a crash.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
 	s := survey{
 		replicas: replicas, decidedBy: map[int64]uint64{},
@@ -241,7 +241,8 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 // docs/protocol.md.
 func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
-	// A new sequencer starts after all committed changes. So the candidate is abandoned if a later sequencer:
+	// A new sequencer first completes all committed changes, and then assigns only higher revisions. So the candidate
+	// is abandoned if a later sequencer:
 	//   - assigned a revision at or below the candidate's highest revision, or
 	//   - wrote to another group that the candidate changes, without first completing the candidate in that group.
 	for _, first := range s.firstWrites {

@@ -7,8 +7,8 @@
 // sequencers. If the previous sequencer left a transaction half done, the new one finishes it. Sections 3, 5 and 6 of
 // docs/protocol.md explain why this is safe.
 //
-// The package only coordinates: storage/evaluate evaluates the requests, and storage/group writes the log. It has no
-// long-lived goroutine. The groups call it from their event loops, and those calls never block.
+// The package only coordinates: storage/evaluate evaluates the requests, and storage/group writes the log. This package
+// has no long-lived goroutine. The groups call it from their event loops, and those calls never block.
 //
 // Two functions work on the data of a stopped member: [FindAbandoned] for --force-new-cluster, and [LastDecision] for
 // storage/inspect.

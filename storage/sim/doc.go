@@ -1,6 +1,5 @@
-// Package sim provides a model of etcd's semantics, and generates random requests with which tests
-// compare the store to the model. The model is kept simple, so that it does not share the store's
-// bugs.
+// Package sim provides a model of etcd's semantics, and generates random requests. Tests use these requests to compare
+// the store with the model. The model is kept simple, so that it does not share the store's bugs.
 //
 //	model.go     the reference: every change ever made, in one slice
 //	gap.go       models the gaps that failures leave in the revisions

@@ -113,7 +113,7 @@ func (g *Generator) Span() (key, end []byte) {
 	case 4:
 		return key, append(bytes.Clone(key), 0)
 	case 5:
-		// Select all keys that have key as a prefix.
+		// Use the chosen key as a prefix, and select all keys with that prefix.
 		end = bytes.Clone(key)
 		for i := len(end) - 1; i >= 0; i-- {
 			if end[i] < 0xff {

@@ -22,8 +22,8 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	}
 	before := []int64{m.compacted}
 	// At exactly the compacted revision, etcd may return a hash that it cached while compacting. That hash depends on
-	// the revision of the previous compaction that the server finished. A server can skip compactions, so any of them
-	// may be the previous one. Try them all.
+	// the revision of the previous compaction that the server finished. A server can skip compactions, so any earlier
+	// compaction might be that previous one. Try them all.
 	if revision == m.compacted {
 		before = m.compactions
 	}

@@ -139,7 +139,7 @@ func (m *Model) at(key string, revision int64) *mvccpb.KeyValue {
 	return nil
 }
 
-// within reports whether k is in the range that a request specifies with key and end.
+// within reports whether k is in the range that a request specifies with its key and range end.
 func within(k string, key, end []byte) bool {
 	switch {
 	case len(end) == 0:

@@ -118,8 +118,8 @@ func (r *Replay) sort() error {
 	return nil
 }
 
-// changes reports whether res shows that op modified a key. It returns false for a LeaseRevoke, whose result does not
-// tell whether keys were deleted.
+// changes reports whether an operation modified a key, judging by the operation's result. It returns false for a
+// LeaseRevoke, whose result does not tell whether keys were deleted.
 func changes(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:
@@ -283,7 +283,8 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 	}
 }
 
-// try runs a call in the model. If the answers differ, it returns an error and leaves the model unchanged.
+// try runs a call in the model. If the model's answer differs from the recorded one, try returns an error and leaves
+// the model unchanged.
 func (r *Replay) try(c *Call) error {
 	var diff error
 	latest := r.Model.compacted

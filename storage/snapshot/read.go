@@ -98,7 +98,7 @@ func checkHash(ctx context.Context, path string, skip bool) (size int64, hashed 
 	return size, true, nil
 }
 
-// openPages opens the file at path, which has size bytes, as a bbolt database.
+// openPages opens a file as a bbolt database. The argument size is the file's length in bytes.
 func openPages(path string, size int64) (f *File, err error) {
 	err = guard(path, func() error {
 		if size < 4*bolt.PageSize {

@@ -46,7 +46,7 @@ backup.`
 		}
 		if len(ids) == 0 {
 			// Do not prune if no backup was found, because all files would count as unused and be deleted. The files
-			// may be needed: the backups' manifests could be on an unmounted volume, or not copied yet.
+			// might still be needed: the backups' manifests could be on an unmounted volume, or not copied yet.
 			_, err = fmt.Fprintln(cmd.OutOrStdout(), "the repository has no backup, so nothing was removed; "+
 				"to delete the files of a failed first backup, empty the repository by hand")
 			return err

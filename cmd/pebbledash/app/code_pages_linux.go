@@ -58,7 +58,7 @@ func (p program) releasePages() error {
 type mapping struct{ start, end uintptr }
 
 // mappings parses smaps, and returns the read-only memory mappings of the executable file. It omits any mapping that
-// has modified pages.
+// contains a modified page.
 func (p program) mappings(smaps io.Reader) (found []mapping, err error) {
 	lines := bufio.NewScanner(smaps)
 	for constant := false; lines.Scan(); {

@@ -114,8 +114,8 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		}
 	}
 	if k.rejectOldMembers {
-		// Members of older releases may return incomplete objects. They do not know this field selector, so adding it
-		// makes them reject the request.
+		// Members of older releases might return incomplete objects. Make them reject the request instead, by adding a
+		// field selector that they do not know.
 		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
 	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}

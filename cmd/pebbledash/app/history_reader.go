@@ -30,8 +30,8 @@ type historyReader struct {
 	onlyChanged bool
 	// withAuthors asks the server for the users who wrote each version.
 	withAuthors bool
-	// from and to bound the time range to read. After the first response they are replaced by exact revisions, so that
-	// later requests read the same range.
+	// The fields from and to are the ends of the time range to read. After the first response they are replaced by
+	// exact revisions, so that later requests read the same range.
 	from, to *historypb.Moment
 	head     *historypb.Head
 }

@@ -25,8 +25,8 @@ type Listener struct {
 	// Group is the raft group named in --group-listen-client-urls, or "" if the URL comes from another flag. It is only
 	// a label: every listener serves the keys of all groups.
 	Group string
-	// Either is the TLS configuration of a socket that accepts both TLS and plain connections. It is nil for other
-	// sockets.
+	// The field Either is the TLS configuration of a socket that accepts both TLS and plain connections. It is nil for
+	// other sockets.
 	Either *tls.Config
 }
 

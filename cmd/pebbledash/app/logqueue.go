@@ -21,7 +21,7 @@ const (
 	maxQueuedLogBytes = 4 << 20
 )
 
-// logQueue keeps a blocked log output, such as a full pipe or a hanging disk, from blocking the member.
+// logQueue lets the member continue while a log output is blocked, for example by a full pipe or a hanging disk.
 type logQueue struct {
 	clock clock.Clock
 	// logger receives the warning about dropped lines.

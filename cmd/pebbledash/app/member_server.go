@@ -118,8 +118,8 @@ func open(ctx context.Context, env *Env) (server, error) {
 	s.audit = openAudit(env, s.member, prefix)
 	s.gateway = gateway.New(s.gatewayConfig(ver, prefix, limits, tokens), s.member)
 	s.atomicGateway.Store(s.gateway)
-	// Reload the alarms and users, in case they have changed. Change notifications were dropped while s.atomicGateway
-	// was nil (see recordsChanged).
+	// Reload the alarms and users, in case they have changed. While s.atomicGateway was nil, recordsChanged dropped all
+	// notifications.
 	s.gateway.ReloadRecords()
 	if c.CompactionPeriod > 0 || c.CompactionRevisions > 0 {
 		s.startAutoCompaction()

@@ -102,7 +102,8 @@ func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) {
 		"block_cache_mib", c.CacheBytes>>20, "memtable_mib", c.MemTableBytes>>20, "watch_cache_mib", c.WatchCacheBytes>>20)
 }
 
-// fitMemory lowers the defaults of the memory flags to fit into limit bytes. It returns the bytes left for Go's heap.
+// fitMemory lowers the defaults of the memory flags to fit into the given memory limit, in bytes. It returns the number
+// of bytes left for Go's heap.
 func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 	limitMiB := int64(min(limit, math.MaxInt64) >> 20)
 	fit := func(flag string, bytes, share, least int64) int64 {

@@ -23,7 +23,7 @@ import (
 // stopGrace is how long a shutdown waits for requests. Like etcd, the process should exit within 1.5 s of SIGTERM.
 const stopGrace = time.Second
 
-// Env holds what the server needs to run, such as its configuration and listeners. [Run] closes any listeners that the
+// Env holds the server's dependencies, such as its configuration and listeners. [Run] closes any listeners that the
 // server leaves open.
 type Env struct {
 	Config   *options.CompletedConfig

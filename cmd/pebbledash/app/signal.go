@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// duplicateSignalWindow is the time within which several signals count as one. Programs such as timeout and make can
-// deliver a signal twice: directly, and through the process group.
+// duplicateSignalWindow is the time within which several signals count as one. Programs such as timeout(1) and make(1)
+// can deliver a signal twice: directly, and through the process group.
 const duplicateSignalWindow = 250 * time.Millisecond
 
 // StopOn returns a context that is canceled when one of the signals arrives. A second signal, at least

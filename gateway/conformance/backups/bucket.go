@@ -110,7 +110,8 @@ func RunBucket(tb testing.TB) *Bucket {
 	return b
 }
 
-// Eventually calls try until it succeeds. Use it when another process's state can be observed only by polling.
+// Eventually retries a function until it returns nil. Use Eventually when another process's state can be observed only
+// by polling.
 func Eventually(tb testing.TB, what string, try func(context.Context) error) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), patience)

@@ -46,8 +46,8 @@ func New(folder, name string) (*Authority, error) {
 	return a, a.write("ca.crt", "CERTIFICATE", der)
 }
 
-// Issue writes file.crt and file.key. The certificate can be used by a server at the given addresses, and by a client
-// named commonName.
+// Issue writes a certificate and its key to "<file>.crt" and "<file>.key". The certificate can be used by a server at
+// the given addresses, and by a client with the given common name.
 func (a *Authority) Issue(file, commonName string, addresses ...string) error {
 	der, key, err := a.sign(commonName, addresses...)
 	if err != nil {

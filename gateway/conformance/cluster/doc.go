@@ -17,5 +17,5 @@
 //	go test ./gateway/conformance/cluster -count=1 -run 'TestScripts/learner' -v
 //	go test ./gateway/conformance/cluster -count=1 -run 'TestScripts/learner' -args -rewrite
 //
-// Scripts whose names begin with pebbledash cover features that etcd does not have.
+// If a script's name begins with "pebbledash", the script covers features that etcd does not have.
 package cluster

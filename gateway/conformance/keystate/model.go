@@ -17,7 +17,7 @@ type Model[T any] struct {
 	versions map[string][]version[T]
 }
 
-// version is the state of a key from revision mod until the key's next change.
+// version is the state of a key between two changes. The field mod is the revision at which this state begins.
 type version[T any] struct {
 	mod     int64
 	item    T

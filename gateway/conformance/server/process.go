@@ -13,7 +13,7 @@ type process struct {
 	cmd *exec.Cmd
 	log *logFile
 
-	// exited is closed once the process has exited, its output is in the log, and state is set.
+	// exited is closed after the process has exited. By then, all output is in the log and the state field is set.
 	exited chan struct{}
 	state  *os.ProcessState
 }

@@ -95,8 +95,8 @@ func End(tb testing.TB, s *Server) {
 	}
 }
 
-// EachRelease runs test once for each released version, as the subtests "released" and "released-2". The programs are
-// built from git.
+// EachRelease calls the test function once for each released version, in the subtests "released" and "released-2". The
+// released programs are built from git.
 func EachRelease(t *testing.T, test func(t *testing.T, name string, old *Binary)) {
 	t.Helper()
 	for _, name := range []string{"released", "released-2"} {

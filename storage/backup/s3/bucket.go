@@ -131,7 +131,8 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 
 var errSilent = errors.New("the bucket has stopped responding")
 
-// cancelWhenSilent returns a timer that cancels ctx after limit. The caller must reset it whenever the bucket responds.
+// cancelWhenSilent returns a timer that cancels ctx after limit. The caller must reset the timer whenever the bucket
+// responds.
 func (b *Bucket) cancelWhenSilent(ctx context.Context, cancel context.CancelCauseFunc, limit time.Duration) clock.Timer {
 	timer := b.clock.NewTimer(limit)
 	go func() {

@@ -129,12 +129,11 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// A lock has expired if it is older than lockLife. Ignore the sign of the age, because the bucket's clock may
-		// have been set back.
+		// A lock has expired if it was written more than lockLife before our own lock. A lock that is dated that long
+		// after ours also counts as expired, because the bucket's clock might have been set back.
 		//
-		// A lock that changed between our two listings is in use, however old it seems. Ages are relative to the time
-		// when we wrote our own lock. If this process was then suspended, a lock that was renewed much later has a
-		// large negative age.
+		// But a live lock can have such a late date too, if this process was suspended after it wrote its own lock. So
+		// a lock that changed between our two listings never counts as expired.
 		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {

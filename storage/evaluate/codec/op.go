@@ -164,7 +164,7 @@ func appendTxn(b []byte, op *evaluate.Txn) []byte {
 	return b
 }
 
-// op decodes an operation. The operation may contain transactions that are nested up to depth levels deep.
+// op decodes an operation. The argument depth limits the nesting of transactions.
 func (d *decoder) op(depth int) evaluate.Op {
 	switch kind := d.byte(); kind {
 	case kindRange:

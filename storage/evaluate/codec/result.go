@@ -82,7 +82,7 @@ func appendKVs(b []byte, kvs []*mvccpb.KeyValue) []byte {
 	return b
 }
 
-// result decodes a result into r. It fails if the result is nested more than depth levels deep.
+// result decodes a result into r. The argument depth limits the nesting of results.
 func (d *decoder) result(r *evaluate.Result, depth int) {
 	if depth == 0 {
 		d.fail("results nested too deep")

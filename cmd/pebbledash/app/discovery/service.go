@@ -22,7 +22,7 @@ import (
 //	/_etcd/registry/TOKEN/_config/size      how many members the cluster begins with
 //	/_etcd/registry/TOKEN/members/ID        name=url,name=url
 //
-// If the size is n, the first n members to register form the cluster.
+// If the size is n, the cluster consists of the first n members that register.
 const registry = "/_etcd/registry/"
 
 // maxBackoff is the longest wait between two failed requests.
@@ -172,8 +172,8 @@ func (s *service) wait(ctx context.Context, revision int64) error {
 		defer cancel()
 		for answer := range s.client.Watch(watching, s.prefix()+"members/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
 			if answer.Err() != nil || len(answer.Events) > 0 {
-				// It is safe to ignore a watch error. The caller reads the member list next, and that read reports any
-				// lasting failure.
+				// It is safe to ignore a watch error. The caller reads the member list next, and will notice any
+				// lasting failure then.
 				return
 			}
 		}

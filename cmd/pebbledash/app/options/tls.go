@@ -38,7 +38,8 @@ type sideOptions struct {
 	AllowedNames   []string
 	AllowedHosts   []string
 	AutoTLS        bool
-	// SkipAddress disables the check that a peer's address matches its certificate. Clients have no such check.
+	// SkipAddress disables the check that a peer's address matches its certificate. The addresses of clients are never
+	// checked.
 	SkipAddress bool
 }
 

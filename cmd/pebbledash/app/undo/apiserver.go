@@ -69,7 +69,8 @@ func (p *Plan) get(ctx context.Context, ref Ref) (*unstructured.Unstructured, er
 	return obj, err
 }
 
-// inParallel calls fn concurrently for each [Step] until ctx is done. It passes each result to report, one at a time.
+// inParallel calls fn concurrently for each [Step] until ctx is done. It passes the results to the report function, one
+// at a time.
 func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *Step) error, report func(*Step, error)) {
 	var mu sync.Mutex
 	var g errgroup.Group

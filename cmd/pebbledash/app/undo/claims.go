@@ -48,8 +48,8 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, template := range itemsAt(s.After, "spec", "volumeClaimTemplates") {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
-			// If the user restores only part of the namespace, the StatefulSet's PersistentVolumeClaims may be left
-			// out. In that case, warn that new pods may get empty volumes.
+			// If the user restores only part of the namespace, the plan might not include the StatefulSet's
+			// PersistentVolumeClaims. So warn that new pods might get empty volumes.
 			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) {
 				s.addRisk(riskMaybeEmptyClaims)
 			}
@@ -91,7 +91,7 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
 		// If s.onDemand is set, skip the claim unless the plan restores its namespace or a workload that uses the
-		// claim. Clear the flag if the claim is needed.
+		// claim. Clear s.onDemand if the claim is needed.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -125,7 +125,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 // Kubernetes keeps a terminating claim only while pods use it. An update can replace those pods, and Kubernetes would
 // then delete the claim and perhaps its disk.
 func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) error {
-	atRisk := map[string][]*Step{} // atRisk holds the plan's updates of workloads with volume claims, by namespace.
+	// Find the workloads that use volume claims, and group their update steps by namespace.
+	atRisk := map[string][]*Step{}
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
 		for ref, steps := range index {
 			for _, s := range steps {
@@ -227,8 +228,8 @@ func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
 	size := []string{"spec", "resources", "requests", "storage"}
 	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
 	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
-	// Restoring the old size may lower the claim's storage request. Kubernetes allows that only if the request stays
-	// above the volume's capacity. Otherwise keep the current request.
+	// Kubernetes lets a claim lower its storage request only to a size above the volume's capacity. So restore the old
+	// size only if it exceeds the capacity, and otherwise keep the current request.
 	if wanted.Cmp(capacity) > 0 {
 		return false, nil
 	}
