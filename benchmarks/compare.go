@@ -77,7 +77,7 @@ func measureTogether(ctx context.Context, servers []contender, load workload.Loa
 		c.load, c.shape, c.profile = load, shape, s.turn.profileName(cellName(load, shape))
 		g.Go(func() (err error) {
 			if samples[i], err = c.run(ctx); err != nil {
-				return fmt.Errorf("%s: load %s (conns/clients %s) failed: %w",
+				return fmt.Errorf("%s: workload %s (connections/clients: %s) failed: %w",
 					s.turn.peer().name, load.Name, shape, err)
 			}
 			return nil

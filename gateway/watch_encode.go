@@ -137,7 +137,7 @@ func (ws *watchStream) encodeEvent(w *watch, e *watchcache.Event) ([]byte, error
 	}
 	ev, err := ws.server.cfg.Hub.WithPrevious(e)
 	if err != nil {
-		ws.server.log.Warn("ended a watch stream: cannot read a previous value", slog.Any("error", err))
+		ws.server.log.Warn("ended a watch stream: cannot read the previous value of a key", slog.Any("error", err))
 		return nil, toGRPC(err)
 	}
 	return ev, nil

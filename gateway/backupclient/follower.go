@@ -161,7 +161,7 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 		return 0, err
 	}
 	for _, err := range damage {
-		f.cfg.Logger.Warn("a segment is damaged; taking a new backup", "error", err)
+		f.cfg.Logger.Warn("a backup segment is damaged; taking a new backup", "error", err)
 	}
 	spans := c.Lines[len(c.Lines)-1].Spans()
 	end := spans[len(spans)-1].To

@@ -116,7 +116,7 @@ func HasForeignOrigin(r *http.Request) bool {
 
 func (p *Policy) refuseHost(w http.ResponseWriter, host string) {
 	if skipped, ok := p.refusedHosts.Allow(p.clock.Now()); ok {
-		p.log.Warn("refused an HTTP request for a host that is not in --host-whitelist",
+		p.log.Warn("refused an HTTP request: the requested host name is not in --host-whitelist",
 			slog.String("host", host), slog.Int("suppressed", skipped))
 	}
 	http.Error(w, "pebbledash: the requested host name is not in --host-whitelist; add it to the flag, or use TLS",

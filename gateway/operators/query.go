@@ -78,10 +78,10 @@ func (q *query) fields(all fields.Requirements, now time.Time) error {
 	seen := map[string]string{}
 	for _, r := range all {
 		if r.Operator != selection.Equals && r.Operator != selection.DoubleEquals {
-			return fmt.Errorf("field selector %s supports only the = operator", r.Field)
+			return fmt.Errorf("the field selector %q supports only the = operator", r.Field)
 		}
 		if before, ok := seen[r.Field]; ok && before != r.Value {
-			return fmt.Errorf("field selector has conflicting values for %s", r.Field)
+			return fmt.Errorf("the field selector has conflicting values for %q", r.Field)
 		}
 		seen[r.Field] = r.Value
 		var err error

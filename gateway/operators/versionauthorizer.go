@@ -82,7 +82,7 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	}
 	// If the user lacks permission, return an error rather than a misleading empty list.
 	if err == nil && !allowed {
-		err = apierrors.NewForbidden(a.resource(q.path), q.name, errors.New("you need permission to read the object in order to read its versions"))
+		err = apierrors.NewForbidden(a.resource(q.path), q.name, errors.New("to read the versions of an object, you need permission to read that object"))
 	}
 	return visible, err
 }

@@ -114,7 +114,7 @@ func join(list, item string) string {
 
 func setOnce(field *string, name, value string) error {
 	if *field != "" && value != "" && *field != value {
-		return fmt.Errorf("the query has two values for %s: %q and %q", name, *field, value)
+		return fmt.Errorf("the query has two values for the %s: %q and %q", name, *field, value)
 	}
 	*field = cmp.Or(value, *field)
 	return nil

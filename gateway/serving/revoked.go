@@ -88,7 +88,7 @@ func (f *crlFile) check(shown []*x509.Certificate) error {
 	defer f.mu.Unlock()
 	for _, cert := range shown {
 		if _, ok := f.serials[cert.SerialNumber.String()]; ok {
-			return fmt.Errorf("the certificate of %q with serial number %x was revoked", cert.Subject.CommonName, cert.SerialNumber)
+			return fmt.Errorf("the certificate of %q (serial number %x) was revoked", cert.Subject.CommonName, cert.SerialNumber)
 		}
 	}
 	return nil

@@ -402,7 +402,7 @@ func TestRevoked(t *testing.T) {
 	s.folder.write(t, "revoked.crl", both[1:])
 	require.Error(t, s.greet(t, bob), "a file whose first line is damaged is not loaded")
 	require.Equal(t, 2, s.log.count("reloaded certificates after their file changed"))
-	require.ErrorContains(t, s.admit([]*x509.Certificate{bob.Leaf}), `"bob" with serial number 67 was revoked`)
+	require.ErrorContains(t, s.admit([]*x509.Certificate{bob.Leaf}), `"bob" (serial number 67) was revoked`)
 	require.ErrorContains(t, s.admit(nil), "no certificate")
 }
 

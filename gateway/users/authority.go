@@ -126,7 +126,7 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 	st, bad := auth.Load(version, rows)
 	if err = errors.Join(err, bad); err != nil {
 		if skipped, ok := a.failedReads.Allow(a.cfg.Clock.Now()); ok {
-			a.cfg.Logger.Error("cannot read users and roles, refusing requests",
+			a.cfg.Logger.Error("cannot read users and roles; refusing requests",
 				slog.Any("error", err), slog.Int("suppressed", skipped))
 		}
 		return auth.DenyAll(version)

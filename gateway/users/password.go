@@ -25,7 +25,7 @@ func bcryptCost(cost int, log *slog.Logger) int {
 		return bcrypt.DefaultCost
 	}
 	if cost < bcrypt.MinCost || cost > bcrypt.MaxCost {
-		log.Warn("the bcrypt cost is out of range, using the default",
+		log.Warn("the bcrypt cost is out of range; using the default",
 			slog.Int("cost", cost), slog.Int("default", bcrypt.DefaultCost))
 		return bcrypt.DefaultCost
 	}

@@ -84,7 +84,7 @@ func (l *Limiter) Admit(c net.Conn) (s *Slot, ok bool) {
 // logClosed logs that c was closed because there are too many connections.
 func (l *Limiter) logClosed(now time.Time, which string, c net.Conn) {
 	if skipped, ok := l.log.Allow(now); ok {
-		l.cfg.Logger.Warn("closed a connection because too many are open", slog.String("which", which), slog.String("address", c.RemoteAddr().String()),
+		l.cfg.Logger.Warn("closed a connection because too many connections are open", slog.String("which", which), slog.String("address", c.RemoteAddr().String()),
 			slog.Int("connections", l.NumOpen()), slog.Int("suppressed", skipped))
 	}
 }

@@ -97,7 +97,7 @@ type Log struct {
 func Open(cfg Config) (*Log, error) {
 	l, err := engine.RetryIfBroken(cfg.Logger, cfg.Dir, func() (*Log, error) { return open(cfg) })
 	if engine.IsBroken(err) {
-		cfg.Logger.Error("the audit log is damaged; deleting it and starting a new one", "dir", cfg.Dir, "error", err)
+		cfg.Logger.Error("this member's audit log is damaged; deleting it and starting a new one", "dir", cfg.Dir, "error", err)
 		if errors.Is(err, engine.ErrStillOpen) {
 			return nil, errors.Join(err, cfg.FS.RemoveAll(cfg.Dir))
 		}
@@ -118,7 +118,7 @@ func Open(cfg Config) (*Log, error) {
 func open(cfg Config) (*Log, error) {
 	l := &Log{cfg: cfg, wake: make(chan struct{}, 1), stop: func() {}}
 	l.fuse = engine.NewFuse(func(err error) error {
-		cfg.Logger.Error("the audit log has failed; until the member restarts, the history cannot show who made a "+
+		cfg.Logger.Error("this member's audit log has failed; until the member restarts, the history cannot show who made a "+
 			"change", "dir", cfg.Dir, "error", err)
 		return fmt.Errorf("auditlog: %w", err)
 	})
@@ -196,7 +196,7 @@ func (l *Log) enqueue(r row) error {
 func (l *Log) Drop(n int, reason error) {
 	l.cfg.Metrics.dropped.Add(float64(n))
 	if skipped, ok := l.warned.Allow(l.cfg.Clock.Now()); ok {
-		l.cfg.Logger.Warn("dropped audit events; the history will not show the users who made these changes", "events", n, "suppressed", skipped, "error", reason)
+		l.cfg.Logger.Warn("dropped audit events; the history will show some changes without a user name", "events", n, "suppressed", skipped, "error", reason)
 	}
 }
 

@@ -59,7 +59,7 @@ func (l *Log) trim(ctx context.Context) error {
 		// The log is still too large. Delete the oldest quarter of the remaining time range.
 		floor = max(floor, min(oldest, now))
 		floor += (now-floor)/4 + 1
-		l.cfg.Logger.Info("the audit log is full; deleting the oldest events", "before", time.Unix(floor*60, 0), "max_bytes", l.cfg.MaxBytes)
+		l.cfg.Logger.Info("this member's audit log is full; deleting its oldest events", "before", time.Unix(floor*60, 0), "max_bytes", l.cfg.MaxBytes)
 	}
 }
 

@@ -118,7 +118,7 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 	for _, id := range c.IDs {
 		err, n := c.Damaged[id], len(c.Backups)
 		if errors.Is(err, ErrNeedsUpgrade) { // A newer release may still be adding segments to this backup.
-			return fmt.Errorf("%w; prune with the newer binary, or stop its backup jobs and remove this backup's manifest", err)
+			return fmt.Errorf("%w; prune with the newer binary, or stop the backup jobs that use it and remove this backup's manifest", err)
 		}
 		// An unreadable backup may merely need another encryption key. Refuse to prune if the retention rule might keep
 		// this backup. Its age is unknown, so any age-based rule might keep it.

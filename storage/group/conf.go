@@ -131,7 +131,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	}
 	stored, err := proto.Marshal(conf)
 	if err != nil {
-		return fmt.Errorf("cannot encode the membership after entry %d: %w", e.GetIndex(), err)
+		return fmt.Errorf("cannot encode the membership that results from entry %d: %w", e.GetIndex(), err)
 	}
 	return batch.SetConfState(stored)
 }

@@ -32,8 +32,8 @@ func (st *Store) Trim(ctx context.Context) error {
 		if err == nil && c != nil {
 			var ok bool
 			if ok, err = st.cut(ctx, c); err != nil && !errors.Is(err, errBehind) && ctx.Err() == nil && st.Err() == nil {
-				st.cfg.Logger.Warn("failed to trim the history precisely; "+
-					"deleting up to ten more minutes of it", "from", c.slot.begin(), "error", err)
+				st.cfg.Logger.Warn("cannot trim the history at the exact cutoff; "+
+					"deleting up to ten extra minutes of history instead", "from", c.slot.begin(), "error", err)
 				err = nil
 			}
 			skipCut = !ok

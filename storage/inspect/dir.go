@@ -127,7 +127,7 @@ func (d *Dir) space() (*keyspace.Space, error) {
 	for _, g := range d.routes.Groups() {
 		s, err := mvcc.Open(d.state, g.ID)
 		if err != nil {
-			return nil, fmt.Errorf("cannot open group %s: %w", g.Name, err)
+			return nil, fmt.Errorf("cannot open raft group %q: %w", g.Name, err)
 		}
 		stores[g.ID] = s
 	}

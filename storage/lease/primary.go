@@ -153,7 +153,7 @@ func (le *Lessor) restartLocked(extension time.Duration) {
 		due, queued := after(now, seconds(l.effectiveTTL()), extension), l.pos[byExpiry] >= 0
 		if queued {
 			// Never move the expiry earlier. Right after a renewal, effectiveTTL can be too short, because the
-			// checkpoint from before the renewal may not be cleared yet.
+			// checkpoint from before the renewal might not be cleared yet.
 			due = max(due, l.due[byExpiry])
 		}
 		if !l.revoking {

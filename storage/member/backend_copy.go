@@ -28,7 +28,7 @@ func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	db, remove, err := be.copyState()
 	if err != nil {
 		// Scan anyway. Copying can fail on a full disk, when an operator needs the scan most.
-		be.cfg.Logger.Warn("cannot copy the database for a scan; scanning the live database instead", "error", err)
+		be.cfg.Logger.Warn("cannot make a temporary copy of the database; scanning the live database instead", "error", err)
 		defer be.cache.LimitGrowth()()
 		return fn(be.state)
 	}

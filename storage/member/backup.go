@@ -136,7 +136,7 @@ const maxBulkTries = 5
 func (bk *backups) revision(ctx context.Context) (rev int64, unconfirmed bool, err error) {
 	rev, err = bk.reads.readIndex(ctx)
 	if unconfirmed = errors.Is(err, group.ErrTimeout) || errors.Is(err, group.ErrNoLeader); unconfirmed {
-		bk.cfg.Logger.Warn("cannot confirm the newest revision with a quorum; the backup may lack the latest writes", "error", err)
+		bk.cfg.Logger.Warn("cannot reach a quorum to confirm the newest revision; the backup may lack the latest writes", "error", err)
 		rev, err = bk.reads.closedRevision(ctx)
 	}
 	return rev, unconfirmed, err

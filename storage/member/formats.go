@@ -121,7 +121,7 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 		level = min(level, theirs)
 	}
 	if level <= fm.level() {
-		return fmt.Errorf("cannot raise the format level: a member supports only levels up to %d", level)
+		return fmt.Errorf("cannot raise the format level: at least one member supports only levels up to %d", level)
 	}
 	if err := fm.reconfig.begin(ctx); err != nil {
 		return err

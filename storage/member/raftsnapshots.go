@@ -32,7 +32,7 @@ const (
 
 var (
 	errTermEnded   = errors.New("member: the group's raft term ended while the snapshot was being sent")
-	errLogReleased = errors.New("member: the log entries after the snapshot are no longer retained")
+	errLogReleased = errors.New("member: the log entries that follow the snapshot are no longer retained")
 	errNoRoom      = errors.New("member: not enough disk space for the snapshot")
 )
 

@@ -119,7 +119,7 @@ func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 			return ctx.Err() == nil
 		})
 		if err != nil {
-			return fmt.Errorf("member: cannot delete the compacted versions of group %s: %w", r.name, err)
+			return fmt.Errorf("member: cannot delete the compacted versions of raft group %q: %w", r.name, err)
 		}
 	}
 	if ctx.Err() == nil {
@@ -168,7 +168,7 @@ func (s *scrubber) wait(ctx context.Context, rev int64) error {
 func (s *scrubber) forgetTimes() error {
 	for _, r := range s.backend.replicas {
 		if err := r.store.ForgetTimes(s.history.timesHorizon(), s.cfg.Clock.Now()); err != nil {
-			return fmt.Errorf("member: cannot delete old revision timestamps of group %s: %w", r.name, err)
+			return fmt.Errorf("member: cannot delete old revision timestamps of raft group %q: %w", r.name, err)
 		}
 	}
 	return nil

@@ -59,7 +59,7 @@ func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Ad
 
 func (ad *adopter) run(groups []GroupID) error {
 	if ad.At < FirstRevision || ad.At > ad.Revision || ad.Compacted > ad.Revision {
-		return fmt.Errorf("invalid revisions for a restore: backup %d, new cluster %d, compacted %d",
+		return fmt.Errorf("invalid revisions for a restore: backup revision %d, new cluster's revision %d, compacted revision %d",
 			ad.At, ad.Revision, ad.Compacted)
 	}
 	for _, g := range groups {

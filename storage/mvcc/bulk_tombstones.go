@@ -69,7 +69,7 @@ func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDele
 	}
 	k.attached, err = it.Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{LowerBound: lower, UpperBound: upper}})
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("mvcc: cannot read the keys of a lease for a bulk delete: %w", err), data.Close())
+		return nil, errors.Join(fmt.Errorf("mvcc: cannot read a lease's keys during a bulk delete: %w", err), data.Close())
 	}
 	return k, nil
 }
@@ -107,7 +107,7 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	}
 	if !ok {
 		if err := k.attached.Error(); err != nil {
-			k.err = fmt.Errorf("mvcc: cannot read the keys of a lease for a bulk delete: %w", err)
+			k.err = fmt.Errorf("mvcc: cannot read a lease's keys during a bulk delete: %w", err)
 		}
 		return false
 	}

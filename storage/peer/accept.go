@@ -146,8 +146,8 @@ func rawConn(ctx context.Context) net.Conn {
 	return p.AuthInfo.(acceptedConn).raw
 }
 
-// admit reads the hello message that begins a stream, and reports whether the sender may connect. If the sender may
-// not, admit replies with a refusal.
+// admit reads the hello message that begins a stream, and reports whether the sender may connect. If the answer is no,
+// admit sends a refusal.
 func (t *Transport) admit(s stream, raw net.Conn) (h hello, ok bool, err error) {
 	stop := afterFunc(t.clock, t.cfg.Dial.Timeout, func() { _ = raw.Close() })
 	var m message

@@ -79,7 +79,7 @@ func (p *peer) drop(why string, n int) {
 		return // The missing connection is logged elsewhere.
 	}
 	if skipped, ok := p.complaints.Allow(p.t.clock.Now()); ok {
-		p.log.Warn("dropped messages to a member; raft will resend them", slog.String("why", why), slog.Int("suppressed", skipped))
+		p.log.Warn("dropped messages that were addressed to another member; raft will resend them", slog.String("why", why), slog.Int("suppressed", skipped))
 	}
 }
 

@@ -58,7 +58,7 @@ manifests, like "pebbledash history manifests":
 		case len(args) == 1 && f.at != "":
 			return usageError{errors.New("--at cannot be combined with a backup ID")}
 		case len(args) == 0 && f.at == "":
-			return usageError{fmt.Errorf("specify what to restore: a backup ID, the word %q or --at", backup.Latest)}
+			return usageError{fmt.Errorf("specify what to restore: give a backup ID or the word %q, or set --at", backup.Latest)}
 		case f.line != "" && f.at == "":
 			return usageError{errors.New("--line needs --at")}
 		case f.namespace != "" && f.dataDir != "":

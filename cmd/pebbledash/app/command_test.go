@@ -129,7 +129,7 @@ func TestErrors(t *testing.T) {
 		},
 		{
 			name: "a restore without a backup", args: []string{"backup", "restore"}, code: exitUsage,
-			stderr: "error: specify what to restore: a backup ID, the word \"latest\" or --at\nsee pebbledash --help\n",
+			stderr: "error: specify what to restore: give a backup ID or the word \"latest\", or set --at\nsee pebbledash --help\n",
 		},
 		{
 			name: "a restore of two backups", args: []string{"backup", "restore", "a", "b"}, code: exitUsage,

@@ -91,7 +91,7 @@ func newKubeHistory(config *rest.Config, prefix route.Prefix) (*kubeHistory, err
 func (k *kubeHistory) list(ctx context.Context, namespace string, options metav1.ListOptions) (list v1alpha1.ObjectVersionList, err error) {
 	err = k.client.Get().NamespaceIfScoped(namespace, namespace != "").Resource("objectversions").VersionedParams(&options, k.params).Do(ctx).Into(&list)
 	if apierrors.IsNotFound(err) || apierrors.IsServiceUnavailable(err) && !apierrors.HasStatusCause(err, v1alpha1.CauseMemberCorrupt) {
-		err = fmt.Errorf("kube-apiserver cannot reach Pebbledash's aggregated API; register it as "+
+		err = fmt.Errorf("kube-apiserver cannot reach Pebbledash's aggregated API; register that API as "+
 			"described in manifests/operators/README.md, or set --endpoints to ask members directly: %w", err)
 	}
 	return list, err
@@ -123,7 +123,7 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		list, err := k.list(ctx, t.kubeNamespace, options)
 		if apierrors.IsBadRequest(err) && strings.Contains(err.Error(), strconv.Quote(v1alpha1.FieldChanged)) {
 			return fmt.Errorf("the members run an older release that cannot answer this query through kube-apiserver; "+
-				"set --endpoints to query them directly: %w", err)
+				"set --endpoints to query the members directly: %w", err)
 		}
 		if err != nil {
 			return err

@@ -50,8 +50,8 @@ func (hr *historyReader) resolveCustomResource(f *historyFlags, t *target) error
 	case (isForbidden(err) || err == nil && len(all) == 0) && objects.IsBuiltin(objects.Resource(t.resource)):
 		return f.checkNamed(objects.ScopeOf(objects.Resource(t.resource)), t.object)
 	case isForbidden(err):
-		return fmt.Errorf("cannot look up resource %q without permission to read custom resource definitions; "+
-			"use its full name (plural.group), such as widgets.example.com: %w", t.resource, err)
+		return fmt.Errorf("cannot look up resource %q, because you have no permission to read custom resource definitions; "+
+			"use the resource's full name (plural.group), such as widgets.example.com: %w", t.resource, err)
 	case err != nil || len(all) == 0:
 		return err
 	case len(all) > 1:
@@ -59,7 +59,7 @@ func (hr *historyReader) resolveCustomResource(f *historyFlags, t *target) error
 		for _, c := range all {
 			names = append(names, c.String())
 		}
-		return usageError{fmt.Errorf("%s is ambiguous: it may be %s", t.resource, strings.Join(names, " or "))}
+		return usageError{fmt.Errorf("the resource name %q is ambiguous: it may mean %s", t.resource, strings.Join(names, " or "))}
 	}
 	c := all[0]
 	*t = f.target(f.prefix.Join(c.Group+"/"+c.Plural), c.Scope, t.object)

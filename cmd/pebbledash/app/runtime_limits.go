@@ -88,7 +88,7 @@ func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) {
 	case errors.Is(err, memlimit.ErrNoLimit), errors.Is(err, memlimit.ErrNoCgroup), errors.Is(err, memlimit.ErrCgroupsNotSupported):
 		return
 	case err != nil:
-		logger.Warn("cannot read the cgroup memory limit, assuming there is none", "error", err)
+		logger.Warn("cannot read the cgroup memory limit; assuming that there is no limit", "error", err)
 		return
 	}
 	heap := fitMemory(c, limit)

@@ -25,6 +25,6 @@ func AddToScheme(s *runtime.Scheme) error {
 		case "metadata.name", "metadata.namespace", FieldResource, FieldObjectName, FieldFrom, FieldTo, FieldChanged, FieldSearch:
 			return label, value, nil
 		}
-		return "", "", fmt.Errorf("the resource objectversions does not support the field selector %q", label)
+		return "", "", fmt.Errorf(`the resource "objectversions" does not support the field selector %q`, label)
 	})
 }

@@ -67,7 +67,7 @@ func (d *download) request() error {
 	case info.ETag != d.etag:
 		// Another backup may have uploaded the same file again. Encryption gives each upload different bytes, so the
 		// download cannot resume.
-		return errors.Join(errors.New("the object was replaced during the download; try again"), d.Close())
+		return errors.Join(errors.New("the S3 object was replaced during the download; try again"), d.Close())
 	case !strings.HasPrefix(header.Get("Content-Range"), fmt.Sprintf("bytes %d-", d.offset)):
 		return errors.Join(errors.New("cannot resume the download: the bucket did not send the requested range"), d.Close())
 	}

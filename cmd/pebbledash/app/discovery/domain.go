@@ -36,7 +36,7 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			members = append(members, host+"="+service.scheme+"://"+host)
 			address, err := member.ResolveTCPWith(ctx, resolver, host)
 			if err != nil {
-				cfg.Logger.Warn("cannot resolve a member's host name from the SRV records", "host", host, "error", err)
+				cfg.Logger.Warn("an SRV record names a host that cannot be resolved", "host", host, "error", err)
 			}
 			switch scheme := own[address]; scheme {
 			case "":

@@ -57,7 +57,7 @@ func findAtService(ctx context.Context, cfg Config) (Cluster, error) {
 	defer s.client.Close()
 	members, err := s.join(ctx)
 	if err != nil {
-		return Cluster{}, fmt.Errorf("cannot find the cluster at the discovery service (--discovery-endpoints): %w", err)
+		return Cluster{}, fmt.Errorf("cannot get the cluster's member list from the discovery service (--discovery-endpoints): %w", err)
 	}
 	cfg.Logger.Info("found the members of the cluster at the discovery service", "members", members)
 	return Cluster{Members: members, Token: cfg.Token, Self: cfg.Name}, nil

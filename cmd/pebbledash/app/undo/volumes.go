@@ -153,7 +153,7 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 		// Accept a volume that exists. Also accept a deleted volume if the user named it on the command line, and
 		// assume that its disk is intact.
 	case !isRetained(last):
-		return nil, fmt.Errorf("the volume was deleted with the reclaim policy %s: %w", policy, errDiskErased)
+		return nil, fmt.Errorf("the volume was deleted, and its reclaim policy was %s: %w", policy, errDiskErased)
 	case last.GetAnnotations()["pv.kubernetes.io/provisioned-by"] != "":
 		return nil, fmt.Errorf("the volume was deleted: %w", errDiskUnknown)
 	}
