@@ -161,5 +161,5 @@ func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visi
 	case err != nil:
 		return err
 	}
-	return status.Errorf(codes.NotFound, "namespace %q does not exist, or you have no permission to read its objects", name)
+	return status.Errorf(codes.NotFound, "no such namespace: %q (or you have no permission to read its objects)", name)
 }

@@ -133,7 +133,7 @@ func TestFind(t *testing.T) {
 		"kind:gd":                           "",
 		"ns:empty":                          "",
 		"kind:deploymnets":                  `NotFound: no such resource: "deploymnets"`,
-		"ns:shpo":                           `NotFound: namespace "shpo" does not exist, or you have no permission to read its objects`,
+		"ns:shpo":                           `NotFound: no such namespace: "shpo" (or you have no permission to read its objects)`,
 		"ns:a ns:b":                         `InvalidArgument: the query has two values for the namespace: "a" and "b"`,
 		"kind: pods":                        `InvalidArgument: "kind:" needs a value right after the colon`,
 		// Secrets are found by their names and labels, never by their data.
