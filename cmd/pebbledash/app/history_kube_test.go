@@ -30,7 +30,7 @@ func TestUnavailableThroughKube(t *testing.T) {
 		require.NoError(t, err)
 		_, err = k.find(t.Context(), search.Query{}, 1)
 		require.ErrorContains(t, err, "any text")
-		require.Equal(t, wantAdvice, strings.Contains(err.Error(), "register it"), err)
+		require.Equal(t, wantAdvice, strings.Contains(err.Error(), "register that API"), err)
 	}
 }
 
