@@ -33,7 +33,7 @@ var (
 	perByte    = &metric{"written B/B"}
 )
 
-// sample holds the values that one run of a server measured for a table row.
+// sample holds a table row's measurements from a single run against one server.
 type sample map[*metric]float64
 
 // sheet describes a table: its subject and its columns.

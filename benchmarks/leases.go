@@ -112,7 +112,7 @@ func grantAll(ctx context.Context, t *turn, server process.Cluster, conns []*grp
 // aliveStream is a keep-alive stream. Responses arrive in request order.
 type aliveStream struct {
 	stream pb.Lease_LeaseKeepAliveClient
-	mu     sync.Mutex // makes sending a request and queuing its due time atomic, so the queue is in request order
+	mu     sync.Mutex // keeps the queued due times in the order in which the requests are sent
 	due    chan time.Time
 }
 

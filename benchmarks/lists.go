@@ -105,7 +105,8 @@ func (l *lister) key(i int) []byte {
 	return fmt.Appendf(nil, "%snamespace-%02d/pod-%08d", listed, i%50, i)
 }
 
-// run measures rounds of atOnce concurrent lists, while another client writes at the given rate.
+// run measures rounds of concurrent lists, while another client writes at the given rate. atOnce is the number of
+// lists in each round.
 func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) (sample, error) {
 	w := openloop.Puts{Rate: float64(rate), Keys: l.set.keys, Key: l.key, ValueBytes: l.set.bytes}
 	var took, first []time.Duration

@@ -49,7 +49,7 @@ func loadSheet(p *plan, l workload.Load) sheet {
 
 // runLoads runs all workloads against a new, empty server.
 func runLoads(ctx context.Context, t *turn) (err error) {
-	loads, args := t.loads, []string{t.maxQuota()} // Many puts of 16 KiB exceed etcd's default quota.
+	loads, args := t.loads, []string{t.maxQuota()} // The 16 KiB puts add up to more than etcd's default quota.
 	for _, l := range loads {
 		// Add every workload's table to the report now, so that skipping a workload does not change the tables' order.
 		t.book.page(loadSheet(t.plan, l))

@@ -56,7 +56,7 @@ type plan struct {
 	minKeys int
 	// deleteMethods lists the kinds of deletion that the mode "bulk" measures.
 	deleteMethods []bulk
-	// growing lists the quantities that the mode "growth" increases.
+	// growing is the list of quantities that the mode "growth" increases.
 	growing []growing
 	// leases is the number of leases to keep alive.
 	leases int
@@ -71,11 +71,11 @@ type plan struct {
 	// nodes lists the numbers of Kubernetes nodes that the "mix" benchmark simulates.
 	nodes       []int
 	podsPerNode int
-	// find makes the "mix" benchmark search for the largest number of nodes that a server handles with acceptable
+	// find tells the "mix" benchmark to search for the largest number of nodes that a server handles with acceptable
 	// latency. The search starts at nodes[0].
 	find bool
-	// overrides makes the benchmark measure each server a second time, with separate addresses for events, leases and
-	// pods. This imitates kube-apiserver's --etcd-servers-overrides.
+	// overrides is set to measure each server a second time, with separate addresses for events, leases and pods. This
+	// imitates kube-apiserver's --etcd-servers-overrides.
 	overrides bool
 
 	// kubeAPIServer is the path of the kube-apiserver binary.
@@ -83,13 +83,13 @@ type plan struct {
 
 	dir      string // where data directories are made
 	profiles string // the folder for CPU profiles, or "" to take none
-	save     string // the folder for the results; if empty, they are not saved
+	save     string // the folder for the results, or "" to save none
 	commit   string
 }
 
 // mode is one benchmark: the function that measures the servers, and its default settings.
 type mode struct {
-	// run measures each server once. Each element of turns describes the run for one server.
+	// run is the function that measures each server once. It gets one turn per server.
 	run func(ctx context.Context, turns []*turn) error
 	plan
 }

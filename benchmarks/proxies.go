@@ -92,8 +92,8 @@ type unread struct {
 	request      any
 }
 
-// runProxies measures puts through each installed proxy. Meanwhile, the client makes other calls and never reads their
-// responses.
+// runProxies measures put requests that pass through each installed proxy. Meanwhile, the client makes other calls and
+// never reads their responses.
 func runProxies(ctx context.Context, t *turn) error {
 	watch := &pb.WatchCreateRequest{Key: []byte(unreadKey), StartRevision: 1}
 	for _, p := range proxies {

@@ -67,7 +67,7 @@ func runSnapshot(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// take streams a snapshot and verifies its checksum.
+// take downloads a snapshot and verifies its checksum.
 func take(ctx context.Context, address string) (size int64, first, took time.Duration, err error) {
 	conn, err := process.Dial(address)
 	if err != nil {

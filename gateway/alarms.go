@@ -33,7 +33,7 @@ type alarmSet struct {
 	corrupt bool
 }
 
-// alarms caches the cluster's alarms, as this member has applied them.
+// alarms caches the cluster's alarms. It reads them from this member's state.
 type alarms struct {
 	store  Store
 	routes *route.Table
@@ -43,7 +43,7 @@ type alarms struct {
 	// loadMu serializes calls to alarms.load, so that older alarms cannot replace newer ones. It is taken before the
 	// store's locks.
 	loadMu sync.Mutex
-	// raiseSem serializes calls to raise, so that concurrent requests raise an alarm only once.
+	// raiseSem serializes calls to alarms.raise, so that concurrent requests raise an alarm only once.
 	raiseSem chan struct{}
 }
 
@@ -188,7 +188,7 @@ var (
 	errNoSuchAlarmAction = status.Error(codes.InvalidArgument, "pebbledash: no such alarm action")
 )
 
-// Alarm lists, raises and disarms alarms.
+// Alarm handles a request to list, raise or disarm alarms.
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	may := users.Admin
 	if r.Action == pb.AlarmRequest_GET {
@@ -225,8 +225,7 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 		s.alarms.load() // The caller's next request must see the change.
 		resp.Alarms = (&alarmSet{list: changed}).members()
 	default:
-		// Refuse an unknown action. In contrast, etcd appends such a request to its raft log, and then fails at every
-		// restart.
+		// Refuse an unknown action. etcd would append the request to its raft log and then fail at every restart.
 		return nil, errNoSuchAlarmAction
 	}
 	resp.Header = s.header(0)

@@ -156,7 +156,7 @@ func (s *authServer) UserGrantRole(ctx context.Context, r *pb.AuthUserGrantRoleR
 	return &pb.AuthUserGrantRoleResponse{Header: s.header(0)}, nil
 }
 
-// UserRevokeRole takes a role from a user.
+// UserRevokeRole removes a role from a user.
 func (s *authServer) UserRevokeRole(ctx context.Context, r *pb.AuthUserRevokeRoleRequest) (*pb.AuthUserRevokeRoleResponse, error) {
 	err := s.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.RevokeRole(r.Name, r.Role) })
 	if err != nil {
@@ -236,7 +236,7 @@ func (s *authServer) RoleGrantPermission(ctx context.Context, r *pb.AuthRoleGran
 	return &pb.AuthRoleGrantPermissionResponse{Header: s.header(0)}, nil
 }
 
-// RoleRevokePermission takes a permission from a role.
+// RoleRevokePermission removes a permission from a role.
 func (s *authServer) RoleRevokePermission(ctx context.Context, r *pb.AuthRoleRevokePermissionRequest) (*pb.AuthRoleRevokePermissionResponse, error) {
 	err := s.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) {
 		return st.RevokePermission(r.Role, r.Key, r.RangeEnd)

@@ -19,8 +19,8 @@ const (
 	backupChunk = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
-	// maxAnnouncedBytes limits how much file data is read to compute the checksums for one message. The message's last
-	// file may go over the limit.
+	// maxAnnouncedBytes limits how much file data is read to compute the checksums for one message. The limit is
+	// checked only between files, so the total can exceed it.
 	maxAnnouncedBytes = 64 << 20
 )
 
@@ -118,7 +118,7 @@ func (b *backupSender) sendAll() error {
 	return nil
 }
 
-// announce sends the names and checksums of the first few files, and returns how many it sent.
+// announce sends the names and checksums of the first few files. It returns the number of files announced.
 func (b *backupSender) announce(files []member.CheckpointFile) (n int, err error) {
 	var msg backuppb.Files
 	for read := int64(0); n < len(files) && n < maxAnnouncedFiles && read < maxAnnouncedBytes; n++ {

@@ -64,8 +64,8 @@ type Config struct {
 	SlowRequest time.Duration
 	// WatchProgressInterval is the interval between progress notifications on an idle watch that asks for them.
 	WatchProgressInterval time.Duration
-	// MaxWatchResponseBytes limits a watch response that carries one very large revision. The default is 2 GiB, the
-	// most that etcd's clients accept.
+	// MaxWatchResponseBytes limits the size of a watch response that carries one very large revision. The default is
+	// 2 GiB, the most that etcd's clients accept.
 	MaxWatchResponseBytes int
 
 	// ServerVersion, ClusterVersion and StorageVersion are reported to clients. kube-apiserver enables some

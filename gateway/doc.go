@@ -37,7 +37,7 @@
 //	call_batch.go          starting such calls in batches, and answering the writes among them
 //	read_batch.go          the goroutines that answer the reads of a batch
 //	admit.go               admission of calls that have their own goroutine, including lists
-//	list_seats.go          the seats and the CPU slot that a list holds until it is sent
+//	list_seats.go          the seats and the CPU slot that a list request holds until its answer is sent
 //	permission.go          permission checks, and the login of HTTP clients
 //	validate.go            checks of a request's form and size
 //	txn_overlap.go         the check that a transaction does not change a key twice
@@ -55,14 +55,14 @@
 //	range.go               Range and RangeStream
 //	txn.go, compact.go     Txn and Compact
 //	write.go               the steps that all writes share
-//	long_list.go           a long answer to Range, sent while it is being read
+//	long_list.go           a long answer to Range, streamed as it is read from the store
 //	list_part.go           encoding of one part of a long list or of a RangeStream
 //
 //	watch.go               the Watch service and its set of streams
 //	watch_stream.go        the loop of one stream: it receives requests, and creates and ends watches
-//	watch_send.go          grouping of events into responses, and their sending
+//	watch_send.go          grouping of events into responses; sending of these responses
 //	watch_large.go         sending of very large revisions with bounded memory
-//	watch_encode.go        encoding of events and watch responses, and fragments
+//	watch_encode.go        encoding of events and watch responses; splitting of responses into fragments
 //	watch_progress.go      progress notifications: periodic ones, and those for kube-apiserver's reads
 //
 //	lease.go               the Lease service

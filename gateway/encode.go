@@ -17,8 +17,8 @@ import (
 const (
 	// listChunk is the size of the buffers into which a list response is encoded.
 	listChunk = 64 << 10
-	// minAliasBytes is the size from which a value is passed to gRPC without a copy. All responses that come from the
-	// same cached list then share the value's memory.
+	// minAliasBytes is a size threshold. A value of at least this size is passed to gRPC without a copy. All responses
+	// that come from the same cached list then share the value's memory.
 	minAliasBytes = 1 << 10
 )
 

@@ -65,7 +65,7 @@ func (s *Server) initHTTP() {
 	}, func() float64 { return float64(connections.NumOpen()) })
 }
 
-// Ops returns the mux that serves the metrics listeners. Pages may be added to it until ServeOps is called.
+// Ops returns the HTTP mux for --listen-metrics-urls. Pages may be added to it until ServeOps is called.
 func (s *Server) Ops() *pages.Mux { return s.opsPages }
 
 // CheckHost reports whether a request uses TLS or names a host in Config.HostWhitelist. If it does neither,

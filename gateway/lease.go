@@ -96,7 +96,7 @@ func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 	return &pb.LeaseRevokeResponse{Header: s.header(res.Revision)}, nil
 }
 
-// LeaseTimeToLive returns the remaining time of a lease, or -1 if it does not exist.
+// LeaseTimeToLive returns the remaining time of a lease, or -1 if the lease does not exist.
 func (s *leaseServer) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
 	if err := s.checkPermission(ctx, users.Authenticated); err != nil {
 		return nil, err

@@ -116,7 +116,7 @@ func (s *cpuShare) release() {
 	}
 }
 
-// acquire makes sure that a wide list holds a CPU slot, and waits for a free slot if necessary. Smaller lists need no
+// acquire makes sure that a wide list holds a CPU slot, and waits for a free slot if necessary. Other lists need no
 // slot.
 func (s *cpuShare) acquire(ctx context.Context) error {
 	if s.hasSlot || !s.visit.IsWideList() {

@@ -34,8 +34,8 @@ const grpcDefaultLimit = 4 << 20
 var errPaddingExceedsLimit = errors.New("gateway: the padded range response would exceed " +
 	"gRPC's default message size limit")
 
-// mayBeLong reports whether the answer to r can be sent as a longList. Sorted and filtered ranges cannot, because they
-// need all keys first.
+// mayBeLong reports whether the answer to r can be sent as a longList. It returns false if r asks for a custom sort
+// order or a revision filter, because such a request must read all keys first.
 func mayBeLong(r *pb.RangeRequest) bool {
 	return len(r.RangeEnd) > 0 && !r.CountOnly && !r.KeysOnly && checkRangeStream(r) == nil && r.SortTarget == pb.RangeRequest_KEY
 }
@@ -177,7 +177,7 @@ func (l *longList) appendSuffix(b []byte) []byte {
 }
 
 const (
-	// minPadding is the fewest bytes that [appendPadding] can append: one field with a one-byte value.
+	// minPadding is the minimum size of padding (see [appendPadding]): one field with a one-byte value.
 	minPadding = 2
 	// paddingPart bounds the bytes that one call of [appendPadding] appends.
 	paddingPart = 16 << 10

@@ -270,7 +270,7 @@ func (m *serverMetrics) countVersion(version string, stream bool) {
 	}
 }
 
-// countResource increments the request counter of the resource that req's first key belongs to.
+// countResource increments the request counter of one resource. The first key in req determines the resource.
 func (m *methodMetrics) countResource(req any) {
 	if m.resources != nil {
 		m.resources[m.routed.Of(firstKey(req))].Inc()

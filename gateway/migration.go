@@ -93,7 +93,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 			return migratingError(s.store)
 		}
 		if r.Base > max(m.running.Base, m.running.GapEnd, s.store.Revision()) {
-			// Record a gap: the source cluster has compacted revisions before they were copied.
+			// Record a gap: the source cluster compacted some revisions before they could be copied.
 			m.running.GapEnd = r.Base
 			if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
 				return err
@@ -103,8 +103,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		if m.running.Empty {
 			return nil
 		}
-		// A client's write from just before the migration began may still be in flight. Wait for such writes by sending
-		// a no-op write after them. Then check again that the cluster is empty.
+		// Client writes that arrived just before the migration may still be in flight. To wait for them, send a
+		// no-op write. Then check again that the cluster is empty.
 		if _, err := s.store.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision}, evaluate.TableVersion{}); err != nil {
 			return err
 		}

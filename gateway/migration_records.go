@@ -19,8 +19,8 @@ type migration struct {
 	// Base is the source cluster's compacted revision at the time of the migration's first snapshot. Never update it,
 	// because older releases of "pebbledash migrate" rely on the original value.
 	Base int64 `json:"base"`
-	// GapEnd is set if the source cluster compacted some revisions before the migration could copy them. It is the
-	// revision of the latest such compaction. This cluster may lack versions below that revision.
+	// GapEnd is 0 unless the source cluster compacted some revisions before the migration could copy them. It is then
+	// the revision of the latest such compaction. This cluster may lack versions below that revision.
 	GapEnd int64 `json:"gapEnd,omitempty"`
 	// Empty is set once Begin has verified that this cluster holds no data. Only then may copying start.
 	Empty bool `json:"empty,omitempty"`

@@ -41,7 +41,8 @@ func (s *kvServer) read(ctx context.Context, op evaluate.Op, serializable bool, 
 	return res, err
 }
 
-// guardRead runs the callback, unless a CORRUPT alarm or the given rule forbids reading. The error is a gRPC status.
+// guardRead runs the callback, unless a CORRUPT alarm or the given rule forbids reading. It returns errors as gRPC
+// status errors.
 func (s *serviceBase) guardRead(ctx context.Context, serializable bool, may users.Rule, read func(evaluate.TableVersion) error) error {
 	// The alarm may have been raised while the read waited for a seat or a CPU slot.
 	if s.isSuspect() {

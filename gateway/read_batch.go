@@ -54,7 +54,7 @@ type readBatch struct {
 
 	// mu guards handoff.
 	mu sync.Mutex
-	// handoff collects the queued calls that have received the seats freed by this batch. These calls must be woken.
+	// handoff collects the calls to wake. When this batch frees a seat, a queued call gets the seat and is added here.
 	handoff admission.Handoff
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
-// SearchFunc runs a search over the keys for which visible returns true.
+// SearchFunc searches the keys that the given filter accepts.
 type SearchFunc func(ctx context.Context, r *searchpb.FindRequest, visible func(key []byte) (bool, error)) (*searchpb.FindResponse, error)
 
 // searchServer serves the Search service.
@@ -45,8 +45,8 @@ func (s *searchServer) findAs(ctx context.Context, by Caller, r *searchpb.FindRe
 		return nil, toGRPC(err)
 	}
 	if s.users.PredatesUsers(by) {
-		// The caller's permissions were checked while no users or roles existed. Some exist now, so the check is out of
-		// date.
+		// The caller's permissions were checked while no users or roles existed. A user or role has been created since,
+		// so the check is out of date.
 		return nil, rpctypes.ErrGRPCPermissionDenied
 	}
 	return found, nil

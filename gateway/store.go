@@ -92,8 +92,8 @@ type Store interface {
 	Snapshot(ctx context.Context, begin func(size int64) io.Writer) error
 	// Checkpoint pins the state's files for a backup. The checkpoint includes the same writes as a file from Snapshot.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
-	// WriteChanges writes all changes after mark.Revision to w. It fails if some changes have been compacted. If
-	// allowGap is set, it skips the compacted changes instead of failing.
+	// WriteChanges writes all changes after mark.Revision to w. If some changes have been compacted, it fails unless
+	// allowGap is set. With allowGap, it writes the versions that remain.
 	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error
 	// CheckMark checks that mark identifies a revision of this cluster. A restore can invalidate a mark.
 	CheckMark(ctx context.Context, mark backup.Mark) error

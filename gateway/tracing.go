@@ -86,7 +86,7 @@ func isUnsampled(parent string) bool {
 	return len(parent) == length && strings.HasPrefix(parent, version) && strings.IndexByte("02468ace", parent[length-1]) >= 0
 }
 
-// withParent adds the client's span to ctx, from the W3C traceparent header. It reports whether the header
+// withParent reads the client's span from the W3C traceparent header and adds it to ctx. It reports whether the header
 // names a valid span.
 func (t *tracer) withParent(ctx context.Context, parents []string) (context.Context, bool) {
 	if len(parents) == 0 {

@@ -113,7 +113,7 @@ func (t *translatedTxn) op(op *pb.RequestOp) evaluate.Op {
 	}
 }
 
-// nextOrNew returns the next unused element of inline, or a new value if all are used.
+// nextOrNew returns the next unused element of the given slice, or a new value if all are used.
 func nextOrNew[T any](inline []T, used *int) *T {
 	if *used == len(inline) {
 		return new(T)

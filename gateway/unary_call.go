@@ -57,7 +57,7 @@ func (c *unaryCall) end(took time.Duration, err error) {
 	c.traced.end(err)
 }
 
-// recoverPanic must be deferred. It turns a panic into the call's error.
+// recoverPanic turns a panic into the call's error. Call it with defer.
 func (c *unaryCall) recoverPanic(err *error) {
 	if p := recover(); p != nil {
 		*err = c.server.panicError(c.metrics.method, p)

@@ -1,5 +1,6 @@
 // Package storage contains the packages behind the gateway, and no code of its own. Each package's doc describes its
-// task. Together they give these guarantees to the clients of any member. The brackets name the responsible packages.
+// task. Together the packages give these guarantees to the clients of any member. The brackets name the responsible
+// packages.
 //
 //  1. Every change has a revision. Each request that changes keys gets a revision of its own. Revisions
 //     increase across all groups. Unless a member fails, each revision is the previous one plus one. A store

@@ -73,7 +73,7 @@ func Versions(ctx context.Context, binary string) (string, error) {
 	return versions(string(text)), nil
 }
 
-// versions extracts the lines that identify a program from its --version output.
+// versions returns the version lines in a program's --version output, except for the Go version.
 func versions(text string) string {
 	var told []string
 	for line := range strings.SplitSeq(text, "\n") {

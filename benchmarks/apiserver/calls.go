@@ -20,7 +20,7 @@ const (
 	leases = "/apis/coordination.k8s.io/v1/namespaces/bench/leases"
 )
 
-// A Call sends the i-th request of its kind.
+// A Call sends one request. i is the request's sequence number.
 type Call func(ctx context.Context, i int) error
 
 func (s *Server) send(ctx context.Context, method, path, format string, args ...any) error {

@@ -31,7 +31,7 @@ const (
 	streamsPerConn = 100
 	// maxInFlight bounds the unanswered puts, so that a slow server is not overwhelmed.
 	maxInFlight = 64
-	// maxSamples bounds the latencies that are kept.
+	// maxSamples limits the number of latency samples.
 	maxSamples = 1 << 20
 )
 
@@ -190,7 +190,7 @@ const (
 	eventsField  = 11
 	kvField      = 2
 	valueField   = 5
-	stampedBytes = 8
+	stampedBytes = 8 // not a field number: the size of the timestamp at the start of a value
 )
 
 // sentAt returns the send time that is stamped into an event's value, or 0 if there is none.
@@ -202,7 +202,7 @@ func sentAt(event []byte) int64 {
 	return int64(binary.BigEndian.Uint64(value))
 }
 
-// write sends puts at the configured rate. It slows down if the server cannot keep up.
+// write calls Put at the configured rate. It slows down if the server cannot keep up.
 func (r *run) write(ctx context.Context, kv pb.KVClient, fail func(error)) {
 	interval := time.Second / time.Duration(r.cfg.Rate)
 	room := make(chan struct{}, maxInFlight)

@@ -22,7 +22,7 @@ const (
 	lagNamespace = "kubemark-lag"
 	// clients is the number of API clients that send requests. Each client has its own connection.
 	clients = 10
-	// drainTimeout limits the waits for pods to run and for namespaces to be deleted.
+	// drainTimeout is how long to wait for pods to run, or for namespaces to be deleted.
 	drainTimeout = 8 * time.Minute
 )
 

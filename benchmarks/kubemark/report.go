@@ -304,7 +304,7 @@ func (r *report) writeSparks(w io.Writer) error {
 	return table(w, "the first turn in time", []string{"", "", "", ""}, rows)
 }
 
-// spark draws values as a sparkline of at most width characters.
+// spark draws the values as a sparkline. The line does not exceed the given width, in characters.
 func spark(values []float64, width int) string {
 	const blocks = "▁▂▃▄▅▆▇█"
 	if len(values) == 0 {

@@ -85,8 +85,8 @@ type latency struct {
 // minCount is the minimum number of requests for a meaningful 99th percentile.
 const minCount = 20
 
-// worst returns the slowest kind of request that the SLO applies to, judged by p99 latency. It ignores kinds with fewer
-// than minCount requests.
+// worst returns the kind of request with the highest p99 latency among those that the SLO covers. It ignores kinds with
+// fewer than minCount requests.
 func worst(all []latency, slo string) (latency, bool) {
 	of := slices.DeleteFunc(slices.Clone(all), func(l latency) bool {
 		return l.Request.slo() != slo || l.Count < minCount

@@ -46,7 +46,7 @@ type result struct {
 	fillIdle, steadyIdle float64                    // average number of idle CPUs before and during the steady load
 	series               []moment
 	failures             map[string]int
-	steps                []step // the steps of the -during operation, such as a rolling restart
+	steps                []step // the steps of the maintenance operation, such as a rolling restart
 }
 
 // runTurn starts a cluster in dir, runs the load, and stops the cluster.
@@ -215,7 +215,7 @@ func (t *turn) note(before, after reading) error {
 	r.own, r.failures = t.ledger.latencies(), t.ledger.failures
 	r.startup, r.lag = t.load.watch.startups(), t.load.lag.sorted()
 	r.groups = map[string]float64{}
-	// Compute the raft groups' request rates only if no -during operation ran. Restarting a member resets its counters.
+	// Skip the per-group request rates if a maintenance operation ran, because a restart resets a member's counters.
 	if t.plan.during == "" {
 		for group, n := range after.groups {
 			r.groups[group] = (n - before.groups[group]) / r.took.Seconds()

@@ -26,7 +26,7 @@ type podWatcher struct {
 
 	// Only the watcher's goroutine accesses the following maps.
 	seen    map[string]time.Time // when each pending pod was first seen, by UID
-	counted map[string]bool      // UIDs of the pods that podWatcher.running counts
+	counted map[string]bool      // UIDs of the pods that are counted in podWatcher.running
 }
 
 func newPodWatcher() *podWatcher {

@@ -34,7 +34,7 @@ var Methods = []Method{Whole, Pages, Stream}
 // Result describes a finished list.
 type Result struct {
 	Keys int
-	// First and Took are the times from the start of the list to its first and its last response.
+	// First holds the time until the first response arrived. Took holds the duration of the whole list.
 	First, Took time.Duration
 }
 

@@ -33,7 +33,7 @@ type Config struct {
 const (
 	// drainTimeout is how long a run waits for the remaining responses and events after the measurement.
 	drainTimeout = 20 * time.Second
-	// eventTTL is the TTL of kube-apiserver's leases for events, in seconds. Events live for an hour, and
+	// eventTTL is the TTL of kube-apiserver's leases for Event objects, in seconds. An Event lives for an hour, and
 	// kube-apiserver adds a minute so that it can reuse a lease.
 	eventTTL = 3660
 )

@@ -38,9 +38,9 @@ const (
 	observedLists     = 303
 	observedGrants    = 214
 
-	// nodePeriod is how often a node renews its lease, in seconds.
+	// nodePeriod is the number of seconds between renewals of a node's lease.
 	nodePeriod = 10
-	// minPerSecond is how often an idle kube-apiserver asks for the current revision and for watch progress.
+	// minPerSecond is the rate at which an idle kube-apiserver asks for the current revision and for watch progress.
 	minPerSecond = 1
 )
 

@@ -74,7 +74,8 @@ func (r *run) update(ctx context.Context, i int, due time.Time) error {
 	return r.write(ctx, one, one.objects[at], due, stale, func(v int) []byte { return documents.Pod(at, v, size) })
 }
 
-// write updates an object, and retries after a conflict. If stale is set, the first attempt conflicts on purpose.
+// write sends an update of an object, and retries after a conflict. If stale is set, the first attempt is made to
+// conflict.
 func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time, stale bool, value func(v int) []byte) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -48,7 +48,7 @@ const (
 	kvMod            = 3
 )
 
-// follow receives the watch's responses and notes when they arrive. It runs until an error occurs.
+// follow receives the watch's responses, and stores their arrival times. It runs until an error occurs.
 func (w *watcher) follow() error {
 	for {
 		var m raw.Message

@@ -159,7 +159,7 @@ func Dial(address string) (*grpc.ClientConn, error) {
 		}))
 }
 
-// DialMany opens n connections, to the addresses in turn.
+// DialMany opens n connections, and distributes them round-robin over the addresses.
 func DialMany(n int, addresses ...string) ([]*grpc.ClientConn, error) {
 	var conns []*grpc.ClientConn
 	for i := range n {
@@ -180,7 +180,7 @@ func CloseAll(conns []*grpc.ClientConn) {
 	}
 }
 
-// maxTailBytes bounds how much of a log an error quotes.
+// maxTailBytes is the maximum number of bytes that LogTail returns from a log file.
 const maxTailBytes = 2 << 10
 
 // LogTail returns the end of a log file, or the error text if it cannot be read.

@@ -98,7 +98,7 @@ func (s *Server) proc(name string) string {
 	return filepath.Join("/proc", strconv.Itoa(s.cmd.Process.Pid), name)
 }
 
-// field finds the line of text that starts with the given name, and returns the number after that name.
+// field finds the line that starts with the given name, and returns the number after that name.
 func field(text []byte, name string) (int64, error) {
 	for line := range bytes.Lines(text) {
 		if words := bytes.Fields(line); len(words) > 1 && string(words[0]) == name {

@@ -42,7 +42,7 @@ func (c codec) Unmarshal(data mem.BufferSlice, v any) error {
 // Option makes a call skip decoding if the response is a *Message. Other response types are decoded as usual.
 func Option() grpc.CallOption { return grpc.ForceCodecV2(codec{encoding.GetCodecV2(proto.Name)}) }
 
-// Fields calls yield for each field of a protobuf message, with either its bytes or its varint value.
+// Fields iterates over the fields of a protobuf message. The callback receives each field's bytes or its varint value.
 func Fields(data []byte, yield func(number protowire.Number, value []byte, varint uint64)) error {
 	for len(data) > 0 {
 		number, kind, size := protowire.ConsumeTag(data)

@@ -23,8 +23,8 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself, without dividing it by a baseline.
 	Absolute bool
-	// Against names the row that holds the baseline: the server is compared with its own result in that row. If Against
-	// is empty, the baseline is the result of the server named "etcd".
+	// Against is the name of the baseline row: the server is compared with its own result in that row. If the field is
+	// empty, the baseline is the result of the server named "etcd".
 	Against string
 }
 

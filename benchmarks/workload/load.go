@@ -67,7 +67,7 @@ var Grouped = []Load{
 // groupedResources has one resource from each raft group. "configmaps" is in core.
 var groupedResources = []string{"configmaps", "events", "leases", "pods"}
 
-// Large are loads with unusually large values, like a large config map or custom resource.
+// Large lists the loads with unusually large values, like a large config map or custom resource.
 var Large = []Load{
 	{Name: "put16k", Title: "put, 16 KiB", Writes: true, kind: put, valueBytes: 16 << 10},
 }
@@ -110,8 +110,7 @@ func ParseLoads(names string) ([]Load, error) {
 // Names returns the names of loads, separated by commas.
 func Names(loads []Load) string { return NamesOf(loads, func(l Load) string { return l.Name }) }
 
-// Pick returns the elements with the given comma-separated names. Error messages call an element by the given noun,
-// such as "load".
+// Pick returns the elements with the given comma-separated names. The noun, such as "load", is used in error messages.
 func Pick[T any](noun string, all []T, nameOf func(T) string, names string) (picked []T, err error) {
 	for name := range strings.SplitSeq(names, ",") {
 		i := slices.IndexFunc(all, func(one T) bool { return nameOf(one) == name })

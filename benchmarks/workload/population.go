@@ -14,7 +14,7 @@ type Population struct {
 // Resource returns the name of resource number i.
 func Resource(i int) string { return fmt.Sprintf("resource%02d", i) }
 
-// populated names the folder that holds the keys of a [Population], as in /registry/benchmark/population/00000042.
+// populated is the folder that holds the keys of a [Population], as in /registry/benchmark/population/00000042.
 const populated = "population"
 
 // Key returns key i.

@@ -82,7 +82,7 @@ const (
 	over
 )
 
-// progress coordinates the clients of a run.
+// progress is the state that the clients of a run share.
 type progress struct {
 	phase atomic.Int32
 	// firstResponse receives a signal from each client when its first request succeeds.

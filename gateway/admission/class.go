@@ -162,7 +162,7 @@ func (l *Limiter) classifyTxn(r *pb.TxnRequest) call {
 }
 
 // pointClass classifies a request for a single key. It returns [Leases] if the key holds a Kubernetes Lease object or
-// is under masterleases/. For any other key, it returns its argument class.
+// is under masterleases/. For any other key, it returns the given class.
 func (l *Limiter) pointClass(class Class, key []byte) Class {
 	for _, root := range l.leaseRoots {
 		// Also match the root key itself, such as /registry/leases. kube-apiserver reads that key before it serves a

@@ -25,7 +25,7 @@
 //
 // Most requests occupy one seat. A list occupies one seat for each 256 KiB that it is expected to return, judging by
 // earlier lists of the same kind. A transaction occupies the seats of all its lists, including those in nested
-// transactions. No request takes more seats than a quarter of the limit for lists.
+// transactions. A request takes at most a quarter as many seats as the lists' gate has.
 //
 // A request that finds no free seat waits in a fair queue, as in kube-apiserver. A flow consists of the requests of one
 // client for one resource. Shuffle sharding gives each flow a few of the many queues, so that a flood fills only its
@@ -37,8 +37,7 @@
 //
 // # Classes
 //
-// Each class has its own seats and queues. Classes do not lend seats to each other, because a lent seat might not be
-// available when its owner needs it.
+// Classes do not lend seats to each other, because a lent seat might not be available when its owner needs it.
 //
 //	exempt     see the list below                             no limit
 //	leases     Kubernetes Lease objects, masterleases/        1/4 of Config.MaxMutatingInflight

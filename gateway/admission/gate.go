@@ -163,7 +163,7 @@ func (g *gate) dequeue(w *waiter, why reason, h *Handoff) bool {
 	return true
 }
 
-// giveUpLocked records that a request has stopped waiting, and seats the remaining requests that now fit.
+// giveUpLocked records that a request has stopped waiting. It then gives seats to the waiting requests that now fit.
 func (g *gate) giveUpLocked(h *Handoff) {
 	g.state.Add(^uint64(oneWaiting - 1))
 	g.seatLocked(g.clock.Now(), h)

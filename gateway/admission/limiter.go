@@ -38,8 +38,8 @@ const defaultMaxWait = 15 * time.Second
 type Config struct {
 	// MaxInflight and MaxMutatingInflight are the numbers of seats for reads and for writes. 0 means no limit.
 	MaxInflight, MaxMutatingInflight int
-	// Resources limits the seats of individual resources, such as pods. MaxInflight and MaxMutatingInflight
-	// still apply.
+	// Resources holds the seat limits of individual resources, such as pods. MaxInflight and MaxMutatingInflight still
+	// apply.
 	Resources route.Numbers
 	// Prefix is kube-apiserver's --etcd-prefix. It defaults to /registry.
 	Prefix route.Prefix
@@ -59,7 +59,7 @@ func ParseResourceLimits(text string) (route.Numbers, error) {
 	return route.ParseNumbers(text, 1, maxLimit)
 }
 
-// A reason is the outcome of a request's wait for seats: admission, cancellation, or the cause of a rejection.
+// A reason explains why a request stopped waiting for seats, or was rejected without waiting.
 type reason uint8
 
 const (

@@ -90,11 +90,11 @@ func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	h.Notify()
 }
 
-// Outcome returns the result of waiting for seats. If the request was admitted, the [Visit] holds its seats, and the
-// caller must release them with [Visit.Leave]. If the request was refused, Outcome returns the error for the client,
-// and there is nothing to release.
+// Outcome returns the result of waiting for seats. If the request was admitted, the returned [Visit] holds the seats,
+// and the caller must release them with [Visit.Leave]. If the request was refused, Outcome returns the error for the
+// client, and there is nothing to release.
 //
-// REQUIRES: the wait is over, which [Ticket.Enqueue] reports through its callback.
+// REQUIRES: the wait is over. The callback passed to [Ticket.Enqueue] signals the end of the wait.
 func (t *Ticket) Outcome() (Visit, error) { return t.visit, t.err }
 
 // Cancel ends the wait of a request that has timed out or been canceled. It returns false if the request was already

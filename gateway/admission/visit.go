@@ -7,7 +7,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// A Visit holds one request's seats, from [Limiter.Arrive] to [Visit.Leave]. The code that serves the request owns it.
+// A Visit holds one request's seats, from [Limiter.Arrive] to [Visit.Leave]. The Visit belongs to the code that serves
+// the request.
 type Visit struct {
 	limiter  *Limiter
 	resource *resource
@@ -101,8 +102,8 @@ func (v *Visit) LeaveTo(h *Handoff) {
 // IsWideList reports whether the request is a list that takes more than one seat.
 func (v *Visit) IsWideList() bool { return v.list != nil && v.width > 1 }
 
-// AcquireProcessor waits for a CPU slot. At most GOMAXPROCS/2 wide lists can hold a slot at a time, which leaves CPUs
-// free for urgent requests. On success, the caller must call ReleaseProcessor before sending data to the client.
+// AcquireProcessor waits for a CPU slot. There are only GOMAXPROCS/2 slots (at least one), so that wide lists leave
+// CPUs free for urgent requests. On success, the caller must call ReleaseProcessor before sending data to the client.
 //
 // REQUIRES: v.IsWideList().
 func (v *Visit) AcquireProcessor(ctx context.Context) error {

@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// A list takes one seat per seatBytes of its answer, so a seat stands for about this much memory.
+	// seatBytes is roughly the memory that one seat stands for. A list takes one seat per seatBytes of its answer.
 	seatBytes = 256 << 10
 	// A list that only counts keys takes one seat per seatKeys keys.
 	seatKeys = 10_000
@@ -15,7 +15,7 @@ const (
 	keyBytes = 128
 	// unknownSeats is the number of seats that a list takes if its size cannot be estimated.
 	unknownSeats = 8
-	// One list request takes at most 1/listShare of all seats for lists.
+	// One list request takes at most 1/listShare of the seats that are reserved for lists.
 	listShare = 4
 )
 

@@ -10,13 +10,13 @@
 //	shallow.go  a reader that blanks out deeply nested JSON
 //	event.go    reduction of one audit event to the writes that it reports
 //	finder.go   lookup of the requests near a change, and the list of their authors
-//	match.go    the rating of how certain it is that one request made a change
+//	match.go    the degree of certainty that a given request made a change
 //
 // # Invariants
 //
 //  1. A client may send events only if its certificate is verified and has an allowed common name.
-//  2. An event may contain request and response bodies. Only an object's name, UID and resource version
-//     are kept from them. No part of a body is logged or sent back.
+//  2. An event may contain request and response bodies. From these bodies the package retains only an object's
+//     name, UID and resource version. No part of a body is logged or sent back.
 //  3. If a change has proven authors, only they are shown. Otherwise every user whose request could have made the
 //     change is shown. If unreadable events could make that list incomplete, no author is shown.
 //  4. An author is marked as exact (Author.Exact) only if kube-apiserver's response to the request identifies the new

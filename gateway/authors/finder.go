@@ -13,7 +13,7 @@ const (
 	// timeStep is the resolution of the recorded revision times. A revision may have been made up to timeStep
 	// after its recorded time.
 	timeStep = time.Second
-	// maxSkew is how far the clocks of kube-apiserver and the members may be apart.
+	// maxSkew is the maximum clock skew between kube-apiserver and the members.
 	maxSkew = time.Second
 )
 

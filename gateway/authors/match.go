@@ -134,7 +134,7 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case !c.allowsManager(r):
 		// managedFields credits the change to a different field manager, which normally rules out r. The exception is a
 		// change that only removes fields. kube-apiserver records no manager for such a change. So r's client could
-		// have made the change, and forged the other manager's entry in managedFields.
+		// have made the change and could have forged the other manager's entry in managedFields.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
@@ -234,8 +234,8 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		return maybeMatch
 	case auditlog.Remove:
 		// The match is certain if r and the change have the same revision. It is also certain if r names this object's
-		// UID and was not a dry run. Both conditions have been checked earlier: the UID by change.match if c.prev is
-		// known, and the dry run by event.requests if r.HadBodies is set.
+		// UID and was not a dry run. If c.prev is known, change.match has already checked the UID. If r.HadBodies
+		// is set, event.requests has already ruled out a dry run.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

@@ -103,7 +103,7 @@ func (r *runner) target() int64 {
 func (r *runner) compact(ctx context.Context) {
 	now := r.Clock.Now()
 	target := r.target()
-	// Allow half a tick of slack, or jitter could delay the compaction by a whole tick.
+	// Allow half a tick of slack. Otherwise jitter could delay the compaction by a whole tick.
 	if now.Sub(r.lastTime) < r.interval-r.tick/2 || target <= r.lastRevision || target <= 1 {
 		return
 	}

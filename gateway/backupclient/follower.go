@@ -202,9 +202,9 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the last full backup is about FullEvery old. Do not compute its age from the current
-		// time, because the clock may jump. Instead, assume that to.Interval has passed since the previous backup p.
-		// Add half an interval for jitter.
+		// Take a full backup if the age of the last one is near or above f.cfg.FullEvery. The clock may jump, so do not
+		// use the current time. Instead, take the age at the time of the previous backup p, and add one interval. Add
+		// another half interval for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)

@@ -19,8 +19,8 @@ const (
 // diskLevel rates the free space. Like the monitoring alerts, it warns below 15%, except on very small or very large
 // volumes.
 func diskLevel(left, total uint64) Level {
-	// The thresholds are 3% and 15% of the volume, each clamped to a range of bytes. A plain percentage would warn too
-	// late on a small volume, and too early on a large one.
+	// The thresholds are 3% and 15% of the volume, each with a minimum and a maximum in bytes. A plain percentage would
+	// warn too late on a small volume, and too early on a large one.
 	switch {
 	case total == 0:
 		return Good

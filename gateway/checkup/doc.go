@@ -12,7 +12,7 @@
 //	metrics.go  samples of metrics, and their findings: alert rules, slow syncs and waits, expiring certificates
 //	disk.go     findings and log warnings about free disk space
 //	cluster.go  the reports of all members, and findings about absence, lag, clocks, quotas and alarms
-//	backups.go  the last backup, and the finding that the next is late
+//	backups.go  the last backup, and the finding about a late backup
 //
 // # Invariants
 //

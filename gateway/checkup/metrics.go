@@ -95,7 +95,7 @@ const overloadAdvice = "To see which client sends the requests, open /debug/flow
 // sample holds the values of the metrics at one time.
 type sample struct {
 	at time.Time
-	// series holds the values of the metrics that rules refer to, indexed by metric name and then by labels.
+	// series holds the values of the metrics that are named in a rule, indexed by metric name and then by labels.
 	series map[string]map[string]float64
 	// syncs and waits are the histograms of log syncs and admission waits. They map a bucket's upper bound to its
 	// cumulative count.

@@ -66,7 +66,7 @@ type Monitor struct {
 	reporting chan struct{}
 
 	mu sync.Mutex // guards the fields below, and is held while the metrics are gathered
-	// samples covers the last 15 minutes, oldest first. It starts with an all-zero sample, as counters start at 0.
+	// samples covers the last 15 minutes, oldest first. It starts with an all-zero sample, because counters start at 0.
 	samples []*sample
 	// latest is the newest sample. It may be missing from Monitor.samples, which keeps at most one sample per
 	// sampleInterval.
@@ -89,7 +89,7 @@ func New(cfg Config) *Monitor {
 	return &Monitor{cfg: cfg, started: now, reporting: make(chan struct{}, 1), samples: []*sample{{at: now}}, latest: &sample{}}
 }
 
-// Run samples the metrics and checks the free space until ctx is done.
+// Run takes samples of the metrics and checks the free space, until ctx is done.
 func (m *Monitor) Run(ctx context.Context) {
 	ticker := m.cfg.Clock.NewTicker(diskInterval)
 	defer ticker.Stop()

@@ -36,8 +36,8 @@ type Finding struct {
 	Advice string `json:"advice"`
 }
 
-// Report describes the health of a member. Its JSON is part of the protocol between members, so fields may only be
-// added.
+// Report describes the health of a member. Its JSON is part of the protocol between members, so existing fields must
+// not be changed or removed.
 type Report struct {
 	Version string    `json:"version"`
 	Started time.Time `json:"started"`
@@ -47,7 +47,7 @@ type Report struct {
 	// DiskLeft and DiskTotal are the free and total bytes of the data directory's file system, or 0 if unknown.
 	DiskLeft  uint64 `json:"diskLeft"`
 	DiskTotal uint64 `json:"diskTotal"`
-	// Sync is an upper bound on the 99th percentile of recent log syncs, or 0 if there were none.
+	// Sync is an upper bound on the 99th-percentile latency of recent log syncs, or 0 if there were none.
 	Sync time.Duration `json:"sync"`
 	// Expires is the earliest expiry of the member's certificates, or zero if it has none.
 	Expires time.Time `json:"expires,omitzero"`

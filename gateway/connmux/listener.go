@@ -12,7 +12,8 @@ func (m *Mux) Listener(l net.Listener) net.Listener {
 	return &listener{Listener: l, mux: m, tls: m.tls}
 }
 
-// OptionalTLSListener is like Listener, for a port that accepts both TLS and plain text. TLS connections use config.
+// OptionalTLSListener is like Listener, for a port that accepts both TLS and plain text. TLS connections use the given
+// configuration.
 func (m *Mux) OptionalTLSListener(l net.Listener, config *tls.Config) net.Listener {
 	return &listener{Listener: l, mux: m, tls: ServerTLS(config), tlsOptional: true}
 }
@@ -23,7 +24,8 @@ func (m *Mux) HTTPListener() net.Listener { return httpListener{m} }
 type listener struct {
 	net.Listener
 	mux *Mux
-	// tls secures the connections. It is nil for plain text, and also if the embedded Listener already provides TLS.
+	// tls is the TLS configuration for accepted connections. It is nil for plain text, and also if the embedded
+	// Listener already provides TLS.
 	tls *tls.Config
 	// tlsOptional allows both TLS and plain text. The client's first byte decides which is used.
 	tlsOptional bool

@@ -20,8 +20,8 @@ func ServerTLS(base *tls.Config) *tls.Config {
 	http1, http2 := with(base, "http/1.1"), with(base, "h2")
 	outer := base.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		// If the client offers both protocols, the choice depends on the listener. A Mux chooses HTTP/2, because the
-		// client may want to use gRPC. Other listeners choose HTTP/1.1.
+		// If the client offers both HTTP/1.1 and HTTP/2, the choice depends on the listener. A Mux chooses HTTP/2,
+		// because the client may want to use gRPC. Other listeners choose HTTP/1.1.
 		wantsHTTP1 := slices.Contains(hello.SupportedProtos, "http/1.1")
 		if c, ok := hello.Context().Value(connKey{}).(*conn); ok && slices.Contains(hello.SupportedProtos, "h2") {
 			c.offersBoth, wantsHTTP1 = wantsHTTP1, false

@@ -156,7 +156,7 @@ type pair struct{ before, after *historypb.Version }
 
 func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value) }
 
-// pairs collects changes. When it grows too large, it discards the oldest.
+// pairs is a list of changes. When the list grows too large, its oldest changes are discarded.
 type pairs struct {
 	all   []pair
 	bytes int

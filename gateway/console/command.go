@@ -34,7 +34,7 @@ func shell(text string, args ...string) string {
 		case strings.Contains(arg, "\x00") || strings.HasSuffix(arg, "\n"):
 			return ""
 		default:
-			// Escape control characters. When they are pasted, a terminal acts on them even inside quotes.
+			// A terminal acts on pasted control characters even inside quotes, so escape them.
 			arg = `"$(printf '` + octal(arg) + `')"`
 		}
 		text += " " + arg

@@ -73,8 +73,7 @@ type Config struct {
 	Find func(context.Context, gateway.Caller, *searchpb.FindRequest) (*searchpb.FindResponse, error)
 	// Resources resolves a resource name; see search.Searcher.Resources.
 	Resources func(ctx context.Context, name string, visible search.Visible) (paths []string, err error)
-	// Shares returns the namespaces with the most bytes and the field managers with the most writes; see
-	// operators.Server.Shares.
+	// Shares ranks namespaces by size, and field managers by number of writes; see operators.Server.Shares.
 	Shares func(resources []string) (namespaces, managers []v1alpha1.Share)
 	// Checkup returns the health of all members; see checkup.Monitor.Cluster.
 	Checkup func(context.Context) *checkup.Cluster
@@ -209,7 +208,7 @@ func isForeign(r *http.Request) bool {
 	if site != "" && site != "same-origin" && site != "none" && r.Header.Get("Sec-Fetch-Mode") != "navigate" {
 		return true
 	}
-	// An old browser may send neither Sec-Fetch-Site nor Origin. Allowing such a request is safe, because the
+	// An old browser might omit both Sec-Fetch-Site and Origin. Allowing such a request is safe, because the
 	// same-origin policy keeps other sites from reading the response.
 	return httpaccess.HasForeignOrigin(r)
 }
@@ -221,7 +220,7 @@ type view struct {
 	Data                        any
 }
 
-// page returns a handler that calls the fill function, and renders its data with the named template.
+// page returns the handler for one page. The handler passes the data from the fill function to the named template.
 func (c *console) page(name string, fill func(*console, *http.Request) (title string, data any, err error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		shown, code := name, http.StatusOK

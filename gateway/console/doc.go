@@ -21,7 +21,7 @@
 //	object.go         the page of one object or value, and the check for keys of Secrets
 //	find.go           the page of search results
 //	changed.go        the History page: changes between two moments
-//	versions.go       the page of one key's versions, whose rows the History page also uses
+//	versions.go       the page of one key's versions; the History page uses the same rows
 //	diff.go           the page that compares two versions
 //	live.go           the Live page: changes as they happen
 //
@@ -30,7 +30,7 @@
 //
 // # Access
 //
-//  1. A caller is identified as one of the store's users, as with the operators' API. Every read of
+//  1. The console, like the operators' API, identifies a caller as one of the store's users. Every read of
 //     keys checks that user's permissions (read.go).
 //  2. If the store has no users and requires no certificates, only local requests are served. Their Host
 //     header must be an IP address or localhost, because any other name may be a DNS rebinding attack.

@@ -23,7 +23,8 @@ func (c *console) age(ms int64) string {
 // iso formats a Unix time in milliseconds as RFC 3339, in UTC.
 func iso(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// utc formats Unix milliseconds for people. The browser script converts the displayed time to the local time zone.
+// utc formats a Unix time in milliseconds as a human-readable UTC time. The browser script converts the displayed time
+// to the local time zone.
 func utc(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04:05 MST") }
 
 // parts splits a key after each slash, so that the page can wrap it there.

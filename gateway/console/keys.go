@@ -95,12 +95,12 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	return "Keys", p, nil
 }
 
-// maxFolders limits the links to enclosing folders. Each link repeats the prefix, so without a limit the page would
-// grow with the square of the prefix's length.
+// maxFolders is the maximum number of links to enclosing folders. Each link repeats the prefix, so without a limit the
+// page would grow with the square of the prefix's length.
 const maxFolders = 32
 
-// foldersOf returns the folders that enclose prefix, such as "/a/" and "/a/b/" for "/a/b/c". If there are more than
-// maxFolders, it returns the deepest ones.
+// foldersOf returns the folders that enclose a prefix. For "/a/b/c", these are "/a/" and "/a/b/". If there are more
+// than maxFolders, it returns the deepest ones.
 func foldersOf(prefix string) (all []entry) {
 	for i := range prefix {
 		if prefix[i] == '/' && i > 0 {
@@ -115,7 +115,7 @@ func foldersOf(prefix string) (all []entry) {
 // describe fills in an entry's size, revisions and creation time from a version of its key.
 func (e *entry) describe(value []byte, create, mod int64) {
 	e.Count, e.Bytes, e.create, e.mod = 1, int64(len(value)), create, mod
-	// Prefer the object's own creation time. fillTimes falls back to the time of the create revision.
+	// Use the creation time in the object's metadata. If there is none, fillTimes later derives one from e.create.
 	plain, _ := objects.Decompress(value)
 	if metadata, _ := objects.MetadataOf(plain); !metadata.Created.IsZero() {
 		e.Created = metadata.Created.UnixMilli()

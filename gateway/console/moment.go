@@ -47,8 +47,8 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 
 // momentOf parses a time or a revision. It returns the zero Moment for "now".
 //
-// NB: to parse the start of a period, use parseStart instead. As a start, the zero Moment means the beginning of the
-// history, not "now".
+// NB: to parse the start of a period, use parseStart instead. Its zero result means the beginning of the history, not
+// "now".
 func (c *console) momentOf(text string) (member.Moment, error) {
 	if strings.TrimSpace(text) == "now" {
 		return member.Moment{}, nil
@@ -67,7 +67,7 @@ func (c *console) parseStart(text string) (member.Moment, error) {
 
 // pageMoment is the time or revision that a page shows.
 type pageMoment struct {
-	// At is the moment as it appears in links. It is empty if the page shows the present.
+	// At is the value of the "at" parameter in links. It is empty if the page shows the present.
 	At string
 	// Revision is the revision that the page shows. Millis is the requested time, if any, in Unix milliseconds.
 	Revision, Millis int64

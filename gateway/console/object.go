@@ -79,7 +79,7 @@ func (c *console) object(r *http.Request) (string, any, error) {
 
 func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }
 
-// show sets the page's fields that display the given value. It hides secrets unless reveal is true.
+// show fills in the page to display the given value. It hides secrets unless the reveal argument is true.
 func (p *objectPage) show(value []byte, reveal bool) {
 	obj, err := objects.Decode(value)
 	p.IsSecret = p.IsSecret || objects.IsSecret(obj)

@@ -71,7 +71,7 @@ func (c *console) hasVersions(r *http.Request, s scope, since member.Moment) (bo
 //	deployments/web        the deployments named web, in any namespace
 //	deployments/shop/web   one deployment
 //
-// A deleted namespace or resource can still be named as long as the history has any of its keys.
+// A deleted namespace or resource can still be selected while the history has any of its keys.
 func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 	if of == "" || strings.HasPrefix(of, "/") {
 		return scope{Prefix: of}, nil

@@ -92,8 +92,8 @@ func CheckNotCorrupt(ctx context.Context, cfg Config, conn *grpc.ClientConn) err
 	return nil
 }
 
-// first connects to the first endpoint for which greetFn and onConnect succeed. It also returns the endpoints that
-// turned out to be learners.
+// first returns a connection to the first endpoint for which greetFn and onConnect succeed. It also returns the
+// endpoints that turned out to be learners.
 func first(
 	ctx context.Context, cfg Config,
 	greetFn func(context.Context, Config, *grpc.ClientConn) (context.Context, error),

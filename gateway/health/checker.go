@@ -78,7 +78,7 @@ func (c *Checker) Install(mux *pages.Mux, extra ...Check) {
 // InstallHealthz adds /healthz, Kubernetes' older name for /livez.
 func (c *Checker) InstallHealthz(mux *pages.Mux) { c.install(mux, "healthz", c.alive()) }
 
-// alive returns the liveness check. It is named "serializable_read" to match etcd.
+// alive returns the liveness check. The check is named "serializable_read" to match etcd.
 func (c *Checker) alive() Check {
 	return Check{"serializable_read", func(context.Context) error { return c.member.Alive() }}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 )
 
-// AuthorsFunc returns the users who may have written the version v. prev is normally the previous version of the same
+// AuthorsFunc returns the users who may have written the version v. Normally, prev is the previous version of the same
 // key. An implementation must also accept a prev that is nil or has a different key.
 type AuthorsFunc func(prev, v *historypb.Version) []*historypb.Author
 

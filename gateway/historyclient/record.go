@@ -34,7 +34,7 @@ type Record struct {
 	// Authors lists the users who may have made the change. Only one of them actually made it.
 	Authors []*historypb.Author `json:"authors,omitempty"`
 	Changes []objects.Change    `json:"changes,omitempty"`
-	// Note explains why Changes is empty, for example because the value is not an object.
+	// Note explains why Changes is empty. For example, it may say that the value is not an object.
 	Note string `json:"note,omitempty"`
 
 	// Millis is Time in milliseconds since 1970, or 0 if it is not known.
@@ -118,7 +118,7 @@ func (r *Record) OnlyStatus() bool {
 // mostChanges is the maximum number of changed fields that a summary lists.
 const mostChanges = 3
 
-// Summary describes the change in one line.
+// Summary returns a one-line description of the change.
 func (r *Record) Summary() string {
 	if r.Note != "" {
 		return r.What + ": " + r.Note

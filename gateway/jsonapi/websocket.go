@@ -25,7 +25,7 @@ const (
 	webSocketProtocol = "Sec-WebSocket-Protocol"
 	webSocketBearer   = "Bearer"
 	webSocketBuffer   = 1 << 10
-	// webSocketGrace is how long a client has to receive the last message when the server stops.
+	// webSocketGrace is how long a client may take to receive the last message when the server stops.
 	webSocketGrace = time.Second
 )
 

@@ -165,8 +165,8 @@ func (b *batch) revoke(id int64) {
 	b.next.Revokes = append(b.next.Revokes, id)
 }
 
-// flushLeases sends the batch if its lease grants and revocations have reached the size of one gRPC message. A batch
-// can span several messages, but all its lease changes must fit in the first message.
+// flushLeases sends the batch if its queued grants and revocations of leases fill one gRPC message. A batch can span
+// several messages, but all grants and revocations must fit in the first.
 func (b *batch) flushLeases() error {
 	if changeBytes*(len(b.next.Grants)+len(b.next.Revokes)) < messageBytes {
 		return nil

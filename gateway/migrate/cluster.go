@@ -119,8 +119,8 @@ const (
 // errSilent means that a member's stream has timed out. It is transient, so the migration tries again.
 var errSilent = status.Error(codes.DeadlineExceeded, "the member has stopped answering")
 
-// retryOnTimeout is an interceptor that retries calls that time out at a busy member, and limits the total time. All
-// calls of a migration are safe to repeat.
+// retryOnTimeout is an interceptor that retries a call if it times out at a busy member. One deadline covers all tries.
+// All calls of a migration are safe to repeat.
 func retryOnTimeout(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 	limit := answerLimit
 	if method == pb.Maintenance_HashKV_FullMethodName || method == pb.Maintenance_Hash_FullMethodName {

@@ -59,7 +59,7 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 	return got.Hash, max(got.CompactRevision, 0), nil
 }
 
-// sameCompaction reports whether two compacted revisions are equal. All values up to 1 mean that nothing is compacted.
+// sameCompaction reports whether two compacted revisions are equal. A revision <= 1 means that nothing is compacted.
 func sameCompaction(a, b int64) bool { return max(a, 1) == max(b, 1) }
 
 // hashSnapshot downloads a snapshot of the source cluster, and computes HashKV from that file.

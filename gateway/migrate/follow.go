@@ -98,9 +98,8 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 }
 
 // refreshHeadIfOld keeps m.head, the source's latest revision, up to date for the progress display. Normally a poll
-// updates m.head, but no polls run while the migration works through a backlog. So if the current work has been pending
-// (since queuedAt) for longer than pollInterval, refreshHeadIfOld takes the revision from the newest response in the
-// spool.
+// updates m.head, but no polls run while the migration works through a backlog. So if queuedAt is more than
+// pollInterval in the past, refreshHeadIfOld takes the revision from the newest response in the spool.
 func (m *mirror) refreshHeadIfOld(queuedAt time.Time) {
 	if m.cfg.Clock.Since(queuedAt) > pollInterval {
 		m.head = max(m.head, m.spool.newestRevision())

@@ -22,7 +22,7 @@ type Progress struct {
 	Revision, Source int64
 	// Bytes is how much of the snapshot has been downloaded.
 	Bytes int64
-	// Of is the snapshot's total size in bytes.
+	// Of (as in "3 of 10 bytes") is the snapshot's total size.
 	Of int64
 	// Lag is the latest measured delay from receiving a change to getting the destination's acknowledgment.
 	Lag time.Duration

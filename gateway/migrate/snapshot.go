@@ -196,7 +196,7 @@ func (m *mirror) replay(ctx context.Context, file *snapshot.File, compacted int6
 	if err != nil {
 		return err
 	}
-	// Save the callback's error, because Versions would report it as damage to the file.
+	// Keep the callback's original error, because file.Versions wraps it in snapshot.ErrDamaged.
 	var failed error
 	last, err := file.Versions(ctx, func(v *mvcc.Version) error {
 		if v.Rev.Main <= m.batch.lastAcked {

@@ -9,8 +9,8 @@ import (
 // memberTimeout is how long to wait for an answer from a single member of the destination cluster.
 const memberTimeout = 5 * time.Second
 
-// checkSpace returns why the destination would soon refuse writes, or "" if there is room. Unreachable members are
-// skipped.
+// checkSpace returns the reason why the destination would soon refuse writes, or "" if there is room. Unreachable
+// members are skipped.
 func checkSpace(ctx context.Context, to Endpoint) string {
 	// Ask every member: each has its own quota, and an alarm on one stops all writes.
 	for _, url := range to.URLs {

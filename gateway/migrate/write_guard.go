@@ -14,8 +14,8 @@ import (
 // A writeGuard checks that clients have stopped writing to the source while [Finish] runs. Finish keeps the same guard
 // when it retries.
 //
-// The guard ignores deletions caused by expiring leases, which continue long after the clients have stopped. This is
-// safe, because the same leases expire at the destination.
+// The guard ignores deletions caused by expiring leases, because leases keep expiring long after the clients have
+// stopped. This is safe: the same leases expire at the destination.
 type writeGuard struct {
 	// force makes the guard ignore clients' writes instead of returning an error.
 	force bool
@@ -48,7 +48,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	return nil
 }
 
-// writes summarizes the client writes that mirror.writesAfter has found at the source.
+// writes is the result of mirror.writesAfter.
 type writes struct {
 	// head is the source's revision at the start of writesAfter. Later writes are not counted.
 	head int64
@@ -58,7 +58,7 @@ type writes struct {
 	key []byte
 }
 
-// writesAfter counts the client writes in the source cluster after the given revision, up to its current revision.
+// writesAfter counts the writes that clients have made to the source since the given revision.
 func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error) {
 	head, err := m.src.head(ctx)
 	found := writes{head: head.GetRevision()}

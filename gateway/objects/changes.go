@@ -114,7 +114,8 @@ func (c *comparison) lists(path string, before, after []any) bool {
 	return false
 }
 
-// byField indexes list by the given field. ok is false unless every item has a distinct value in that field.
+// byField indexes the list's items by the given field. It returns false unless every item has a distinct value in that
+// field.
 func byField(list []any, field string) (items map[string]any, order []string, ok bool) {
 	items = map[string]any{}
 	for _, item := range list {
@@ -128,7 +129,7 @@ func byField(list []any, field string) (items map[string]any, order []string, ok
 	return items, order, true
 }
 
-// itemID formats the value of one of idFields. It returns false unless the value is a scalar.
+// itemID formats the value of an identifying field (see idFields). It returns false unless the value is a scalar.
 func itemID(value any) (string, bool) {
 	switch value := value.(type) {
 	case string:
@@ -146,7 +147,7 @@ func OnlyStatus(changes []Change) bool {
 	})
 }
 
-// valueLen is the maximum number of characters of a value that Change.String shows.
+// valueLen is the length, in characters, at which Change.String truncates a value.
 const valueLen = 48
 
 // String formats a change in one line.

@@ -39,7 +39,7 @@ var (
 // protobufBudget is the number of protobuf messages that are still allowed in the object being checked.
 type protobufBudget int
 
-// checkProtobuf returns an error unless it is safe to decode message into the Go type typ.
+// checkProtobuf returns an error unless it is safe to decode the message into the Go type typ.
 func checkProtobuf(typ reflect.Type, message []byte) error {
 	budget := protobufBudget(maxMessages)
 	return budget.check(typ, message, 0)

@@ -14,7 +14,7 @@ import (
 	"k8s.io/client-go/kubernetes/scheme"
 )
 
-// A Loss is a part of a stored value that Decode drops.
+// A Loss is data that Decode drops from a stored value.
 type Loss struct {
 	// Reason describes the dropped part, for example "this program does not know field 45 of spec".
 	Reason string
@@ -50,7 +50,7 @@ type losses []Loss
 func (l *losses) message(path string, typ reflect.Type, message []byte) {
 	fields := protobufFields(typ)
 	if len(fields) == 0 {
-		return // The type has a custom encoding, like Time and Quantity.
+		return // The type has a custom encoding, as Time and Quantity do.
 	}
 	for len(message) > 0 {
 		number, _, n := protowire.ConsumeField(message)

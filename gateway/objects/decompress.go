@@ -10,8 +10,7 @@ import (
 	"io"
 )
 
-// Decompress returns a value without kube-apiserver's compression. It fails if the value is encrypted or
-// damaged.
+// Decompress undoes kube-apiserver's compression of a value, if any. It fails if the value is encrypted or damaged.
 func Decompress(value []byte) ([]byte, error) {
 	if rest, ok := bytes.CutPrefix(value, encrypted); ok {
 		return nil, &EncryptedError{By: providerOf(rest)}

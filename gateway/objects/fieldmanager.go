@@ -82,8 +82,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	if obj.GetKind() == "Pod" && nodeOf(prev) != nodeOf(obj) {
 		return nil // Binding a Pod to a node records no manager, so do not guess one.
 	}
-	// The timestamps do not reveal the writer, for example because two writes fell in the same second. So assume that
-	// the writer is the manager that owns the changed fields.
+	// No timestamp has changed. This can happen if two writes fall in the same second. Assume that the writer is the
+	// manager that owns the changed fields.
 	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, prev, obj) })
 	if len(all) > 1 {
 		return nil
@@ -111,8 +111,7 @@ func ownsChange(e metav1.ManagedFieldsEntry, before, after *unstructured.Unstruc
 	return changedIn(&owned, before.Object, after.Object)
 }
 
-// changedIn compares two versions of a value, and reports whether a leaf field of one field manager has changed. The
-// given set holds that manager's fields.
+// changedIn reports whether any leaf field in the given set has changed between two versions of a value.
 func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	old, _ := before.([]any)
 	items, _ := after.([]any)

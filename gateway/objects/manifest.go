@@ -223,8 +223,8 @@ func rank(kind string) int {
 	return slices.Index(lastKinds, kind) + 1
 }
 
-// CompareApplyOrder orders objects so that each can be applied after those before it. For example, a Namespace comes
-// before a Pod.
+// CompareApplyOrder orders objects so that their dependencies are applied first. For example, a Namespace comes before
+// a Pod.
 func CompareApplyOrder(a, b *unstructured.Unstructured) int {
 	return cmp.Or(
 		cmp.Compare(rank(a.GetKind()), rank(b.GetKind())), cmp.Compare(a.GetKind(), b.GetKind()),

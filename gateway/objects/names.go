@@ -103,8 +103,8 @@ func IsExperimental(path string) bool {
 	return ok
 }
 
-// clusterWide lists the paths, below kube-apiserver's --etcd-prefix, of the built-in resources that are not
-// namespaced.
+// clusterWide lists the built-in resources that are not namespaced. Each is given as a path below kube-apiserver's
+// --etcd-prefix.
 var clusterWide = []string{
 	"apiextensions.k8s.io/customresourcedefinitions", "apiregistration.k8s.io/apiservices", "certificatesigningrequests",
 	"clusterrolebindings", "clusterroles", "clustertrustbundles", "csidrivers", "csinodes", "deviceclasses", "devicetaintrules",

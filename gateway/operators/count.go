@@ -162,8 +162,8 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	return tallies, err
 }
 
-// tally returns the entry of the tallies map for the key's resource, creating the entry if needed. It also returns the
-// key's namespace, or "" if there is none.
+// tally looks up the key's resource in the given map, and returns its entry, creating one if needed. It also returns
+// the key's namespace, or "" if there is none.
 func (c *counter) tally(tallies map[string]*tally, key []byte, since int64) (t *tally, namespace string) {
 	path := c.prefix.ResourcePath(key)
 	if t = tallies[string(path)]; t == nil {

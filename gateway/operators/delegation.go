@@ -21,7 +21,7 @@ const (
 	authenticationConfigMap = "extension-apiserver-authentication"
 )
 
-// How long kube-apiserver's decisions to allow or deny a request are cached.
+// kube-apiserver's authorization decisions are cached for these durations.
 const (
 	allowedFor = 10 * time.Second
 	deniedFor  = 10 * time.Second

@@ -24,7 +24,7 @@ const (
 	requestTimeout = time.Minute
 	// writeGrace is the extra time for sending a response after the request's deadline.
 	writeGrace = time.Second
-	// minWatchTimeout is the minimum timeout of a watch. It applies only if the client sets no timeout.
+	// minWatchTimeout is the lower bound of the random timeout that a watch gets if the client sets none.
 	minWatchTimeout = 30 * time.Minute
 )
 
@@ -34,7 +34,8 @@ func withFilters(h http.Handler, g *gate, codecs runtime.NegotiatedSerializer, l
 	h = filters.WithAuthorization(h, g.authorizer, codecs)
 	h = impersonation.WithImpersonation(h, g.authorizer, codecs) // Refuse "kubectl --as" instead of ignoring it.
 	h = filters.WithWarningRecorder(h)
-	h = withPanicLog(h, log) // withLimits runs h in a new goroutine. withRecovery cannot log that goroutine's stack.
+	// Log panics here, because withLimits runs h in a new goroutine, whose stack withRecovery cannot log.
+	h = withPanicLog(h, log)
 	h = withLimits(h, maxRequests)
 	h = filters.WithAuthentication(h, g.authenticator, filters.Unauthorized(codecs), nil, nil)
 	h = filters.WithRequestDeadline(h, nil, nil, isWatch, codecs, requestTimeout)
@@ -119,13 +120,13 @@ func withLimits(next http.Handler, n int) http.Handler {
 			defer close(handled)
 			next.ServeHTTP(w, r)
 		})
-		// TimeoutHandler answers when ctx ends. The timeout passed here has no effect, because ctx expires first.
+		// When ctx expires, TimeoutHandler sends timeoutBody. Its own timeout is longer, and so has no effect.
 		http.TimeoutHandler(handle, 2*requestTimeout, timeoutBody).ServeHTTP(timeoutWriter{w, r}, r)
 	})
 }
 
-// limitIO sets deadlines on the connection, so that a stalled client cannot keep its seat. It ignores errors, because
-// calls within the process have no connection.
+// limitIO sets deadlines on the connection, so that a stalled client cannot keep its seat. Setting a deadline fails for
+// an in-process request, which has no connection, so limitIO ignores errors.
 func limitIO(w http.ResponseWriter, r *http.Request, deadline time.Time) {
 	conn := http.NewResponseController(w)
 	_ = conn.SetWriteDeadline(deadline)

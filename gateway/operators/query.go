@@ -118,7 +118,7 @@ func moment(text string, now time.Time) (m member.Moment, err error) {
 	return historyclient.MomentOf(text, now)
 }
 
-// wants reports whether an object matches the query. Every scanned object needs this check, because a client can forge
+// wants returns true if an object matches the query. Every scanned object needs this check, because a client can forge
 // a continue token to make the scan start outside the query's key range.
 func (q *query) wants(at *objectRef) bool {
 	switch {

@@ -49,7 +49,7 @@ func newRouter(ctx context.Context, resources map[string]rest.Storage) (*router,
 	if err := v1alpha1.AddToScheme(rt.scheme); err != nil {
 		return nil, err
 	}
-	metav1.AddToGroupVersion(rt.scheme, metav1.Unversioned) // This registers Status and the types of discovery.
+	metav1.AddToGroupVersion(rt.scheme, metav1.Unversioned) // This registers Status and the discovery types.
 	rt.codecs = serializer.NewCodecFactory(rt.scheme, serializer.WithStreamingCollectionEncodingToJSON())
 	rt.services.ServiceErrorHandler(func(e restful.ServiceError, r *restful.Request, w *restful.Response) {
 		err := apierrors.NewGenericServerResponse(e.Code, "", schema.GroupResource{}, "", e.Message, 0, false)
@@ -109,7 +109,7 @@ func (rt *router) addResources(resources map[string]rest.Storage) error {
 
 // addOpenAPI adds the schemas of rt.services, which "kubectl explain" reads.
 //
-//nolint:staticcheck // k8s.io/apiserver has no function for the successor of GetOperationIDAndTags.
+//nolint:staticcheck // GetOperationIDAndTags is deprecated, but k8s.io/apiserver does not implement its replacement.
 func (rt *router) addOpenAPI(version string) {
 	info := &spec.Info{InfoProps: spec.InfoProps{Title: "Pebbledash", Version: version}}
 	name := openapi.NewDefinitionNamer(rt.scheme).GetDefinitionName

@@ -60,9 +60,9 @@ func AppendHead(b []byte, tag byte, n int) []byte {
 	return protowire.AppendVarint(append(b, tag), uint64(n))
 }
 
-// largeValue is the size from which a value counts as large. If a key has a large value and no lease, [Event]
-// preallocates no room for the value, and lets append() grow the buffer. This is faster, because make() zeroes the
-// memory first and append() does not.
+// largeValue is the minimum size of a large value. [Event] preallocates no room for a large value, and lets append()
+// grow the buffer. This is faster, because make() zeroes the memory first and append() does not. Keys with a lease are
+// an exception: the lease is encoded after the value, and could make the buffer grow a second time.
 const largeValue = 16 << 10
 
 // Event encodes the fields of ev, except PrevKv. It also returns a copy of ev.Kv that shares no memory with ev.

@@ -73,7 +73,7 @@ func (f *finder) consider(c mvcc.Cursor) error {
 	key := c.Key()
 	below := key
 	if f.ref.Path != nil {
-		// Strip --etcd-prefix, or a search for "registry" would match every key.
+		// Strip --etcd-prefix. Otherwise a search for "registry" would match every key.
 		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:]
 	}
 	decides := f.matcher.needsValue(below)
@@ -116,7 +116,7 @@ func ValueSize(c mvcc.Cursor) int64 {
 	return int64(max(0, c.MaxSize()-len(c.Key())-leastOverhead))
 }
 
-// addResult adds the object in f.kv to the search response. plain is the object's decompressed value.
+// addResult adds the object in f.kv to the search response. The plain argument is the object's decompressed value.
 func (f *finder) addResult(plain []byte) {
 	text := func(b []byte) string { return strings.ToValidUTF8(string(b), "\ufffd") } // protobuf strings must be valid UTF-8
 	o := &searchpb.Object{

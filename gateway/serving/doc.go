@@ -1,5 +1,5 @@
-// Package serving provides TLS from files that may change, and the pages /flagz and /statusz. It
-// wraps k8s.io/apiserver, which does most of the work.
+// Package serving builds TLS configurations from certificate files, and reloads the files when they change. It also
+// serves the pages /flagz and /statusz. It wraps k8s.io/apiserver, which does most of the work.
 //
 // # Files
 //
@@ -14,7 +14,7 @@
 //
 // # Invariants
 //
-//  1. A file that cannot be loaded is logged, and does not replace the one in use.
+//  1. If a file cannot be loaded, the error is logged and the previous contents stay in use.
 //  2. A change to a file closes no connection. New connections always use the newest loaded files. If client
 //     certificates are required, TLS sessions are not resumed, because a resumed session would not be checked
 //     against a new CA file.

@@ -18,7 +18,7 @@ const (
 	// maxUploadBytes limits the total size of the active uploads. Further uploads must wait. The limit is below
 	// maxIncompleteBytes, to leave room for the data that waiting uploads have already sent.
 	maxUploadBytes = maxIncompleteBytes / 4 * 3
-	// maxIncompleteBytes limits the memory of all incomplete messages.
+	// maxIncompleteBytes limits the total memory used by incomplete messages.
 	maxIncompleteBytes = 128 << 20
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
@@ -34,15 +34,15 @@ const (
 	maxOrphans = 1000
 	// maxUnsent limits the buffered output. Above this limit, the server stops reading from the connection.
 	maxUnsent = 1 << 20
-	// maxUnreadBytes limits the memory of the answers that the client has not read yet. It applies separately to each
-	// kind of answer (see budget.go).
+	// maxUnreadBytes limits the total size of the answers that the client has not read yet. It applies separately to
+	// each kind of answer (see budget.go).
 	maxUnreadBytes = 64 << 20
 	// maxCharge caps how much one answer counts toward maxUnreadBytes, so that one large list cannot delay other calls.
 	maxCharge = maxUnreadBytes / 8
 	// maxOverdrawn is the hard limit of one [budget]. Beyond it, the client gets an error instead of a large answer.
 	//
-	// Writes can push a budget past maxUnreadBytes. The server can drop the answer to a read and repeat the read later,
-	// but a write must not run twice, so its answer is kept.
+	// Unread answers can exceed maxUnreadBytes because a write request must not run twice, so the server keeps its
+	// answer. For a read-only request, the server can drop the answer and run the request again later.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue limits a stream's send queue. The stream's handler blocks once this many bytes are queued.
 	streamQueue = 16 << 10

@@ -7,12 +7,12 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// This file limits the memory of answers that the client has not read yet. An answer's size is known only after its
-// handler has run. So if there is no room for the answer to a read-only call, the server discards the answer, waits for
-// room, and runs the handler again.
+// This file limits the memory used by answers that the client has not read yet. An answer's size is known only after
+// its handler has run. So if there is no room for the answer to a read-only call, the server discards the answer, waits
+// for room, and runs the handler again.
 
-// A budget limits the memory of unary answers that the client has not read yet. Each connection has several budgets,
-// for different kinds of answers. conn.mu guards all budgets.
+// A budget limits the memory used by unary answers that the client has not read yet. Each connection has several
+// budgets, for different kinds of answers. conn.mu guards all budgets.
 //
 // Invariant: while the connection is open, calls wait only if the budget is full.
 type budget struct {
@@ -27,7 +27,7 @@ func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 // if a client stops reading its large list responses. This matters when several clients share one connection through a
 // proxy.
 const (
-	// keptAnswers covers small answers and answers to writes. When their budget is full, new calls must wait.
+	// keptAnswers covers small answers and the answers to writes. When their budget is full, new calls must wait.
 	keptAnswers = iota
 	// fittingReads covers large read results that fit into the stream's flow-control window.
 	fittingReads

@@ -31,7 +31,7 @@ type Call struct {
 
 	// The goroutine that reads the connection owns the following fields until the call's handler starts.
 
-	// ownsBody is set if body does not alias the read buffer.
+	// ownsBody is set if the body field does not alias the read buffer.
 	ownsBody bool
 	// body is the part of a unary request received so far.
 	body []byte
@@ -39,9 +39,9 @@ type Call struct {
 	receivedBytes int
 	// recvWindow is the stream's remaining receive window.
 	recvWindow int
-	// refusal, if set, is sent as the answer instead of calling the method.
+	// refusal, if set, is sent as the answer, and the method is not called.
 	refusal *status.Status
-	// incoming buffers the messages of a stream. It is nil for a unary call.
+	// incoming holds the messages received on a stream. It is nil for a unary call.
 	incoming *incoming
 	// compressor compresses answers. It is nil if they are sent uncompressed.
 	compressor encoding.Compressor
@@ -92,10 +92,11 @@ type Call struct {
 	neededWindow int
 	// uploadElem is the call's element in uploads.waiting, or nil.
 	uploadElem *list.Element
-	// drained wakes blocked senders when the send queue shrinks or the call ends. It is nil for a unary call, unless
-	// the answer is sent in parts ([SendLong]).
+	// drained is signaled when the send queue shrinks or the call ends. Blocked senders wait on it. It is nil for a
+	// unary call, unless the answer is sent in parts ([SendLong]).
 	drained *sync.Cond
-	// corked is set while the stream delays socket writes to combine them (see [Corker]). Reading it needs no lock.
+	// corked is set while the stream delays socket writes to combine them (see [Corker]). The field can be
+	// read without a lock.
 	corked atomic.Bool
 	// longMessage is the message that SendLong began most recently.
 	longMessage *LongMessage
@@ -169,7 +170,7 @@ func (s *Call) decode(v any) error {
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
 }
 
-// answer replies to a unary call with a message or an error.
+// answer sends the result of a unary call, which is either a message or an error.
 //
 // If too many answers are already queued for the client, a large answer to a read-only call is discarded to save
 // memory. The call then stays open, and its handler runs again later.

@@ -29,8 +29,8 @@ type conn struct {
 	nc     net.Conn
 	// base is the parent context of all calls. It carries gRPC's peer.Peer, which describes the client.
 	base context.Context //nolint:containedctx // It is the parent of the calls' contexts.
-	// copyOutput is set if output must be copied into one buffer, because a layer such as TLS writes each buffer
-	// separately.
+	// copyOutput is set if the pieces of output must be copied into one buffer. Otherwise a layer such as TLS would
+	// write each piece separately.
 	copyOutput bool
 	// heardAt is when the client's input last arrived, as a reading of the coarse clock Server.ticks.
 	heardAt atomic.Uint32
@@ -58,18 +58,18 @@ type conn struct {
 	pings     pings
 	// newCalls holds the calls whose headers arrived in the latest read from the socket.
 	newCalls []*Call
-	// ready holds the calls that have received enough of their request to start.
+	// ready holds the calls that can start, because enough of their request has arrived.
 	ready []*Call
 	// heardClosing is set once the client has acknowledged the ping that starts a graceful close.
 	heardClosing bool
 
-	// mu guards the fields below, and some fields of each [Call]. callContext.ctxMu may be taken while it is held.
+	// mu guards the fields below, and some fields of each [Call]. callContext.ctxMu may be taken while mu is held.
 	mu    sync.Mutex
 	calls map[uint32]*Call
 	// err is the reason why the connection ended, or nil while it is open.
 	err error
-	// room is the condition on which the reader goroutine waits while there is too much unsent output, or while too
-	// many canceled calls are still running.
+	// room blocks the reader goroutine while there is too much unsent output, or while too many canceled calls are
+	// still running.
 	room sync.Cond
 	// orphans counts the canceled calls that are still running.
 	orphans int
@@ -184,7 +184,7 @@ func (c *conn) endSending() bool {
 	return ok && half.CloseWrite() == nil
 }
 
-// removeLocked removes a call from the connection. Nothing more is sent for it.
+// removeLocked removes a call from the connection. Nothing more is sent for the call.
 func (c *conn) removeLocked(s *Call) {
 	if s.over {
 		return

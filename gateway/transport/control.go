@@ -125,8 +125,7 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	}
 	if stream > c.lastID {
 		// Tolerate the reset of a stream that was never opened. gRPC's C library sends such a reset if a call is
-		// canceled early. The reset counts toward maxIdleFrames, unless its stream ID is higher than in all earlier
-		// resets of this kind.
+		// canceled early. Such resets count toward maxIdleFrames only if their stream IDs do not increase.
 		if stream > c.neverOpened {
 			c.neverOpened = stream
 			return nil

@@ -32,7 +32,7 @@
 //	field.go          one header field: its kind and its parsed value
 //	request.go        a call's parsed header list, and the cache of such lists
 //
-//	call_start.go     a new call's way to its handler: creation, admission, registration and dispatch
+//	call_start.go     the start of a call: creation, admission, registration and dispatch
 //	call.go           a Call: its state, its unary request and answer, the queuing of its data, and its end
 //	codec.go          encoding, decoding and compression of messages
 //	context.go        a call's context and response metadata
@@ -63,8 +63,8 @@
 //  4. Header blocks are sent in the order in which they were encoded.
 //  5. If an answer ends before its request is complete, RST_STREAM with NO_ERROR follows, so that the client
 //     can stop sending.
-//  6. The client gets a short time to read GOAWAY before the connection is closed. Closing a socket with unread
-//     input discards the output too.
+//  6. The client gets a short time to read GOAWAY before the connection is closed. The delay is needed because
+//     closing a socket that has unread input also discards its output.
 //  7. Draining a connection takes three steps (closing.go), so that no call is lost.
 //  8. The connection's window is reopened as data arrives, in steps of 1 MiB. A streaming call's window is reopened
 //     when its handler has consumed the data.
@@ -95,7 +95,7 @@
 //
 // # Unread answers
 //
-// An answer stays in memory until the client takes it. Each connection has three budgets of 64 MiB for this memory
+// An answer stays in memory until the client reads it. Each connection has three budgets of 64 MiB for this memory
 // (budget.go):
 //
 //   - The general budget covers small answers and answers to writes. When it is full, new calls wait.
@@ -107,9 +107,9 @@
 // Calls that are already running can overdraw the general budget, up to 256 MiB. Beyond that, the client gets an error
 // in place of a large answer.
 //
-// Streaming calls have no budget, because each queues only about one message. If the streams that the client has
-// stopped reading hold more than 64 MiB together, the server resets some of them. Each stream counts as at most 8 MiB
-// in this sum, so that a single huge message cannot cause a reset.
+// Streaming calls have no budget, because each queues only about one message. A stream is stalled if the client has
+// stopped reading it. If the stalled streams hold more than 64 MiB together, the server resets some of them. Each
+// stream counts as at most 8 MiB in this sum, so that a single huge message cannot cause a reset.
 //
 // # Waits
 //
@@ -123,7 +123,7 @@
 //
 //  1. A new call waits while the general budget is full. dischargeLocked starts the call when
 //     there is room. If the client never reads, see wait 3. TestPostponedCallsResume.
-//  2. A read-only call whose answer was dropped waits for room in its budget. dischargeLocked starts the call
+//  2. A read-only call whose answer was discarded waits for room in its budget. dischargeLocked starts the call
 //     again. If the client never reads, see wait 3. TestBurstOfReads.
 //  3. A queued answer waits for the flow-control windows and for its turn to send. It resumes on WINDOW_UPDATE,
 //     on SETTINGS, or when a write ends. If the client never reads, the call is reset after the long timeout.
@@ -157,7 +157,7 @@
 //  14. A draining connection waits for the answer to its ping, for its calls, and for the client to close.
 //     If the client does not answer the ping or does not close, the wait ends after some ticks. TestClientStays,
 //     TestLastAnswerNotTaken.
-//  15. GracefulStop waits for connections and handlers. Stop ends them. TestStopEndsGracefulStop.
+//  15. GracefulStop waits for connections and handlers. Calling Stop ends the wait. TestStopEndsGracefulStop.
 //  16. A message waits to share a write with other streams that are about to send (see [Corker]). The write happens
 //     when all these streams have called Uncork, or when a timer fires. TestCorksEnd.
 //

@@ -211,7 +211,7 @@ func appendStatus(b []byte, st *status.Status, maxBytes int) []byte {
 	return b
 }
 
-// encodeMessage percent-encodes the text of an error message. The argument room limits the length of the result, in
+// encodeMessage percent-encodes the text of an error message. The room argument limits the length of the result, in
 // bytes. A text that is too long is truncated at a character boundary.
 func encodeMessage(text string, room int) string {
 	escaped := func(r rune) bool { return r < ' ' || r > '~' || r == '%' }

@@ -204,7 +204,7 @@ func readNumber(b []byte, bits uint) (n uint64, rest []byte, err error) {
 	if n < most {
 		return n, b, nil
 	}
-	const maxShift = 28 // enough for any valid number, which is at most the size of a frame
+	const maxShift = 28 // A valid index, length or table size never needs a larger shift.
 	for shift := uint(0); len(b) > 0 && shift <= maxShift; shift += 7 {
 		c := b[0]
 		b = b[1:]

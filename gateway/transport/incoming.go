@@ -15,15 +15,15 @@ import (
 type incoming struct {
 	call *Call
 
-	// current[at:] is the data that the handler reads next. The fields current, at and charged need no lock, because
-	// only the handler uses them.
+	// current[at:] is the data that the handler reads next. The following three fields need no lock, because only the
+	// handler uses them.
 	current []byte
 	at      int
 	// charged is the number of bytes that this stream has counted against maxIncompleteBytes, the connection's memory
 	// limit for incomplete messages.
 	charged int
 
-	// mu guards the fields below; conn.mu may be taken while it is held.
+	// mu guards the fields below. Its holder may take conn.mu.
 	mu      sync.Mutex
 	news    sync.Cond
 	arrived []byte
@@ -77,7 +77,7 @@ func (in *incoming) close(err error) {
 // errNoMessage reports that a non-blocking read found no complete message.
 var errNoMessage = errors.New("transport: the next request message has not fully arrived yet")
 
-// next returns the next message. The message is valid until next is called again. If wait is false, next returns
+// next returns the next message. The message is valid until the following call. A call with wait == false returns
 // errNoMessage instead of blocking.
 func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byte, err error) {
 	for {

@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	// inputBytes is the size of the read buffer. It holds a few of the largest frames.
+	// inputBytes is the size of the read buffer. The buffer has room for a few frames of the maximum size.
 	inputBytes = 64 << 10
 	// minIdleBuffer and maxIdleBuffer bound the size of input.idleBuffer. They are small, so that idle connections hold
 	// little memory.
@@ -20,7 +20,7 @@ type input struct {
 	nc     net.Conn
 	socket *socket // nil if reads go through nc
 	pool   *sync.Pool
-	// buffer[from:to] is the unparsed input. buffer is nil while there is none.
+	// buffer[from:to] is the unparsed input. The buffer can be nil if all input has been parsed.
 	buffer   *inputBuffer
 	from, to int
 	// idleBuffer is a small buffer for reading from nc while there is no unparsed input. It saves an idle connection

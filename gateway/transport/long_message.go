@@ -17,15 +17,15 @@ import (
 //
 // The stream is reset if the handler returns before the message is complete, or if a unary handler returns an error.
 //
-// NB: once the message has begun, returning Unavailable resets the stream with REFUSED_STREAM. The client may then
-// repeat the call, so a handler that has modified data must not return that code.
+// NB: if the handler returns Unavailable after the message has begun, the stream is reset with REFUSED_STREAM. The
+// client may then repeat the call, so a handler that has modified data must not return that code.
 type LongMessage struct {
 	call *Call
 	// left is the number of bytes still to be sent.
 	left int
 }
 
-// CanSendLong reports whether the call that ctx belongs to supports SendLong.
+// CanSendLong reports whether ctx belongs to a call that supports SendLong.
 func CanSendLong(ctx context.Context) bool { return longCall(ctx) != nil }
 
 // longCall returns the call that ctx belongs to. It returns nil if the call is compressed, or is not served by this

@@ -14,8 +14,8 @@ type headerBlock struct {
 	b      []byte
 }
 
-// read processes the client's input until the connection ends. Calls that arrive in the same socket read are started
-// together. Any answers that are ready at once are then sent in one write.
+// read handles the client's input until the connection ends. It starts the calls from one socket read together. Any
+// answers that are ready at once are then sent in one write.
 func (c *conn) read(onReady func()) error {
 	if err := c.readPreface(); err != nil {
 		return err
@@ -136,7 +136,7 @@ func (c *conn) handleFrame(kind, flags byte, stream uint32, p []byte) error {
 	return c.countIdle()
 }
 
-// countIdle counts a frame that does no useful work. It returns an error if the client sends too many of them.
+// countIdle counts a frame that does no useful work. It returns an error if the client sends too many such frames.
 func (c *conn) countIdle() error {
 	now := c.server.ticks.Load()
 	if c.idleFrames == 0 || now-c.idleSince > c.server.inTicks(idleTime) {
@@ -148,7 +148,7 @@ func (c *conn) countIdle() error {
 	return nil
 }
 
-// find returns the call of a stream, or nil if the stream is closed.
+// find returns the Call on the given stream, or nil if the stream is closed.
 func (c *conn) find(stream uint32) *Call {
 	if n := len(c.newCalls); n > 0 && stream >= c.newCalls[0].id {
 		i, ok := n-1, true
@@ -165,7 +165,7 @@ func (c *conn) find(stream uint32) *Call {
 	return c.calls[stream]
 }
 
-// isNew reports whether call s arrived in the batch of frames that is being processed now. A new call is visible only
+// isNew reports whether s arrived in the batch of frames that is being processed now. A new call is visible only
 // to the goroutine that reads the connection.
 func (c *conn) isNew(s *Call) bool { return len(c.newCalls) > 0 && s.id >= c.newCalls[0].id }
 

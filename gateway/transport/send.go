@@ -18,7 +18,7 @@ const (
 	maxParts = 1024
 )
 
-// sender is the sending half of a connection. conn.mu guards all fields except sender.parts.
+// sender is the sending half of a connection. All fields except sender.parts are guarded by conn.mu.
 type sender struct {
 	encoder encoder
 	// out is the pending output, or nil.
@@ -65,7 +65,7 @@ type sender struct {
 	maxFrame int
 	// headerList is the size of the largest header list that the client accepts.
 	headerList int
-	// line is the round-robin queue of the calls that have data to send and an open stream window.
+	// line is the round-robin queue of the calls that have both unsent data and an open stream window.
 	line list.List
 	// queued is the total size of all calls' queues.
 	queued int
@@ -173,8 +173,8 @@ func (c *conn) unscheduleSendLocked(s *Call) {
 	}
 }
 
-// sentLocked must be called after s has sent data. It wakes blocked senders if s's queue has room again. It finishes s
-// if the call is ending and its queue is empty.
+// sentLocked must be called after s has sent data. It wakes blocked senders if s's queue has room again. If s is
+// ending and its queue is empty, sentLocked finishes s.
 func (c *conn) sentLocked(s *Call) {
 	if s.drained != nil && s.queued < streamQueue {
 		s.drained.Broadcast()
@@ -192,7 +192,7 @@ func (c *conn) dropQueueLocked(s *Call) {
 			c.outLocked().add(piece{buffer: p.buffer}, false)
 			p.buffer = nil
 		}
-		go freeAll(s.queue) // Freeing a buffer may take c.mu, so use another goroutine.
+		go freeAll(s.queue) // Freeing a buffer may lock c.mu, so use another goroutine.
 	}
 	c.queued -= s.queued
 	s.queue, s.queued = nil, 0
@@ -291,7 +291,7 @@ func (c *conn) writeLocked(wait bool) {
 // dropOutLocked discards the pending output.
 func (c *conn) dropOutLocked() {
 	if c.out != nil && len(c.out.references) > 0 {
-		go c.out.release() // Releasing the buffers may take c.mu, which is held here.
+		go c.out.release() // Releasing the buffers may lock c.mu, which is already held.
 	}
 	c.out = nil
 }

@@ -54,8 +54,8 @@ type Config struct {
 	// Repeatable, if set, reports whether an answer comes from a read-only unary call. If too many answers are queued
 	// for a slow client, the server may drop such an answer and run the call again later.
 	Repeatable func(answer any) bool
-	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending.
-	// It must not block.
+	// Stalled, if set, is called for each call that is reset because its client has stopped reading or sending. The
+	// callback must not block.
 	Stalled func(method string)
 	// HTTP serves requests other than gRPC. If it is nil, they are refused. A panic in this handler resets the
 	// request's stream, and is not logged.
@@ -164,7 +164,7 @@ func New(cfg Config) *Server {
 	return s
 }
 
-// inTicks converts a duration to ticks of the coarse clock Server.ticks, rounding up.
+// inTicks converts d to a number of ticks of the server's coarse clock, rounding up.
 func (s *Server) inTicks(d time.Duration) uint32 {
 	return uint32(min((d-1)/s.tickLength+1, math.MaxInt32))
 }
@@ -202,8 +202,8 @@ func (s *Server) add(desc *grpc.ServiceDesc, impl any, name string, unary *grpc.
 // GetServiceInfo returns the registered services by name.
 func (s *Server) GetServiceInfo() map[string]grpc.ServiceInfo { return maps.Clone(s.services) }
 
-// Serve accepts connections until l fails or the server stops, and then closes l. It returns nil if Stop or
-// GracefulStop ends it. It returns grpc.ErrServerStopped if the server began to stop before Serve was called.
+// Serve accepts connections until l fails or the server stops, and then closes l. It returns nil if the server is
+// stopped while Serve is running. It returns grpc.ErrServerStopped if the server began to stop before Serve was called.
 func (s *Server) Serve(l net.Listener) error {
 	s.mu.Lock()
 	if s.isStopping() {
@@ -357,8 +357,8 @@ func (s *Server) tick() {
 // Stop closes all connections, and waits until they have ended. It does not wait for handlers to return.
 func (s *Server) Stop() { s.stop(false) }
 
-// GracefulStop refuses new connections and calls, and returns when all running calls are answered. Calling Stop
-// meanwhile ends the wait.
+// GracefulStop refuses new connections and calls, and waits until all running calls are answered. A concurrent Stop
+// ends the wait.
 func (s *Server) GracefulStop() { s.stop(true) }
 
 func (s *Server) stop(graceful bool) {

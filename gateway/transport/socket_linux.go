@@ -18,7 +18,7 @@ type socket struct {
 
 	// The following fields belong to the reading goroutine.
 
-	// input owns the buffer into which the socket is read.
+	// input owns the read buffer.
 	input    *input
 	readFunc func(fd uintptr) bool
 	read     int

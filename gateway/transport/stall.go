@@ -19,7 +19,7 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	for _, s := range c.calls {
 		var idle uint32
 		var crowded, mayStay bool
-		code := codeInternal // etcd's clients resume their watches after a reset with this code.
+		code := codeInternal // If a reset has this error code, etcd's clients resume their watches.
 		switch {
 		case len(s.queue) > 0 && s.budget != nil:
 			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), s.lineElem == nil && s.budget.waiting.Len() > 0

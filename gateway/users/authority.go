@@ -180,7 +180,7 @@ func (a *Authority) Read(ctx context.Context, by Caller, serializable bool, may 
 }
 
 // run implements Write and Read. If permission is denied, this member's copy of the users and roles may just be stale.
-// So run fetches the latest copy and checks again, unless trustRefusal is set.
+// So the check is repeated with the latest copy, unless trustRefusal is set.
 func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may Rule, do func(checked evaluate.TableVersion) error) error {
 	for ; ; trustRefusal = true {
 		var err error

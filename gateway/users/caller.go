@@ -37,7 +37,8 @@ type Caller struct {
 // User returns the user name. It is empty while authentication is off.
 func (c Caller) User() string { return c.Identity.User }
 
-// TableVersion returns the version of c.State. The store compares it with the current version of the auth table.
+// TableVersion returns the version of c.State. The store compares this version with the auth table's current
+// version.
 func (c Caller) TableVersion() evaluate.TableVersion {
 	return evaluate.TableVersion{Table: auth.Table, Version: c.State.Version()}
 }
@@ -105,13 +106,13 @@ func (c Caller) Recheck(may Rule) error {
 	return may(c)
 }
 
-// PredatesUsers reports whether this member might have learned of its first users or roles after it identified the
-// caller. If so, the caller's permission must be checked again.
+// PredatesUsers reports whether the caller was identified before this member knew of any users or roles, and some
+// might exist now. If so, the caller's permission must be checked again.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && mayBeNewer(a.Current(), by.State)
 }
 
-// mayBeNewer reports whether the auth table might have changed between the states old and current.
+// mayBeNewer reports whether the auth table might have changed between the two states.
 func mayBeNewer(current, old *auth.State) bool {
 	// DeniesAll means that the table could not be read. Its version is then unknown, so assume that it has changed.
 	return current.Version() > old.Version() || current.DeniesAll()

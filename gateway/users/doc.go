@@ -1,6 +1,6 @@
-// Package users identifies the caller of a request and checks its permissions. It also logs users in, and writes
-// changes of users and roles. storage/auth defines users, roles and tokens. Package gateway builds etcd's Auth service
-// on this package.
+// Package users identifies the caller of a request and checks its permissions. It also handles logins, and stores
+// changes to users and roles. Package storage/auth defines users, roles and tokens. Package gateway builds etcd's Auth
+// service on this package.
 //
 // Users and roles are stored in the auth table. A member checks requests against its own copy of this table, which may
 // be stale. So each request tells the store which version of the table was used. If that version is

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// maxLogins limits the number of cached tokens. A full cache is emptied, and each user's next request then logs in
-	// again.
+	// maxLogins limits the number of cached tokens. When the cache is full, it is emptied. Each user is then logged in
+	// again on their next request.
 	maxLogins = 256
 	// maxWrongPasswords limits the failed attempts per user. At the limit, the user's login is evicted from the cache.
 	// Otherwise an attacker could keep guessing passwords against the cached hash, which is much faster to check than

@@ -102,8 +102,8 @@ func (a *Authority) isPassword(password string, hash []byte) bool {
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
 		return true
 	}
-	// Sleep for as long as bcrypt took, so that a failed login takes twice as long. Only a limited number of logins run
-	// at once, so the pause halves the rate at which an attacker can guess passwords and use up our CPU.
+	// Sleep for as long as bcrypt took. Only a limited number of logins run at once, so this pause halves the rate at
+	// which an attacker can guess passwords. It also halves the CPU load that the attacker can cause.
 	if took := a.cfg.Clock.Since(start); took > 0 {
 		// Ignore the call's context, or an attacker could skip the pause by canceling the call.
 		select {

@@ -131,8 +131,8 @@ func (c *requestCheck) op(op *pb.RequestOp) error {
 	return nil
 }
 
-// CheckLease checks that the caller may write every key now attached to the leases, because revoking a lease deletes
-// its keys.
+// CheckLease checks that the caller may write every key that is currently attached to the leases. Revoking a lease
+// deletes its keys.
 func (a *Authority) CheckLease(ctx context.Context, by Caller, ids ...int64) error {
 	if Admin(by) == nil {
 		return nil

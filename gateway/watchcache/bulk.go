@@ -194,8 +194,7 @@ func (h *Hub) load(b *bulk, s *Stream) {
 func (h *Hub) loadNow(ctx context.Context, b *bulk) {
 	events, size, err := h.readBulk(ctx, b)
 	if err != nil {
-		// Leave it to each watcher to read the events from the store. If the store still fails then, the watcher gets
-		// the error.
+		// Each watcher will read the events from the store instead. If that read also fails, the watcher gets an error.
 		events, size = nil, 0
 	}
 	h.window.grow(b, int64(size), int64(len(events)))
@@ -239,8 +238,8 @@ func (h *Hub) readBulk(ctx context.Context, b *bulk) (events []*Event, size int,
 	return events, size, err
 }
 
-// bulkOf returns the bulk delete that seg holds, if any. batches is the part of seg that the caller has yet to read; if
-// it is empty, the result is nil.
+// bulkOf returns the bulk delete that seg holds, if any. batches is the unread part of seg. If batches is empty, bulkOf
+// returns nil.
 func bulkOf(seg *segment, batches []batch) *bulk {
 	// Avoid a data race: until seg has a batch, the publisher may be writing seg.bulk.
 	if len(batches) == 0 {

@@ -89,7 +89,7 @@ func (s *Stream) maybeJoin(w *Watcher) bool {
 	return true
 }
 
-// minLaggingForSort is how many watchers must be catching up before recent events get indexed by key. With fewer
+// minLaggingForSort is the number of lagging watchers at which the hub starts to index recent events by key. With fewer
 // watchers, it is cheaper to let each one scan all the events.
 const minLaggingForSort = 16
 
@@ -215,7 +215,7 @@ func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 	}
 	next := to + 1
 	var last int64
-	var events, bytes int // the chunk's size before the current revision was added
+	var events, bytes int // the chunk's size without the revision being read
 	err := h.source.Changes(ctx, w.key, w.end, w.next, to, func(ev *mvccpb.Event) error {
 		rev := ev.Kv.ModRevision
 		if s.fullAt(rev, last) {

@@ -28,8 +28,8 @@ type Event struct {
 	prev atomic.Pointer[mvccpb.KeyValue]
 	// wireWithPrev caches the event's encoding for watchers that want PrevKv.
 	wireWithPrev atomic.Pointer[[]byte]
-	// The field attached holds the number of bytes that count toward the memory limit for previous values because of
-	// this event. It is guarded by attachments.mu.
+	// attached is this event's share of attachments.bytes, the memory used for previous values. It is guarded by
+	// attachments.mu.
 	attached int64
 }
 

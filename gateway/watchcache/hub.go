@@ -41,8 +41,8 @@ type Config struct {
 	// WindowBytes and WindowEvents limit the window of recent events. The defaults are 64 MiB and 100,000. A small
 	// store gets a smaller window; see recentLimit.
 	WindowBytes, WindowEvents int64
-	// PreloadRevisions limits how many past revisions Start reads into the window. The default is 10,000; a negative
-	// value disables preloading.
+	// PreloadRevisions limits the number of past revisions that Hub.Start reads into the window. The default is 10,000;
+	// a negative value disables preloading.
 	PreloadRevisions int64
 	// PreviousBytes limits the cache of recent values that is used to fill in PrevKv. The default is 16 MiB. The limit
 	// is lowered automatically for a small store (see recentLimit).
@@ -58,7 +58,7 @@ type Config struct {
 	// MaxBytes limits the combined memory of the resources' event buffers, their cached objects, and the events' PrevKv
 	// values. The PrevKv values may use up to a quarter of it. The default is 256 MiB.
 	MaxBytes int64
-	// MaxPendingEvents limits the events that each [span] buffers. The default is 1024.
+	// MaxPendingEvents limits the number of events in the log of each [span]. The default is 1024.
 	MaxPendingEvents int
 	// MaxWatchers limits the watchers of all streams. The default is 1,000,000.
 	MaxWatchers int64
@@ -141,7 +141,7 @@ type Hub struct {
 
 	counts
 
-	// bulksMu guards pendingBulks. bulk.mu and the store's locks may be taken while it is held.
+	// bulksMu guards pendingBulks. It is taken before bulk.mu and the store's locks.
 	bulksMu sync.Mutex
 	// pendingBulks is the queue of bulk deletes for resolveBulks.
 	pendingBulks []*bulk
@@ -168,8 +168,8 @@ type Hub struct {
 	previousWanted int
 	// previous is the cache that supplies PrevKv. It is updated only while at least one watcher wants PrevKv.
 	previous previousValues
-	// logs[logsAt:] is a queue of the watched key ranges (spans) that hold events. The hub visits them in this order to
-	// drop their old events. No span appears twice.
+	// logs[logsAt:] is a queue of the spans whose logs are not empty. The hub takes spans from the front of the queue
+	// and drops their old events. No span appears twice.
 	logs   []*span
 	logsAt int
 
@@ -213,7 +213,8 @@ func NewHub(cfg Config) *Hub {
 }
 
 // Publish tells the hub that the store has reached the given revision, and hands over any new events. It never waits
-// for watchers. The events must be whole revisions, in order, and must not be modified afterwards.
+// for watchers. The events must be in order, and must not be modified afterwards. All events of a revision must be
+// passed in the same call.
 //
 // REQUIRES: the changes can already be read from the Source.
 //

@@ -31,7 +31,7 @@ type objects struct {
 	// maxBytes limits the memory of this resource's objects.
 	maxBytes int64
 
-	// mu guards the fields below. The lock of objects.buffer may be taken while mu is held.
+	// mu guards the fields below. It is safe to lock the event buffer while holding mu.
 	mu sync.Mutex
 	// tree holds the keys in a copy-on-write B-tree, or is nil if they are not cached.
 	tree *btree.BTreeG[*mvccpb.KeyValue]

@@ -92,7 +92,7 @@ func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 	a.countLocked(e, int64(len(prev.Key)+len(prev.Value)+eventOverhead))
 }
 
-// setFull caches the encoded form of e that includes PrevKv. It clears e.prev, which is no longer needed.
+// setFull caches the encoding of e with PrevKv included. It clears e.prev, which is no longer needed.
 func (a *attachments) setFull(e *Event, full []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -112,8 +112,8 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 	return true
 }
 
-// wakeAtRevision arranges to wake stream s once the hub has fanned out all events up to the given revision. Each stream
-// has only one such alarm, and the lowest revision wins. So after waking, s must ask again for any higher revision.
+// wakeAtRevision arranges to wake stream s once the hub has fanned out all events up to the given revision. The hub
+// remembers only the lowest such revision for each stream. So after waking, s must ask again for any higher revision.
 func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()

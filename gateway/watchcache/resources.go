@@ -32,8 +32,8 @@ const (
 	// objectsShare keeps large resources out of the cache. The size limit for loading a resource's objects is
 	// Config.MaxBytes/objectsShare. Once loaded, the objects may grow to twice that limit.
 	objectsShare = 8
-	// unusedAfter defines when a resource counts as unused: other resources have had this many cache hits since its own
-	// last hit. An unused resource's objects may be evicted to make room for another resource.
+	// unusedAfter is measured in cache hits. A resource counts as unused if it has had none of the last unusedAfter
+	// hits. An unused resource's objects may be evicted to make room for another resource.
 	unusedAfter = 100
 )
 
@@ -208,7 +208,7 @@ func (rs *resources) addEvents(events []*Event) {
 	}
 }
 
-// invalidate empties the cache of each resource that b touches, because a bulk delete's events never reach these
+// invalidate empties the cache of each resource that the bulk delete b touches, because b's events never reach these
 // caches.
 //
 // REQUIRES: Hub.publishMu is held.
@@ -265,8 +265,8 @@ func (rs *resources) evict(r *resource) {
 	r.objects.clear()
 }
 
-// leastRecentlyRead returns the resource whose cached objects have gone unread the longest. It ignores the given
-// resource.
+// leastRecentlyRead returns the resource whose cached objects have gone unread the longest. The skip argument, if not
+// nil, is excluded from the search.
 func (rs *resources) leastRecentlyRead(skip *resource) (oldest *resource) {
 	for _, r := range *rs.byPath.Load() {
 		if r != skip && r.objects.isLoaded() && (oldest == nil || r.lastRead.Load() < oldest.lastRead.Load()) {

@@ -50,7 +50,7 @@ func (sp *span) upper() []byte {
 	return sp.end
 }
 
-// contains reports whether key is in a range. start and end have the meaning of etcd's key and range_end.
+// contains reports whether the key is in the given range. The bounds are interpreted as in etcd's RangeRequest.
 func contains(start, end, key []byte) bool {
 	if len(end) == 0 {
 		return bytes.Equal(start, key)

@@ -89,7 +89,7 @@ func (n *node) stab(key []byte, found []*span) []*span {
 	return found
 }
 
-// less orders spans by their key, and then by their end.
+// less reports whether span a sorts before span b. Spans sort by key, and then by range end.
 func less(a, b *span) bool {
 	if c := bytes.Compare(a.key, b.key); c != 0 {
 		return c < 0

@@ -14,8 +14,8 @@ type Delivery struct {
 	Watcher *Watcher
 	// Events holds the events of whole revisions, in order. The slice is valid until the next call of Next.
 	Events []*Event
-	// Large is set if Revision has too many events to hold in memory, or if the hub could not load them. The caller must
-	// then ignore the Events field, and fetch the events with Stream.ReadLarge before it calls Next again.
+	// Large is set if the revision has too many events to hold in memory, or if the hub could not load them. The caller
+	// must then ignore the Events field, and fetch the events with Stream.ReadLarge before it calls Next again.
 	Large bool
 	// Revision is the revision up to which the watcher has received everything.
 	Revision int64
@@ -76,7 +76,7 @@ type Stream struct {
 	// hasWaiters is set if a watcher may be waiting for the hub to load a bulk delete's events from the store.
 	hasWaiters bool
 
-	// events is the buffer that holds the Events of the last Delivery.
+	// events is the buffer that backs Delivery.Events.
 	events []*Event
 	// bytes is the approximate size of the events in Stream.events.
 	bytes int

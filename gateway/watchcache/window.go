@@ -30,7 +30,7 @@ type segment struct {
 	next atomic.Pointer[segment]
 	// evicted is set when the segment leaves the window.
 	evicted atomic.Bool
-	// sorted caches the result of byKey.
+	// sorted is the cached result of byKey.
 	sorted atomic.Pointer[keyedEvents]
 	// bulk is the bulk delete in this segment, or nil. A bulk delete's revision gets a segment to itself. To avoid a
 	// data race, read this field only after seeing that the segment is non-empty (segment.n > 0).
@@ -105,7 +105,7 @@ type window struct {
 	recent *recentLimit
 	// fanned points to [Hub.fanned], the revision up to which events have been fanned out to watchers.
 	fanned *atomic.Int64
-	// These fields count the bytes and the events in the window.
+	// These two fields count the window's bytes and events.
 	bytes, events atomic.Int64
 	// published is the revision of the last batch. It is updated before that batch becomes visible to readers.
 	published atomic.Int64
@@ -209,8 +209,8 @@ func (w *window) extend(seg *segment, base int64) *segment {
 	return next
 }
 
-// grow counts the events of bulk delete b toward the window's size. It is called after those events have been read from
-// the store. It does nothing if the window has already dropped b.
+// grow increases the window's size after the events of a bulk delete have been read from the store. It does nothing if
+// the window has already dropped the bulk delete.
 func (w *window) grow(b *bulk, size, events int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -17,7 +17,7 @@ type Manual struct {
 	now time.Time
 	// alarms holds the running timers and tickers, in the order in which they were started.
 	alarms []*alarm
-	// started wakes WaitForTimers whenever a timer or ticker starts.
+	// started is signaled whenever a timer or ticker starts. This wakes WaitForTimers.
 	started sync.Cond
 }
 
@@ -43,7 +43,7 @@ func (m *Manual) Since(t time.Time) time.Duration { return m.Now().Sub(t) }
 // After returns a channel that receives the time once d has passed.
 func (m *Manual) After(d time.Duration) <-chan time.Time { return m.NewTimer(d).C() }
 
-// NewTimer returns a running timer. If d is not positive, it fires at once, as in package time.
+// NewTimer returns a running timer. If d is not positive, the timer fires at once, as in package time.
 func (m *Manual) NewTimer(d time.Duration) Timer {
 	t := manualTimer{&alarm{m: m, c: make(chan time.Time, 1)}}
 	t.Reset(d)
@@ -117,7 +117,7 @@ func (m *Manual) removeLocked(a *alarm) {
 // alarm is the common part of a Manual's timers and tickers.
 type alarm struct {
 	m *Manual
-	// c has a buffer of one. m.mu must be held to send on it.
+	// c has a buffer of one. A sender must hold m.mu.
 	c      chan time.Time
 	due    time.Time
 	period time.Duration // a ticker's interval, or 0 for a one-shot timer

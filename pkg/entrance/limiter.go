@@ -211,7 +211,7 @@ func (l *Limiter) Refused() int64 { return l.refused.Load() }
 // Dropped returns the number of connections that were evicted before their protocol was known.
 func (l *Limiter) Dropped() int64 { return l.dropped.Load() }
 
-// networkBits is the length of the IPv6 prefix that counts as one address, because a client may own a whole network.
+// networkBits is the length of the IPv6 prefix that counts as one address. A single client may own a whole network.
 const networkBits = 64
 
 // hostOf returns the address to which the per-host limits apply. It returns the zero Addr for a non-TCP address.

@@ -1,5 +1,5 @@
 // Package invariants controls whether costly assertions run in this build. Cheap assertions always
-// run. Costly ones check Enabled, a constant, so that a release build does not contain them:
+// run. Costly ones are guarded by the constant Enabled, so that a release build omits them:
 //
 //	if invariants.Enabled {
 //		s.checkEveryIndexEntry()

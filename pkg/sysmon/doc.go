@@ -8,8 +8,8 @@
 // GOMAXPROCS scheduler slots with a system call that just waits. This does not delay the garbage collector. When the
 // load grows, KeepAwake frees the slot within half a second.
 //
-// BenchmarkSyscall counts the context switches saved. A change in the Go runtime could end this saving, but would not
-// affect correctness.
+// BenchmarkSyscall shows how many context switches this technique avoids. A change in the Go runtime could make the
+// technique ineffective, but would not affect correctness.
 //
 // cmd/pebbledash/app runs KeepAwake. Package nonblock avoids waking the monitor for reads and writes of sockets.
 package sysmon

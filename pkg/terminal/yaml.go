@@ -7,7 +7,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// YAML is like yaml.Marshal, but escapes the characters that a terminal would interpret or a YAML parser would reject.
+// YAML is like yaml.Marshal, but escapes characters that a terminal would interpret or that a YAML parser would reject.
 func YAML(v any) ([]byte, error) {
 	text, err := json.Marshal(v)
 	if err != nil {

@@ -50,8 +50,8 @@ const (
 	steps
 )
 
-// Request records the times of one request. Its methods may be called concurrently. A nil Request
-// is not traced, and its methods do nothing.
+// A Request holds the times at which one request passed its steps. Its methods may be called concurrently. The methods
+// of a nil Request do nothing, so nil stands for a request that is not traced.
 type Request struct {
 	clock clock.Clock
 	// at holds the time of each step in Unix nanoseconds, or 0 if the request has not passed the step.

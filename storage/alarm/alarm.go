@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Table is the name of the table of records that holds the alarms.
+// Table is the name of the alarm table in core's records.
 const Table = "alarms"
 
 // Kind is the type of an alarm. The values are those of etcdserverpb.AlarmType.
@@ -36,7 +36,7 @@ func (k Kind) String() string {
 type Alarm struct {
 	Kind   Kind
 	Member uint64
-	// Group names the group that has reached its quota. It is empty if the alarm concerns the whole store.
+	// Group is the name of the group that has reached its quota. It is empty if the alarm concerns the whole store.
 	Group string
 }
 
@@ -65,8 +65,8 @@ const (
 	fieldKind   = 2
 )
 
-// Buckets converts the alarm table to etcd's alarm bucket. It omits the alarms of group quotas, which etcd lacks. A
-// restored cluster raises them again if necessary.
+// Buckets converts the alarm table to etcd's alarm bucket. It omits alarms for group quotas, because etcd has no such
+// quotas. A restored cluster raises these alarms again if necessary.
 func Buckets(rows map[string][]byte) map[string]map[string][]byte {
 	out := map[string][]byte{}
 	for row := range rows {

@@ -12,7 +12,7 @@
 //	log.go      Log: Open, Close, Add with its queue and writer, and Find
 //	request.go  Request and Verb
 //	keys.go     the tables' keys, and the encoding of a request as a row
-//	follow.go   serving this member's outbox, and copying from those of the others
+//	follow.go   serving this member's outbox, and copying from the other members' outboxes
 //	trim.go     deletion of old requests and outbox entries
 //	metrics.go  the metrics
 //

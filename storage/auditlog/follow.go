@@ -14,7 +14,7 @@ const (
 	// followInterval is how often a member polls the other members for new audit log records.
 	followInterval = time.Second
 	fetchTimeout   = 5 * time.Second
-	// maxFetches is the maximum number of Config.Fetch calls for each other member in one poll.
+	// maxFetches is the maximum number of Config.Fetch calls per peer in one poll.
 	maxFetches = 32
 	cursorLen  = 8
 )

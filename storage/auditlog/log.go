@@ -31,7 +31,7 @@ type Config struct {
 	CatchUp time.Duration
 	// MaxBytes limits the size on disk. The oldest requests are deleted first.
 	MaxBytes int64
-	// Peers returns the IDs of the connected members. The Fetch function calls [Log.Outbox] on one of these members.
+	// Peers returns the IDs of the connected members. Fetch calls [Log.Outbox] on one of these members.
 	Peers   func() []uint64
 	Fetch   func(ctx context.Context, member uint64, cursor []byte) ([]byte, error)
 	Metrics *Metrics
@@ -82,7 +82,7 @@ type Log struct {
 	// only the writer goroutine uses this field.
 	sequence uint64
 
-	closeMu sync.RWMutex // read-locked while db is in use; guards closed
+	closeMu sync.RWMutex // guards the field below; read-locked while db is in use
 	closed  bool
 
 	trimMu sync.Mutex // held during trim; may be taken while closeMu is held

@@ -66,7 +66,7 @@ func (st *State) DeleteUser(name string) ([]Write, error) {
 	return st.withNextRevision(Write{Key: userPrefix + name}), nil
 }
 
-// ChangePassword sets a user's password. For a user with NoPassword, it only invalidates that user's tokens.
+// ChangePassword sets a user's password. If the user has NoPassword set, the call only invalidates the user's tokens.
 func (st *State) ChangePassword(name string, hash []byte) ([]Write, error) {
 	old, err := st.User(name)
 	if err != nil {

@@ -2,7 +2,8 @@ package auth
 
 import "errors"
 
-// Errors of auth changes and permission checks. The gateway sends clients the matching errors of etcd.
+// These errors come from permission checks and from changes to users and roles. The gateway converts them to etcd's
+// errors.
 var (
 	ErrRootUserNotExist     = errors.New("auth: root user does not exist")
 	ErrRootRoleNotExist     = errors.New("auth: root user does not have root role")

@@ -84,7 +84,7 @@ func (s spans) merge() spans {
 func (s span) endsBefore(key []byte) bool { return s.end != nil && bytes.Compare(s.end, key) < 0 }
 
 // contain reports whether s covers the range [key, end). If end is unboundedEnd, the range has no upper bound.
-// Otherwise, if end is empty or end <= key, contain checks just the single key.
+// Otherwise, if end is empty or end <= key, only the single key is checked.
 func (s spans) contain(key, end []byte) bool {
 	i := sort.Search(len(s), func(i int) bool { return bytes.Compare(s[i].begin, key) > 0 }) - 1
 	if i < 0 || s[i].end != nil && bytes.Compare(s[i].end, key) <= 0 {

@@ -28,8 +28,8 @@ type simpleTokens struct {
 	// lastSharedAt is the last time that the cluster was seen using the old token format (versionShared), in Unix
 	// nanoseconds, or 0 if never. Tokens in the old format are accepted until one TTL after this time.
 	lastSharedAt atomic.Int64
-	// These fields hold this member's ID, and a random number that is chosen on each start. Every issued token contains
-	// both.
+	// member is this member's ID. processID is a random number that is chosen on each start. Every issued token
+	// contains both.
 	member, processID uint64
 	serial            atomic.Uint64
 	seen              tokenCache[*seenToken]
@@ -130,7 +130,7 @@ func sign(key []byte, secret string, b []byte) []byte {
 	return mac.Sum(nil)
 }
 
-// accepts reports whether tokens with the given format version are accepted at the given time.
+// accepts returns true if the given token format is allowed at the given time.
 func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	switch version {
 	case versionOwn:

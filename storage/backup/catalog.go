@@ -23,7 +23,7 @@ func (p Point) Compare(other Point) int {
 	return cmp.Or(cmp.Compare(p.Revision, other.Revision), p.Time.Compare(other.Time))
 }
 
-// String describes the point in messages.
+// String formats the point for use in messages.
 func (p Point) String() string {
 	return fmt.Sprintf("revision %d (%s)", p.Revision, p.Time.UTC().Format(time.RFC3339))
 }
@@ -75,7 +75,7 @@ func (r *Repository) Catalog(ctx context.Context) (*Catalog, error) {
 			if now, err := r.IDs(ctx); err == nil && len(now) > 0 && now[len(now)-1] > id {
 				return r.Catalog(ctx) // This backup is no longer the newest, so it may have been pruned.
 			}
-			c.Damaged[id] = err // Record the loss, or a restore of "latest" would silently use an older backup.
+			c.Damaged[id] = err // Record the loss. Otherwise a restore of "latest" would silently use an older backup.
 		case isDamage(err):
 			c.Damaged[id] = err
 		case err != nil:
@@ -189,8 +189,8 @@ func (l *Line) HoleAfter(span Span) *Hole {
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
 		// Prune may have removed segments on purpose, so missing revisions count as a hole only if they make later
-		// segments unusable. A restore can start from the next backup. So consider only the segments that end before
-		// that backup's revision.
+		// segments unusable. Consider only the segments that end before the next backup's revision. The others remain
+		// usable, because a restore can start from that backup.
 		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
 	}
 	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {

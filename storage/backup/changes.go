@@ -140,7 +140,7 @@ func (w *ChangesWriter) state(s *State) {
 // AddKept tells a restore to keep the key version that was written at rev. If [ChangesHead.Gap] is set, a restore
 // deletes all other old versions.
 //
-// REQUIRES: the calls are in revision order.
+// REQUIRES: AddKept is called in revision order.
 func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {
 	w.revision(rev)
 	w.record(kindKept, nil)
@@ -149,7 +149,7 @@ func (w *ChangesWriter) AddKept(rev mvcc.Revision) error {
 
 // Version writes a key version to the change set, together with the TTL of the key's lease.
 //
-// REQUIRES: the calls are in revision order, and come after any calls of [ChangesWriter.AddKept].
+// REQUIRES: versions are written in revision order, after all calls to [ChangesWriter.AddKept].
 func (w *ChangesWriter) Version(v *mvcc.Version, leaseTTL int64) error {
 	w.revision(v.Rev)
 	w.numbers(v.Head.Create, v.Head.Version, v.Head.Lease, leaseTTL)

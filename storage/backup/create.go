@@ -31,8 +31,8 @@ type Creation struct {
 	// generations maps the checksum of each file in the previous backup to its [File.Generation]. A stored file is
 	// named "<checksum>_<generation>", so both parts are needed to find and reuse the file.
 	generations map[Sum]string
-	// earliest is the lowest Point at which the new backup sorts last in the previous backup's [Line]. It ignores
-	// segments that were added after the new backup began.
+	// earliest is the lowest Point that the new backup needs in order to sort after the previous backup and all
+	// segments of its [Line]. Segments added since the new backup began are ignored.
 	earliest Point
 	// next is the manifest of the backup that is being created.
 	next Manifest
@@ -131,7 +131,7 @@ func (c *Creation) Has(ctx context.Context, f File) (bool, error) {
 	return true, nil
 }
 
-// Write adds a file to the backup, and checks that content matches the size and the checksum in f.
+// Write adds a file to the backup, and checks the file's content against the size and the checksum in f.
 func (c *Creation) Write(ctx context.Context, f File, content io.Reader) error {
 	f.Generation = c.generationOf(f)
 	if err := f.check(); err != nil {
@@ -161,7 +161,7 @@ func (c *Creation) Write(ctx context.Context, f File, content io.Reader) error {
 const maxIncrements = 500
 
 // CanExtend reports whether the new backup can be an incremental backup on top of c.Previous. All files of c.Previous
-// must exist, and its increments must be few and small enough for a fast restore.
+// must exist, and its increments must be few enough and small enough for a fast restore.
 func (c *Creation) CanExtend() bool {
 	p := c.Previous
 	return p != nil && p.Line != "" && len(p.Increments) < maxIncrements && sizeOf(p.Increments) < sizeOf(p.Files) &&

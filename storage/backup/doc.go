@@ -1,6 +1,6 @@
 // Package backup manages repositories. A repository is a directory or a bucket (storage/backup/s3) that holds a
-// cluster's backups and later changes. The package can restore any moment (a revision or a time) that a repository
-// covers.
+// cluster's backups and the changes made after them. The package can restore any moment (a revision or a time) that a
+// repository covers.
 //
 // gateway/backupclient fills a repository, and storage/member makes a data directory from it. storage/snapshot owns
 // etcd's snapshot files.
@@ -34,7 +34,7 @@
 //	changes.go         the format of change sets, and their writer
 //	changes_reader.go  the reader of change sets
 //	segment.go         naming, listing, adding and reading segments; a line's name and newest revision (Tip)
-//	mark.go            marks, which tell apart equal revision numbers of different lines
+//	mark.go            Mark, which identifies a revision even if another line reuses its number
 //
 //	catalog.go         Catalog, Line, Span, Hole and Point: what a repository can restore
 //	plan.go            choice of the backup and segments for an ID, a revision or a time
@@ -68,8 +68,9 @@
 //  3. Prune never deletes the files of a backup in progress while that backup holds its lock. [Repository.Prune]
 //     explains how this is ensured in a bucket, where locks can expire.
 //  4. Segments need no lock. If two processes store the same changes, a restore skips the duplicates.
-//  5. A clock jump cannot expire all backups. Backups age only when a new one is added, and by a limited amount. With
-//     hourly backups, for example, each new backup makes the others at most one hour older (nextSteadyTime).
+//  5. A clock jump cannot expire all backups. A backup's age increases only when a new backup is added, and the
+//     increase is limited. With hourly backups, for example, each new backup makes the others at most one hour older
+//     (nextSteadyTime).
 //  6. A repository cannot be created in a place that holds unrelated files. If unrelated files appear later, this
 //     package does not delete them (ownNamesPattern).
 //

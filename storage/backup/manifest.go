@@ -29,7 +29,7 @@ const (
 // JSON is part of the file format: fields may only be added.
 type Manifest struct {
 	Format int `json:"format"`
-	// ID names the backup. IDs sort in the order in which the backups were added.
+	// ID is the backup's name. IDs sort in the order in which the backups were added.
 	ID string `json:"id"`
 	// Time is when the backup was added, by the clock of the process that wrote it to the repository.
 	Time time.Time `json:"time"`
@@ -244,7 +244,7 @@ func (f File) check() error {
 	return nil
 }
 
-// sumPrefix begins the last line of a manifest file. That line holds the checksum of the JSON before it:
+// sumPrefix is the prefix of a manifest file's last line, which holds the checksum of the preceding JSON:
 //
 //	{...}
 //	sha256:0123...

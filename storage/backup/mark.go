@@ -19,7 +19,7 @@ type Mark struct {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// ChangeSum returns the checksum of a change. It is part of the file format.
+// ChangeSum returns the checksum of a change. The algorithm is part of the file format.
 func ChangeSum(v *mvcc.Version) uint32 {
 	var head []byte
 	for _, n := range []int64{v.Rev.Main, v.Head.Create, v.Head.Version, v.Head.Lease, int64(len(v.Key))} {

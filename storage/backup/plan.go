@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Latest can be given in place of a backup ID to restore the newest state. It is refused if the repository holds
+// Latest can be given in place of a backup ID to restore the newest state. Latest is refused if the repository holds
 // backups of more than one cluster.
 const Latest = "latest"
 
@@ -97,8 +97,8 @@ func (c *Catalog) Newest(line string) (*Plan, error) {
 	return newest.plan, nil
 }
 
-// newestEnd returns the end of the [Line] that holds the cluster's latest data. This is normally the line that was
-// backed up last. But newestEnd skips a line that seems to come from a lagging member, because its data is stale.
+// newestEnd returns the end of the [Line] that holds the cluster's latest data. This is normally the line with the most
+// recent backup. But a line is skipped if it seems to hold stale data from a lagging member.
 func newestEnd(lines []*Line) (newest lineEnd) {
 	for i, l := range lines {
 		if e := l.end(); i == 0 || !e.isBehind(newest) {
@@ -127,10 +127,10 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e looks stale compared with the end of another [Line]. This happens if e was backed up from
-// a lagging member.
+// isBehind reports whether e looks stale compared with the end of another [Line]. This happens if e's data came from a
+// lagging member.
 //
-// REQUIRES: of the two lines, e's line was backed up last.
+// REQUIRES: e's line has a more recent backup than the other line.
 func (e lineEnd) isBehind(other lineEnd) bool {
 	// A lower revision alone does not prove lag, because restoring a cluster can also lower its revision. So require a
 	// second sign: e's backup is flagged as possibly stale, or e has the earlier timestamp.

@@ -106,7 +106,7 @@ func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
 	return r, nil
 }
 
-// String names the repository in messages.
+// String returns the repository's name, for use in messages.
 func (r *Repository) String() string { return r.store.String() }
 
 // IsEncrypted reports whether the repository has a key.

@@ -167,8 +167,8 @@ func (rs *Restore) advance(ctx context.Context, increments []File, p *Plan) erro
 	rs.replay = mvcc.NewReplay(rs.DB, rs.groups, rs.routes.Of, rs.position.Revision)
 	defer rs.replay.Drop()
 	for _, f := range increments {
-		// Forget the leases that were revoked before this increment. The increment brings all keys up to date, so no
-		// key stays attached to those leases.
+		// Forget the leases that were revoked before this incremental backup. The backup brings all keys up to date,
+		// so no key stays attached to those leases.
 		clear(rs.leases.fallback)
 		err := r.readFile(ctx, f, rs.Progress, func(in io.Reader) error {
 			return r.decodeChanges(f.object(), in, func(changes *ChangesReader) error {

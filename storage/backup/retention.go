@@ -15,8 +15,8 @@ type Retention struct {
 	// Within is how long to keep backups and segments. For example, 24h allows a restore to any time in the 24 hours
 	// before the newest backup.
 	Within time.Duration
-	// Hourly keeps the last backup of each hour, for this many recent hours. Hours without a backup do not count. Daily
-	// and Weekly do the same for days and weeks.
+	// Hourly is the number of recent hours whose last backup is kept. Hours without a backup do not count. Daily and
+	// Weekly are the same for days and weeks.
 	Hourly, Daily, Weekly int
 }
 

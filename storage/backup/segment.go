@@ -78,8 +78,8 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 // Tip returns the [Mark] of the newest backed-up revision, or the zero Mark if there is none. It considers the
 // undamaged segments of the named [Line], and the backup m, which may be nil.
 //
-// Tip reads the segments after m, newest first, until one is intact. For each damaged segment on the way, it returns an
-// error that names the file.
+// Tip reads the segments that follow m, newest first, until one is intact. For each damaged segment on the way, it
+// returns an error that names the file.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, damage []error, err error) {
 	if m != nil {
 		tip = m.Mark

@@ -9,7 +9,7 @@ import (
 // Store is a directory or a bucket that holds the objects of a repository. The name of an object is a slash-separated
 // path. All methods may be called concurrently.
 type Store interface {
-	// String names the store in messages. It contains no credentials.
+	// String names the store in messages. The result contains no credentials.
 	String() string
 	// List calls fn for every object below dir, at any depth and in any order. If dir is "", it lists all objects.
 	// List returns nil only if it has listed every object.
@@ -29,7 +29,7 @@ type Store interface {
 	Clean(ctx context.Context) error
 }
 
-// Upload is an object that is being written.
+// Upload writes one object to a [Store].
 type Upload interface {
 	io.Writer
 	// Commit makes the object visible, atomically and durably. It replaces an object of the same name.
@@ -40,7 +40,7 @@ type Upload interface {
 
 // LockPurpose names the operation for which a repository is locked.
 //
-// While one process prunes, no other process can prune or create a backup. A repository in a local directory has two
+// While one process prunes, no other process can create a backup or prune. A repository in a local directory has two
 // more rules: pruning also excludes readers, and only one backup can be created at a time.
 type LockPurpose string
 

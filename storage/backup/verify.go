@@ -134,9 +134,9 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 	return slices.ContainsFunc(c.Plan.Segments, func(s Segment) bool { return !listed[s.object()] })
 }
 
-// checkHole adds the hole h to v.Damage, unless the hole is expected. A hole is expected if a backup follows it, and
-// the cluster compacted the missing revisions before they were backed up. checkHole returns an error if it cannot
-// determine the hole's cause.
+// checkHole adds the hole h to v.Damage, unless the hole is expected. A hole is expected if a backup follows it and the
+// cluster compacted the missing revisions before they were backed up. checkHole returns an error if it cannot determine
+// the hole's cause.
 func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {

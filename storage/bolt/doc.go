@@ -12,7 +12,7 @@
 //	page 3...   the trees of the buckets, then the tree of the bucket names
 //
 // Every page begins with 16 bytes: its number (8), its kind (2), its number of elements (2), and its number of overflow
-// pages (4). In a leaf or a branch, 16 bytes per element follow, and then the keys and values:
+// pages (4). A leaf or a branch then has 16 bytes for each element, followed by the keys and values:
 //
 //	leaf     flags (4), position (4), length of the key (4), of the value (4)
 //	branch   position (4), length of the key (4), page (8)

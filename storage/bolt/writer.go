@@ -211,7 +211,7 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	}
 }
 
-// tree holds the pages of a B+ tree that are not written yet: the rightmost page of each level.
+// tree holds the unwritten pages of a B+ tree: the rightmost page of each level.
 type tree struct {
 	leaf leaf
 	// branches holds the unwritten branch page of each level above the leaves, lowest level first.
@@ -246,7 +246,7 @@ type branchElement struct {
 
 func (e branchElement) size() int { return elementLen + len(e.key) }
 
-// push adds a child page to the branch at a level.
+// push adds a child page to the branch at the given level.
 func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	if level == len(t.branches) {
 		t.branches = append(t.branches, branch{size: headerLen})
@@ -385,8 +385,7 @@ func (w *Writer) flush(b []byte) {
 
 var zeros [PageSize]byte
 
-// pad writes zeros up to page w.next. The arguments give the first page and the length in bytes of the data that the
-// caller has just written.
+// pad writes zeros up to page w.next. The caller has just written size bytes, starting at the given page.
 func (w *Writer) pad(page uint64, size int) {
 	w.flush(zeros[:roundUp(size)-size])
 	for range w.next - page - uint64(roundUp(size)/PageSize) {

@@ -8,7 +8,7 @@ import (
 )
 
 // [Cache.Fit] keeps the block cache small unless misses are frequent. A large cache would fill with blocks that are
-// read just once, and a miss is cheap because the operating system caches the files too.
+// read just once. Also, a miss is cheap, because the operating system caches the files too.
 const (
 	// maxHoldGrowth is the growth, in bytes, that [Cache.LimitGrowth] permits. It is above zero so that an empty cache
 	// remains usable.

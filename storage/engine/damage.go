@@ -35,7 +35,7 @@ func RetryIfBroken[T any](log *slog.Logger, dir string, open func() (T, error)) 
 	return db, err
 }
 
-// checkManifest fails if a manifest has an invalid record although its last record is valid. This indicates corruption:
+// checkManifest fails if a manifest's last record is valid but an earlier record is invalid. This indicates corruption:
 // each record is synced, so a crash can tear only the last record. Pebble would treat the invalid record as a torn
 // write, and delete all newer tables.
 //

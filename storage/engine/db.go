@@ -71,7 +71,7 @@ func (d *DB) Get(key []byte) (value []byte, closer io.Closer, err error) {
 	}
 }
 
-// The methods below forward to Pebble. They open no read view, so they need not wait for a [Replace].
+// The following methods call Pebble directly. They open no read view, so they need not wait for a [Replace].
 
 // NewBatch returns an empty, write-only batch.
 func (d *DB) NewBatch() *Batch { return d.pebble.NewBatch() }

@@ -35,8 +35,8 @@
 //	manifest.go     decoding and shortening of a long manifest
 //	manifestfs.go   the file system that gives Pebble the shortened manifest during Open
 //
-//	failstop.go     the stop of a database after a fatal disk error
-//	badread.go      files that report the bad reads that Pebble would overlook
+//	failstop.go     stopping a database after a fatal disk error
+//	badread.go      detection of bad disk reads that Pebble would overlook
 //	fuse.go         the Fuse, which lets the process outlive a failed database
 //	guard.go        the Guard, which turns a panic or runtime.Goexit in one call into an error
 //	damage.go       recognition of a damaged database

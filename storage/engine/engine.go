@@ -50,8 +50,8 @@ var valueSeparation = pebble.ValueSeparationPolicy{
 	// Small values are cheaper to read next to their keys.
 	MinimumSize: 256,
 	// Pebble rewrites the values of a key range once they are scattered over more than this many blob files. The limit
-	// is high because rewrites are costly: in a benchmark of 1 KiB puts, a limit of 20 doubled the CPU time and made
-	// range reads no faster.
+	// is high because rewrites are costly. In a benchmark of 1 KiB puts, a limit of 20 doubled the CPU time and did not
+	// speed up range reads.
 	MaxBlobReferenceDepth: 80,
 	// Rewrite a blob file once 30% of it is garbage.
 	TargetGarbageRatio: 0.3,

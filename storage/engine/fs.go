@@ -29,8 +29,7 @@ func OSFS() FS { return vfs.Default }
 // NewMem returns an empty file system in memory.
 func NewMem() *MemFS { return vfs.NewMem() }
 
-// NewCrashableMem returns an empty file system in memory, whose CrashClone simulates a loss of
-// power.
+// NewCrashableMem returns an empty in-memory file system. Its CrashClone method simulates a power loss.
 func NewCrashableMem() *MemFS { return vfs.NewCrashableMem() }
 
 // SpaceLeft returns the free and the total bytes of dir's file system. ok is false if they are unknown.

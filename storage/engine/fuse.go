@@ -17,7 +17,7 @@ const closeTimeout = 10 * time.Second
 // be reused.
 var ErrStillOpen = errors.New("engine: the damaged database did not close, so it cannot be replaced; restart the member")
 
-// Fuse prevents the failure of a non-essential database, such as the history, from crashing the process. Callers run
+// Fuse keeps the process running if a non-essential database, such as the history, fails. Callers run
 // all database operations through [Fuse.Do], which returns an error once the database has failed. A Fuse is safe for
 // concurrent use.
 type Fuse struct {
@@ -80,7 +80,7 @@ func (f *Fuse) Do(fn func() error) error {
 }
 
 // Open opens a database whose fatal errors are reported to f. It then calls load with the database, and closes the
-// database if that call fails.
+// database if load returns an error.
 //
 // A damaged database is closed before Open returns, so that the caller can safely replace its directory. If closing
 // times out, the returned error wraps ErrStillOpen.

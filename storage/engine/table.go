@@ -57,7 +57,7 @@ const bottomLevel = 6
 // TableWriter writes one SSTable, which [Replace] or [DB.Ingest] can add to a database.
 type TableWriter struct{ w *sstable.Writer }
 
-// NewTableWriter creates a table at path, in db's format. fs is db's file system.
+// NewTableWriter creates a table at path, in db's format. The fs argument is db's file system.
 func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 	opts := &pebble.Options{}
 	setTableOptions(opts)

@@ -30,7 +30,7 @@ func (fs *bufferedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.F
 	return newBufferedFile(f), nil
 }
 
-// newBufferedFile buffers the writes to f, which must be write-only and sequential.
+// newBufferedFile buffers the writes to f. The caller must write sequentially, and must not read the file.
 func newBufferedFile(f vfs.File) vfs.File {
 	return &bufferedFile{File: f, w: bufio.NewWriterSize(f, writeBufferBytes)}
 }

@@ -35,11 +35,11 @@ type keyCount struct {
 	attempts int
 }
 
-// recountLimit returns how far the count c may be out of date, measured in changes to the whole group.
+// recountLimit returns the maximum age of the count c. The age is the number of later changes in the whole group.
 //
-// A bulk delete counts its keys in advance, and evaluation corrects the count for later changes. If the changes exceed
-// this limit, the keys are counted again. The limit rises with repeated attempts, so that steady writes do not starve
-// the delete.
+// A bulk delete counts its keys in advance, and evaluation updates the count with later changes. If their number
+// exceeds this limit, the keys are counted again. The limit rises with repeated attempts, so that steady writes do not
+// starve the delete.
 func (c *keyCount) recountLimit() int {
 	const freeAttempts, maxDoublings = 4, 5
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
@@ -115,14 +115,14 @@ func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
 }
 
 const (
-	// A bulk delete's keys are counted in advance, and evaluation corrects the count for the group's changes since
-	// then. If there are more than maxRecounted such changes, the request is sent back for a new count.
-	// keyCount.recountLimit raises this limit after repeated attempts.
+	// A bulk delete's keys are counted in advance, and evaluation updates the count with the group's later changes. If
+	// there are more than maxRecounted such changes, the request is sent back for a new count. keyCount.recountLimit
+	// raises this limit after repeated attempts.
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits the scan that finds the keys to delete. A range scan checks its context at its start and
-	// after every 1024 rows. If the number of checks would exceed maxScanChecks, the delete becomes a bulk delete.
+	// maxScanChecks limits the scan for the keys to delete to about 17,000 rows: a scan checks its context once at the
+	// start and once every 1024 rows. A delete that needs a longer scan becomes a bulk delete.
 	maxScanChecks = 1 + 16
 )
 
@@ -234,8 +234,9 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// lookUpCounts looks up how many keys match sel in each group. Its first result lists the counts that are missing or
-// too old. Its second result has a BulkDelete for each remaining group with matching keys, in key order.
+// lookUpCounts looks up how many keys match sel in each group. If a group's count is missing or too old, it goes into
+// the first result. Otherwise, if the count is not zero, a BulkDelete for the group goes into the second result, which
+// is in key order.
 func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {

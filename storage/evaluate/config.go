@@ -32,8 +32,8 @@ type Config struct {
 	// NextAt is like Next, but the caller chooses the revision, which must exceed all earlier ones. A migration uses it
 	// to keep the source cluster's revisions. This field is set only for a [MultiGroup].
 	NextAt func(revision int64)
-	// Meanwhile is called periodically during a long evaluation, so that the caller can attend to urgent
-	// tasks. It must not call the evaluator.
+	// Meanwhile is a callback for urgent tasks. The evaluator calls it periodically during a long evaluation. The
+	// callback must not call the evaluator.
 	Meanwhile func()
 }
 

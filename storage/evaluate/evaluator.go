@@ -32,7 +32,7 @@ type Evaluator struct {
 	lastTime int64
 }
 
-// New returns the Evaluator of a group, based on its applied state.
+// New returns an Evaluator that starts from the group's applied state.
 func New(store *mvcc.Store, group mvcc.GroupID, cfg Config) *Evaluator {
 	e := &Evaluator{group: group, stage: stage{cfg: cfg, state: store, recordsVersion: store.RecordsVersion}}
 	e.init(e)

@@ -14,7 +14,7 @@ const headOverhead = 96
 //
 // After a write that bypasses the Evaluator, Evaluator.Reset must clear the cache.
 type heads struct {
-	// New entries go into the young generation. When it is full, it replaces the old one.
+	// New entries go into the young generation. When that generation is full, it replaces the old generation.
 	young, old map[string]headOrNone
 	bytes      int
 }

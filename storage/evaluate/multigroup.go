@@ -37,7 +37,7 @@ type GroupEffects struct {
 	Revisions []int64
 }
 
-// NewMultiGroup returns a MultiGroup that evaluates requests against space.
+// NewMultiGroup returns a MultiGroup that evaluates requests against the given [Space].
 func NewMultiGroup(space Space, cfg Config) *MultiGroup {
 	m := &MultiGroup{router: space, joined: map[int64][]mvcc.GroupID{}, stage: stage{cfg: cfg, state: space}}
 	m.init(m)
@@ -145,7 +145,7 @@ func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
 	}
 }
 
-// advanceRevision implements [scope]. It adds an effect to core that raises the revision without changing any key.
+// advanceRevision implements [scope]. It raises the revision through an effect in the core group, and changes no key.
 func (m *MultiGroup) advanceRevision(main int64) { m.setRevision(m.of(mvcc.CoreGroup), main) }
 
 // join adds group g to core's list of the groups that use the lease.

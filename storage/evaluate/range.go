@@ -16,8 +16,8 @@ import (
 // A source is the view of the keys that a Range reads from.
 type source interface {
 	get(key []byte) (*mvccpb.KeyValue, error)
-	// scan checks ctx before it opens the cursor. A cursor checks ctx only every thousand keys, and a transaction can
-	// have thousands of shorter scans.
+	// scan must check ctx before it opens the cursor. The cursor itself checks ctx only every thousand keys, and a
+	// transaction can have thousands of scans that each read fewer keys.
 	scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error)
 	knownCount(span mvcc.Span) (int64, bool)
 	noteCount(span mvcc.Span, n int64)
@@ -107,8 +107,8 @@ func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (R
 		res.Count, err = countAll(ctx, src, span)
 		return res, err
 	}
-	// Open the cursor first, because an open cursor is safe from compactions. A compaction must not fail the read after
-	// w.Begin has started the answer.
+	// Open the cursor first, because an open cursor is safe from compactions. Otherwise a compaction could make the
+	// read fail after w.Begin has started the answer.
 	cur, err := src.scan(ctx, span)
 	if err != nil {
 		return res, err
@@ -149,7 +149,7 @@ func Stream(ctx context.Context, state Reader, head int64, r *Range, w *Walk) (R
 	return res, err
 }
 
-// measure counts the keys of a range and bounds their encoded size, without reading the values.
+// measure returns the number of keys in a range and an upper bound on their encoded size. It does not read the values.
 func measure(ctx context.Context, src source, span mvcc.Span, r *Range) (Extent, error) {
 	var e Extent
 	cur, err := src.scan(ctx, span)

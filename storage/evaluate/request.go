@@ -32,7 +32,7 @@ type request struct {
 	changes []change
 	// size is the approximate encoded size of the changes.
 	size int
-	// answer is the size of the results of a transaction's finished ops.
+	// answer tracks the size of a transaction's response. It grows as each op finishes.
 	answer answerSize
 	// multiOp is set if the request has several ops, which see each other's changes.
 	multiOp bool
@@ -46,7 +46,7 @@ type request struct {
 	// ops lists the ops that a transaction runs, including nested ones. It is set only if the transaction might cause a
 	// bulk delete.
 	ops []Op
-	// counts caches, for each bulk delete in this request, how many keys it deletes.
+	// counts is a cache of the number of keys that each bulk delete in this request removes.
 	counts Counts
 	// deleted is the tombstone that all the request's deletions share.
 	deleted *version
@@ -277,7 +277,7 @@ func (r *request) currentRevision() int64 {
 	return r.head
 }
 
-// change records v as the new version of key. Later ops of the same request see it.
+// change makes v the new version of key. Later ops of the same request see it.
 func (r *request) change(key []byte, v *version, leaseBefore int64) {
 	r.assumeRevision()
 	if !v.deleted {
@@ -297,7 +297,7 @@ func (r *request) assumeRevision() {
 	}
 }
 
-// add records a change that already has its revision.
+// add appends a change that already has its revision.
 func (r *request) add(c change) {
 	r.s.step()
 	r.changes = append(r.changes, c)
@@ -310,7 +310,7 @@ func (r *request) add(c change) {
 // changeBytes returns the approximate encoded size of a change.
 func changeBytes(key, value []byte) int { return 24 + len(key) + len(value) }
 
-// lease notes that the request grants or revokes the lease with the given ID.
+// lease marks the given lease as granted or revoked by the request.
 func (r *request) lease(id int64, granted bool) {
 	if r.leases == nil {
 		r.leases = map[int64]bool{}

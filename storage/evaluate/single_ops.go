@@ -314,8 +314,8 @@ func (r *request) grant(g *LeaseGrant, res *Result) error {
 
 type dueKey struct{}
 
-// OnlyIfDue returns a context in which a [LeaseRevoke] or a [LeaseCheckpoint] treats a lease as missing, unless isDue
-// returns true for it during the evaluation.
+// OnlyIfDue returns a context that restricts a [LeaseRevoke] or a [LeaseCheckpoint] to leases that are due. The
+// evaluator calls isDue with each lease's ID, and treats the lease as missing if the result is false.
 func OnlyIfDue(ctx context.Context, isDue func(id int64) bool) context.Context {
 	return context.WithValue(ctx, dueKey{}, isDue)
 }

@@ -62,7 +62,7 @@ type stage struct {
 	lastEntry uint64
 	// entries holds the entries in flight, followed by the entry being built.
 	entries []entry
-	// changes is a buffer that requests reuse.
+	// changes is a buffer that is reused from one request to the next.
 	changes []change
 }
 

@@ -22,7 +22,7 @@ type workingState struct {
 	// entries points to the list of log entries that are in flight or being built.
 	entries *[]entry
 	own     map[string]*version
-	// changed lists the keys that the request itself has changed.
+	// changed is the list of keys that the request itself has changed.
 	changed keyRuns
 	// bulk are the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete

@@ -86,9 +86,9 @@
 //
 // # Obligations to the raft library
 //
-// The raft library requires this package to guarantee the following. The tests on the right check each guarantee.
+// The raft library needs the following guarantees from this package. Each is checked by the tests on its right.
 //
-//	Votes and entries are on disk before answers go out   TestVoteIsStoredFirst, TestAnswersOutliveACrash
+//	Votes and entries are on disk before raft replies     TestVoteIsStoredFirst, TestAnswersOutliveACrash
 //	A candidate's term is on disk before it campaigns     TestTermIsLedOnce
 //	The term and the commit index survive a crash         TestTermIsKept, TestCommitIndexIsStored
 //	A new entry replaces entries at or after its index    TestLogOverwritten, TestLogAtRandom

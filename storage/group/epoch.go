@@ -19,7 +19,7 @@ type seqState struct {
 	queueFirst bool
 	// drain pauses evaluation until all entries in flight are applied (see [evaluate.ErrDrain]).
 	drain bool
-	// lead and term are raft's leader and term when the entries in flight were last proposed.
+	// The entries in flight were last proposed under this raft leader and in this term.
 	lead, term uint64
 	// quiet counts the ticks for which the entries in flight have made no progress (see quietTicks).
 	quiet int
@@ -28,7 +28,7 @@ type seqState struct {
 	dropped bool
 }
 
-// Fence proposes the fence of a new epoch. Observer.Fenced is called when it is applied.
+// Fence proposes the fence of a new epoch. Observer.Fenced is called when the fence is applied.
 func (g *Group) Fence(epoch uint64) {
 	g.post(func() {
 		if epoch <= g.seq.epoch {

@@ -102,8 +102,8 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	return errors.Join(err, bad)
 }
 
-// MakeSole durably makes the given member the group's only replica, by removing the other members. The argument last is
-// the index of the last log entry to keep. MakeSole commits the log up to that entry, and discards the later ones.
+// MakeSole durably makes the given member the group's only replica, by removing the other members. It commits the log
+// up to and including the given index (last), and discards all later entries.
 //
 // It also makes the raft term greater than aboveTerm. This matters for the core group, whose term becomes the number of
 // the next epoch. That number must exceed all earlier epochs.
@@ -179,7 +179,7 @@ func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]boo
 		case removes && guard == forcedGuard:
 			delete(all, cc.GetNodeId())
 		case !removes:
-			// This change adds a member. It might have taken effect, so count the member as a possible replica.
+			// This change adds a member and might have taken effect, so count the member as a possible replica.
 			all[cc.GetNodeId()] = true
 		}
 		return bad != nil

@@ -25,7 +25,7 @@ const (
 	TokenKeyFormats Formats = 2
 	// PieceFormats allows a very large entry to be split into several raft entries (pieces.go).
 	PieceFormats Formats = 3
-	// TimeFormats adds the times of revisions to entries and to the state (storage/mvcc, times.go).
+	// TimeFormats adds revision timestamps to log entries and to the state (storage/mvcc, times.go).
 	TimeFormats Formats = 4
 	// BulkFormats adds bulk deletes, which do not list their keys (storage/mvcc, bulk.go).
 	BulkFormats Formats = 5

@@ -27,7 +27,7 @@ import (
 var (
 	// ErrStopped means that the member is stopping or has failed. The request's outcome is unknown.
 	ErrStopped = errors.New("group: stopped")
-	// ErrLeaderChanged means that the epoch ended while the request was in flight. Its outcome is unknown.
+	// ErrLeaderChanged means that the epoch ended while the request was in flight. The request's outcome is unknown.
 	ErrLeaderChanged = errors.New("group: leader changed")
 	// ErrNotSequencer means that this member is not the sequencer. The request had no effect.
 	ErrNotSequencer = errors.New("group: this member is not the sequencer")
@@ -43,8 +43,8 @@ var (
 const (
 	// maxQueued limits the number of requests that wait for evaluation.
 	maxQueued = 5000
-	// maxEntryRequests and maxEntryBytes limit the size of one entry. An entry always takes at least one request,
-	// however large.
+	// maxEntryRequests and maxEntryBytes limit the size of one entry. A request that exceeds maxEntryBytes is still
+	// accepted.
 	maxEntryRequests = 2048
 	maxEntryBytes    = 1 << 20
 	// maxMessageBytes limits the total size of the entries in one raft message.
@@ -94,9 +94,9 @@ type Transport interface {
 
 // Core lets a group confirm that this member is still the sequencer. The core *Group implements it.
 type Core interface {
-	// ConfirmLeadership asks a quorum to confirm that this member is still the sequencer. It passes the callback nil on
-	// success, and an error on failure. It always uses a fresh round of heartbeats, never a round that is already under
-	// way.
+	// ConfirmLeadership asks a quorum to confirm that this member is still the sequencer. It calls the callback with
+	// nil on success, or with an error on failure. It always uses a fresh round of heartbeats, never a round that is
+	// already under way.
 	ConfirmLeadership(answer func(error))
 	// IsSoleVoter reports whether this member is the sequencer and the only voter. If so, no other member can have
 	// replaced it.
@@ -210,7 +210,7 @@ type Group struct {
 	// replicas is a copy of the raft configuration (Group.conf) that any goroutine may read.
 	replicas atomic.Pointer[Replicas]
 	counts   counts
-	// ready is closed when the group becomes able to evaluate requests for the first time.
+	// ready is closed as soon as this replica can evaluate requests.
 	ready     chan struct{}
 	readyOnce sync.Once
 }
@@ -304,7 +304,7 @@ func (g *Group) IsLearner() bool { return slices.Contains(g.replicas.Load().Lear
 // ID returns the group's id.
 func (g *Group) ID() mvcc.GroupID { return g.cfg.ID }
 
-// Ready returns a channel that is closed when this replica becomes able to evaluate requests for the first time.
+// Ready returns a channel that is closed as soon as this replica can evaluate requests. The channel stays closed.
 func (g *Group) Ready() <-chan struct{} { return g.ready }
 
 // IsSoleVoter reports whether this member is both the sequencer and the only voter.
@@ -417,13 +417,13 @@ func (g *Group) handle(box *inputs) {
 	box.reset()
 }
 
-// written handles an append that the log writer has finished.
+// written is called when the log writer has finished the append m.
 func (g *Group) written(m *raftpb.Message) {
 	g.writing--
 	g.stored(m)
 }
 
-// stored delivers the responses attached to m. It is called once m is durable in the log.
+// stored is called once m is durable in the log. It delivers the responses attached to m.
 func (g *Group) stored(m *raftpb.Message) {
 	if len(m.GetEntries()) > 0 {
 		g.appending--

@@ -35,7 +35,7 @@ type appliedNote struct {
 	response *raftpb.Message
 	// epoch is the epoch of this member's own entries in the batch, or 0 if there are none.
 	epoch uint64
-	// own is the number of applied entries that this member proposed and still had in flight.
+	// own is the number of entries in the batch that this member proposed and was still waiting for.
 	own int
 	// evaluated counts how many of the applied entries came from the group's evaluator on this member. An entry that
 	// was split into pieces is counted once, with its last piece.

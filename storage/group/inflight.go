@@ -15,7 +15,7 @@ type inflightQueue struct {
 
 type inflightEntry struct {
 	epoch, number uint64
-	// piece is the zero-based index of this piece, if a large entry is split into several raft entries.
+	// piece is this entry's zero-based position among the pieces of a large entry. It is 0 if this is not a piece.
 	piece uint64
 	cut   bool
 	data  []byte

@@ -9,8 +9,8 @@ import (
 // because raft drops all proposals while that follower catches up.
 const MaxLeadLag = 1000
 
-// yieldTimeouts is the number of election timeouts for which a lagging member delays its campaign in core. A lag in any
-// group counts. The delay lets an up-to-date member win. It is limited because the lagging member may be the only one
+// yieldTimeouts is the number of election timeouts for which a member delays its campaign in core if it lags in any
+// group. This lets an up-to-date member win. The delay is limited because the lagging member may be the only one
 // whose core log is recent enough to win.
 const yieldTimeouts = 5
 

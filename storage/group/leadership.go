@@ -67,8 +67,8 @@ type Progress struct {
 	Active bool
 }
 
-// Progress passes fn a map of all replicas' progress. The map is empty unless this replica is the leader. The call to
-// fn runs on the group's loop.
+// Progress calls fn with the progress of every replica. The map is empty unless this replica is the leader. The call
+// runs on the group's loop.
 func (g *Group) Progress(fn func(map[uint64]Progress)) error {
 	return g.inbox.call(func() {
 		out := map[uint64]Progress{}

@@ -218,7 +218,7 @@ func encodeHardState(hs *raftpb.HardState) []byte {
 	return row
 }
 
-// stable adds the contents of m to the in-memory log, once they are durable.
+// stable adds the contents of m to the in-memory log. They must already be durable.
 func (l *Log) stable(m *raftpb.Message) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -331,8 +331,8 @@ func (l *Log) Truncate(index uint64) error {
 		index = min(index, l.raftApplied)
 	}
 	// Do nothing if the entries are already gone, or if a snapshot is about to replace the whole log. A snapshot
-	// replaces the state before it replaces the log. In between, the state's applied index can exceed l.last, and so
-	// can the index to truncate at.
+	// replaces the state before it replaces the log. In between, both the state's applied index and the requested index
+	// can exceed l.last.
 	done := index <= from || index > l.last || l.restarting
 	term, err := l.termLocked(index)
 	l.mu.Unlock()

@@ -8,7 +8,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Step passes a raft message from another member to the group. It drops local message types, and
+// Step passes a raft message from another member to the group. It drops messages of local types, MsgSnap messages, and
 // messages that would make raft panic.
 func (g *Group) Step(m *raftpb.Message) {
 	if raft.IsLocalMsg(m.GetType()) || m.GetType() == raftpb.MsgSnap {

@@ -20,7 +20,7 @@ type counts struct {
 	// abandoned counts the requests whose callers stopped waiting.
 	abandoned             atomic.Int64
 	leaderChanges, fences atomic.Int64
-	// worked increases regularly during a long evaluation, to show that the loop is not stuck.
+	// worked is incremented regularly during a long evaluation, to show that the loop is not stuck.
 	worked                  atomic.Int64
 	snapshotsSent, restored atomic.Int64
 	// restoring counts the snapshots that are being restored.

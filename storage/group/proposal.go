@@ -97,7 +97,7 @@ func (p *Proposal) fail(err error) {
 }
 
 // Do evaluates, logs and applies a request, and returns its answer. If evaluation fails, the request has no effect. If
-// ctx ends first, the request's outcome is unknown.
+// ctx ends before the answer arrives, the request's outcome is unknown.
 func (g *Group) Do(ctx context.Context, op evaluate.Op) (evaluate.Result, error) {
 	p := &Proposal{Executor: g}
 	p.Set(ctx, op, nil)
@@ -136,8 +136,8 @@ func (g *Group) DoAsync(ps []*Proposal) {
 func Finish(ps ...*Proposal) { notify(finishNow(nil, ps)) }
 
 // finishNow wakes the goroutines that are waiting for the proposals in ps. It does not call listeners, which can be
-// slow. Instead, it appends the proposals that have a listener to toNotify. The caller must pass the returned slice to
-// [notify].
+// slow. Instead, it returns toNotify, extended by the proposals that have a listener. The caller must pass the result
+// to [notify].
 func finishNow(toNotify, ps []*Proposal) []*Proposal {
 	for i, p := range ps {
 		if p.listener == nil {

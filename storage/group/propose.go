@@ -89,7 +89,7 @@ func (g *Group) proposePending() {
 }
 
 // proposeAgain re-proposes the in-flight entries if they may have been lost. Replicas drop the duplicates
-// (docs/protocol.md, 2).
+// (docs/protocol.md, section 2).
 func (g *Group) proposeAgain() {
 	n, _ := g.applier.flight.size()
 	if n == 0 {

@@ -68,7 +68,7 @@ func (r RowLogs) get(g mvcc.GroupID, table byte) ([]byte, error) {
 	return out, closer.Close()
 }
 
-// each calls fn for each entry whose row key is in [lower, upper).
+// each is an iterator: it calls fn for every entry whose row key is in [lower, upper).
 func (r RowLogs) each(lower, upper []byte, fn func(*raftpb.Entry) error) error {
 	it, err := r.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -109,7 +109,7 @@ func decodeLogRow(it *engine.Iterator) (*raftpb.Entry, error) {
 	}, nil
 }
 
-// errEnough ends the iteration of RowLogs.each early.
+// errEnough tells [RowLogs.each] to stop early.
 var errEnough = errors.New("enough")
 
 // Read implements Logs.

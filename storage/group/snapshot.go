@@ -92,8 +92,8 @@ func (g *Group) restore(m *raftpb.Message) {
 // restore replaces the group's state with a snapshot's rows, and then asks the loop to reset the raft log. A crash in
 // between leaves the state ahead of the log (see log_restart.go).
 func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
-	// The snapshot lacks the versions that its sender has scrubbed. Start refusing reads at those old revisions before
-	// the snapshot becomes readable.
+	// The snapshot lacks the versions that its sender has scrubbed. So start refusing reads below the snapshot's floor
+	// before the snapshot becomes readable.
 	a.g.cfg.Observer.Restoring(in.Rows.Floor())
 	err := in.Rows.Commit()
 	in.Rows.Drop()
@@ -130,8 +130,8 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	return nil
 }
 
-// checkRestored checks that the restored state has the index, term and replicas that meta declares. They must agree,
-// because raft uses the values in meta now, but loads them from the state after a restart.
+// checkRestored checks that the restored state has the index, term and replicas that meta declares. The state must
+// match meta, because raft takes these values from meta now, but from the state after a restart.
 func (a *applier) checkRestored(meta *raftpb.SnapshotMetadata) error {
 	row, err := a.g.cfg.Store.ConfState()
 	if err != nil {
@@ -163,8 +163,8 @@ func (g *Group) restored(m *raftpb.Message) {
 	for len(g.deferredAppends) > 0 {
 		next := g.deferredAppends[0]
 		g.deferredAppends = g.deferredAppends[1:]
-		// Stop if another snapshot is next in the queue. The writes behind it must wait, because raft requires log
-		// writes to happen in order.
+		// Stop if another snapshot is next in the queue. Later log writes must wait for that snapshot, because raft
+		// requires them to happen in order.
 		if next.Snapshot != nil {
 			// This function runs again once that snapshot is installed.
 			return

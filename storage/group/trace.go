@@ -2,7 +2,7 @@ package group
 
 import "github.com/pebbledash/pebbledash/pkg/tracing"
 
-// mark records step s in the trace of each request that is traced.
+// mark adds the given step to the trace of each traced request.
 func mark(ps []*Proposal, s tracing.Step) {
 	for _, p := range ps {
 		p.trace.Mark(s)

@@ -63,7 +63,7 @@ func splitInterval(key, row []byte) (g mvcc.GroupID, i Interval, err error) {
 // intervals holds, for each group, the sorted revision ranges that the history covers. It is copied on write.
 type intervals map[mvcc.GroupID][]Interval
 
-// readIntervals reads from tableCoverage which revisions of each group the history covers.
+// readIntervals returns the intervals that are stored in tableCoverage.
 func readIntervals(db *engine.DB) (intervals, error) {
 	all := intervals{}
 	err := each(db, tableCoverage, func(key, row []byte) error {

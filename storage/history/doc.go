@@ -1,4 +1,4 @@
-// Package history keeps old versions of keys after they are compacted, up to an age and a size that the operator sets.
+// Package history keeps old versions of keys after they are compacted. Its age and size limits are configurable.
 // etcd clients cannot read compacted versions, but the history lets operators view and restore them.
 //
 // The history is a separate Pebble database beside the member's state. etcd clients do not depend on it: if it fails,
@@ -18,7 +18,7 @@
 //	limits.go     which keys are kept, and their age and size limits, by class
 //	slot.go       slots, their key ranges, and the list of the slots that hold versions
 //	row.go        the kinds of rows, iteration over one kind, and decoding of version rows
-//	keeper.go     receipt of versions from a group's scrubs
+//	keeper.go     the keeper, which receives versions from a group's scrubs
 //	run.go        writing and ingestion of sstables
 //	coverage.go   the intervals of revisions with a complete history
 //	forgotten.go  the time at which the history of each class starts
@@ -48,8 +48,8 @@
 //
 // Parentheses give lengths in bytes. "@a.b" is a key suffix that holds the two numbers a and b.
 //
-// A scrub works in rounds. Each round writes its own 's' rows, whose suffix holds the round's last revision and the
-// raft group.
+// A scrub works in rounds. Each round writes its own 's' rows. Their key suffix holds the round's last revision and
+// the raft group.
 //
 // # Invariants
 //

@@ -43,7 +43,7 @@ func setForgotten(batch *engine.Batch, class string, t time.Time) error {
 const minYear = 2026
 
 // updateForgotten updates the start time of each resource's history after a configuration change. For example, if the
-// history has just been turned on for pods, their start time becomes the current time.
+// history has just been turned on for pods, that history starts now.
 func (st *Store) updateForgotten() error {
 	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
@@ -57,7 +57,7 @@ func (st *Store) updateForgotten() error {
 		if !does {
 			t = Latest
 		} else if t.Equal(Latest) || t.After(now) && now.Year() >= minYear {
-			// Either the history was off until now, or it was trimmed while the clock was set to a future time.
+			// Either the history was disabled until now, or it was trimmed while the clock was set to a future time.
 			t = now
 		}
 		after[class] = t
@@ -79,9 +79,8 @@ func (st *Store) updateForgotten() error {
 	return batch.Commit(engine.Sync)
 }
 
-// noteMissing must be called before versions are deleted from a ten-minute period. It records that the history might be
-// incomplete before the time given by the argument until. It also drops the period's size statistics up to revision
-// rev.
+// noteMissing records that the history might be incomplete before the given time. Call it before deleting versions from
+// the ten-minute period s. It also drops that period's size statistics for revisions up to rev.
 //
 // Only the classes of keys (see [class]) for which match returns true are affected.
 //
@@ -117,7 +116,7 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	return nil
 }
 
-// Since returns how far back in time the history of span reaches. It returns the zero time if no old versions have been
+// Since returns the start time of the given span's history. It returns the zero time if no old versions have been
 // deleted yet. ok is false if the history is turned off for some keys in span.
 func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := st.cfg.Clock.Now()
@@ -153,7 +152,7 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	return since, ok
 }
 
-// Horizon returns how far back in time the history of key reaches. If the history is turned off for key, it returns
+// Horizon returns the start time of the given key's history. If the history is turned off for the key, Horizon returns
 // [Latest], a time in the far future.
 func (st *Store) Horizon(key []byte) time.Time {
 	c := st.classes.all[st.classes.ranges[st.classes.rangeOf(key)].class]

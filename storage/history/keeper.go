@@ -29,7 +29,7 @@ type keeper struct {
 	covered []Interval
 	// err is the first error since BeginRound. Once it is set, the keeper copies no more versions to the history.
 	err error
-	// lastMissing is the revision up to which the history may have gaps.
+	// lastMissing is the highest revision that may be missing from the history.
 	lastMissing int64
 	// slot is the ten-minute period under which the current batch of versions is stored.
 	slot slot

@@ -80,7 +80,7 @@ func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *clas
 	return c
 }
 
-// prefixEnd returns the end of the range of keys that begin with path, which must end with a slash.
+// prefixEnd returns the end of the range of keys that begin with the given path. The path must end with a slash.
 func prefixEnd(path string) string { return path[:len(path)-1] + string(rune('/'+1)) }
 
 // resource returns the name of the resource that a key belongs to.
@@ -155,8 +155,8 @@ func (st *Store) MaxBytes() (n int64) {
 	return n
 }
 
-// NotKept lists the resources in span whose history is turned off. The list includes "*" if the history is off by
-// default. It omits short-lived resources, such as events and leases.
+// NotKept lists the resources that overlap the given span and have their history turned off. The list includes "*" if
+// the history is off by default. The list omits short-lived resources, such as events and leases.
 func (st *Store) NotKept(span mvcc.Span) (names []string) {
 	for _, i := range st.classes.inSpan(span) {
 		if c := st.classes.all[i]; !c.keeps() && !slices.Contains(route.EphemeralResources(), c.name) {

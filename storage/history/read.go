@@ -17,8 +17,8 @@ var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 // slotSpan).
 var ErrNextSlot = errors.New("history: the caller asked to skip to the next ten-minute period")
 
-// Read calls fn for each version in span that was overwritten or deleted during [from, to]. fn must not retain its
-// argument, and may see a version twice.
+// Read calls fn for each version that was overwritten or deleted during [from, to]. It reads only the keys in the given
+// span. fn must not retain its argument, and may see a version twice.
 //
 // Versions are stored in ten-minute periods. If a period overlaps [from, to], Read reads the whole period. Versions
 // arrive ordered by period, then by key, then newest first.

@@ -84,7 +84,7 @@ type Store struct {
 
 	// Versions and Bytes count the versions and bytes added since Open.
 	Versions, Bytes atomic.Int64
-	// Lost counts the failures to save compacted versions to the history. The versions are then lost.
+	// Lost is the number of failed attempts to save compacted versions to the history. Those versions are lost.
 	Lost atomic.Int64
 	// Slots counts how often trimming has deleted all or part of a time slot (see [slot]).
 	Slots atomic.Int64

@@ -2,8 +2,8 @@ package keyspace
 
 import "slices"
 
-// PendingCompactions queues committed compactions until this member has applied everything up to their revisions. It is
-// not safe for concurrent use.
+// PendingCompactions is a queue of committed compactions. A compaction waits until this member has applied everything
+// up to its revision. The queue is not safe for concurrent use.
 type PendingCompactions struct {
 	// Decided is the highest compaction revision queued so far, whether or not that compaction is still pending.
 	Decided int64

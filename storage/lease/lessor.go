@@ -37,8 +37,8 @@ const (
 	// maxCheckpointsPerSecond bounds the rate of the lease checkpoints that [Lessor.Promote] schedules after a leader
 	// change.
 	maxCheckpointsPerSecond = 1000
-	// Checkpoint times are rounded up to checkpointGrain, so that leases of nearly the same age
-	// share a log entry.
+	// Checkpoint times are rounded up to a multiple of checkpointGrain, so that leases of nearly the same age share a
+	// log entry.
 	checkpointGrain = time.Second
 )
 
@@ -310,7 +310,8 @@ func ceilSeconds(d time.Duration) int64 {
 	return n
 }
 
-// after returns the sum of t and ds, or forever on overflow. REQUIRES: no argument is negative.
+// after returns the sum of t and ds. If the sum overflows, the result is the constant [forever].
+// REQUIRES: no argument is negative.
 func after(t time.Duration, ds ...time.Duration) time.Duration {
 	for _, d := range ds {
 		if t > forever-d {

@@ -44,8 +44,8 @@ func (le *Lessor) sleep(ctx context.Context, d time.Duration) error {
 	return nil
 }
 
-// Expired returns expired leases, oldest first. The argument limit caps their number. The caller must revoke each one.
-// A lease is returned again only after RevokeFailed.
+// Expired returns up to limit expired leases, oldest first. The caller must revoke each one. A lease is returned again
+// only after RevokeFailed.
 func (le *Lessor) Expired(limit int) []int64 {
 	le.mu.Lock()
 	defer le.mu.Unlock()
@@ -113,7 +113,7 @@ func (le *Lessor) expireAtLocked(l *lease, at time.Duration) {
 }
 
 // Promote makes this member the primary: the member that expires leases. Each lease gets the time left at its last
-// checkpoint, or its full TTL if it has no checkpoint. The argument extension is added to that time. If too many leases
+// checkpoint, or its full TTL if it has no checkpoint. The given extension is added to that time. If too many leases
 // would expire at once, some are delayed.
 //
 // REQUIRES: all log entries of earlier leaders are applied, because those entries may revoke leases.

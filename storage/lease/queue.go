@@ -2,7 +2,7 @@ package lease
 
 import "time"
 
-// The primary keeps two priority queues of leases.
+// The primary lessor keeps two priority queues of leases.
 const (
 	byExpiry     = iota // leases to revoke
 	byCheckpoint        // leases to checkpoint

@@ -50,8 +50,8 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 	return err
 }
 
-// confirm asks a peer whether this member has run before. If so, the empty raft log shows that this member has lost its
-// data, and confirm stops the member. If confirm returns an error, the caller must try again.
+// confirm asks a peer whether this member has run before. A member that has run before but has an empty raft log has
+// lost its data, so confirm stops it. If confirm returns an error, the caller must try again.
 func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil

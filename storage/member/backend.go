@@ -42,7 +42,7 @@ func (be *backend) openDatabases() error {
 		return err
 	}
 	be.logs = logs
-	// Pebble takes the memory for its memtables out of the cache. So make room for two memtables, plus at least
+	// Pebble counts its memtables against the cache's capacity. So make room for two memtables, plus at least
 	// CacheBytes/2 for cached blocks.
 	be.cache = engine.NewCache(max(be.cfg.CacheBytes, be.cfg.CacheBytes/2+2*int64(be.cfg.MemTableBytes)))
 	defer be.cache.Unref()

@@ -80,7 +80,7 @@ func (be *backend) linkState() (dir string, err error) {
 	if err := be.flushState(); err != nil {
 		return "", err
 	}
-	// flushState skips the flush without an error if the member was removed, so check for that here.
+	// If the member was removed, flushState does nothing and returns nil, so check for that here.
 	if err := be.err(); err != nil {
 		return "", err
 	}

@@ -26,13 +26,13 @@ type lineage struct {
 	Cluster uint64          `json:"cluster"`
 	Routes  string          `json:"routes"`
 	Origin  json.RawMessage `json:"origin"`
-	// Moment holds the backup's last revision that has a timestamp, and that timestamp in Unix milliseconds. If the
-	// cluster later reports a different time for this revision, the cluster has been rolled back.
+	// Moment holds the backup's last timestamped revision and its time in Unix milliseconds. If the cluster later
+	// reports a different time for this revision, the cluster has been rolled back.
 	Moment [2]int64 `json:"moment"`
 	// Voters lists the cluster's voters at the time of the backup. It is used to detect a later --force-new-cluster,
 	// which removes all voters but one.
 	Voters []uint64 `json:"voters,omitempty"`
-	// Leases records how far the backup has read the journal of lease changes. The next change set continues there.
+	// Leases is the backup's position in the journal of lease changes. The next change set continues there.
 	Leases leaseCursor `json:"leases"`
 }
 
@@ -216,8 +216,8 @@ func (bk *backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 	return all, nil
 }
 
-// backupState returns the leases and records for a change set. It sets head.AllLeases if the result lists all leases
-// rather than just the changed ones.
+// backupState returns the leases, alarms and auth data for a change set. It sets head.AllLeases if the result lists all
+// leases rather than just the changed ones.
 func (bk *backups) backupState(head *backup.ChangesHead) (*backup.State, error) {
 	core, state := bk.backend.stores()[0], new(backup.State)
 	var after lineage

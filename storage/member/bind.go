@@ -78,8 +78,8 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	return id, nil
 }
 
-// checkNewTimeout is how long a new member waits for its peers to report an existing cluster. It is short because it
-// delays the start of a new cluster: members that start together cannot answer each other yet.
+// checkNewTimeout is how long a new member waits for its peers to report an existing cluster. Members that start
+// together cannot answer each other yet, so a long timeout would delay the start of a new cluster.
 const checkNewTimeout = time.Second
 
 // checkNew asks the other initial members whether it is safe to bootstrap this member. It catches three problems: this
@@ -142,7 +142,7 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 		cluster, self.Name, strings.Join(self.PeerURLs, ","))
 }
 
-// sameRoutes returns an error if this member's flags and the cluster assign keys to raft groups differently.
+// sameRoutes returns an error if this member's flags assign keys to raft groups differently than the cluster does.
 func sameRoutes(cfg Config, answer joinResponse) error {
 	if flags := cfg.Routes.String(); answer.Routes != flags {
 		return fmt.Errorf("this member's --resource-groups or --etcd-prefix does not match the cluster: the cluster "+

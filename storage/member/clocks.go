@@ -17,7 +17,7 @@ type clocks struct {
 	network *network
 
 	mu sync.Mutex // guards the map below; no other lock is taken while it is held
-	// ahead maps each member's ID to how far its clock is ahead of this member's.
+	// ahead maps a peer's ID to how far that peer's clock is ahead of ours.
 	ahead map[uint64]time.Duration
 }
 

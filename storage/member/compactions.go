@@ -24,7 +24,7 @@ type compactions struct {
 	decided atomic.Int64
 	// next is a copy of pending.First() that can be read without mu.
 	next atomic.Int64
-	// effective wakes its waiters each time a compaction takes effect.
+	// effective is notified each time a compaction takes effect.
 	effective notifier
 	// scrubDue wakes the [scrubber], which deletes compacted versions.
 	scrubDue chan struct{}
@@ -70,7 +70,7 @@ func (c *compactions) advance() {
 	if rev > 0 {
 		// Compact the store of every group. Hold c.mu throughout, so that lastEffective sees all stores change at once.
 		//
-		// NB: do not skip this call when space.Compacted() has already reached rev. A raft snapshot can raise that
+		// NB: this call is needed even if space.Compacted() has already reached rev. A raft snapshot can raise that
 		// value without compacting the stores.
 		c.backend.space.SetCompacted(rev)
 		c.wakeScrubber()
@@ -108,7 +108,7 @@ func (c *compactions) wait(ctx context.Context, rev int64) error {
 	}
 }
 
-// wakeScrubber makes the [scrubber] check for compacted versions to delete.
+// wakeScrubber tells the [scrubber] to look for compacted versions to delete.
 func (c *compactions) wakeScrubber() {
 	select {
 	case c.scrubDue <- struct{}{}:

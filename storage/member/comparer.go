@@ -29,16 +29,16 @@ type comparer struct {
 type Comparison struct {
 	// Revision is the revision up to which keys and their history were compared.
 	Revision int64
-	// Different is the sorted list of members whose keys differ from the majority's. If no majority agrees, it lists
-	// all compared members.
+	// Different is the sorted list of members whose keys differ from the majority's. If no checksum has a majority, the
+	// list includes all compared members.
 	Different []uint64
-	// Compared lists the members whose checksums were compared, including this member.
+	// Compared is the list of members whose checksums were compared. It includes this member.
 	Compared []uint64
-	// Missing lists the members that are not in Compared, such as those that did not answer in time.
+	// Missing is the list of all other members, such as those that did not answer in time.
 	Missing []uint64
 }
 
-// IsTie reports whether the members differ and no majority agrees. Any of them may then hold the correct data.
+// IsTie reports whether the checksums differ and none has a majority. Any member may then hold the correct data.
 func (c Comparison) IsTie() bool { return len(c.Different) > 0 && len(c.Different) == len(c.Compared) }
 
 // Compare checks whether all members hold the same data, including every write acknowledged before the call. Each
@@ -147,8 +147,8 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Give the other members twice our own hashing time, plus the request timeout. They started when we did, so one
-	// hashing time has already passed, and the timer covers only the rest.
+	// Give the other members twice as long as our own hash took, plus the request timeout. They started when we did, so
+	// the timer covers only the time that remains.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())

@@ -41,8 +41,8 @@ type Config struct {
 	// ForceNewCluster makes an existing member the only member of its cluster, after a permanent loss of quorum.
 	// Writes that reached only the other members are lost.
 	ForceNewCluster bool
-	// HoldLeases keeps leases from expiring until Member.ReleaseLeases is called. Set it if clients cannot renew them
-	// yet.
+	// HoldLeases keeps leases from expiring until Member.ReleaseLeases is called. Use it when clients cannot renew
+	// their leases yet.
 	HoldLeases bool
 	// Routes assigns keys to groups, and must be the same on all members. If it is nil, core owns all keys.
 	Routes *route.Table
@@ -83,7 +83,7 @@ type Config struct {
 	History *HistoryConfig
 	// Traced is set if the contexts of requests may carry a tracing.Request.
 	Traced bool
-	// MaxMessageBytes is the size above which a raft message is sent on its own connection. It defaults to
+	// MaxMessageBytes is the size above which a raft message is sent on a separate connection. It defaults to
 	// peer.MaxPayloadBytes.
 	MaxMessageBytes int
 	// MaxAnswerBytes bounds the answer to a forwarded request. It defaults to peer.MaxPayloadBytes.
@@ -124,8 +124,8 @@ const (
 	defaultElectionTicks = 10
 	defaultSnapshotCount = 10_000
 	defaultCatchUp       = 5000
-	// logCacheBytes sizes the block cache of the old raft log format, which is a Pebble database. The cache is small,
-	// because the logs are rarely read.
+	// logCacheBytes sizes the block cache of the Pebble database that holds raft logs in the old format. The cache is
+	// small, because the logs are rarely read.
 	logCacheBytes = 8 << 20
 	// logMemTables sizes the memtable of the old raft log format, as a multiple of Config.MemTableBytes. Log entries
 	// can be deleted only after the state has been flushed. If the log's memtable is larger than the state's, most

@@ -24,7 +24,7 @@ import (
 //	<dir>/LOCK.pid      the process that has the lock, for error messages
 //	<dir>/PEERS         the peer URLs of the cluster that this member has joined (peersfile.go)
 //	<dir>/ORIGIN        identifies the data that the cluster started from (origin.go)
-//	<dir>/STARTED       marks that the member has stored data, to detect data loss (started.go)
+//	<dir>/STARTED       exists once the member has stored data; used to detect data loss (started.go)
 //	<dir>/raft/         the raft logs (storage/raftlog); named raft.tmp/ during conversion from log/
 //	<dir>/log/          the raft logs in their old format, a Pebble database
 //	<dir>/state/        the state, in Pebble
@@ -234,7 +234,7 @@ func (d *DataDir) blocksEtcd() bool {
 	return err == nil && !info.IsDir()
 }
 
-// LogDir returns the old location of the raft logs, a Pebble database.
+// LogDir returns the directory of the Pebble database in which older releases kept the raft logs.
 func (d *DataDir) LogDir() string { return d.path(logName) }
 
 // LogFiles returns the directory for the raft log files. The boolean is false if the logs are still in the old Pebble
@@ -275,7 +275,7 @@ func (d *DataDir) Close() error {
 
 func (d *DataDir) path(name string) string { return d.fs.PathJoin(d.dir, name) }
 
-// list returns the names in a subdirectory, or none if it does not exist.
+// list returns the file names in a subdirectory. It returns nil if the subdirectory does not exist.
 func (d *DataDir) list(sub string) ([]string, error) {
 	names, err := d.fs.List(d.path(sub))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -335,8 +335,8 @@ func (d *DataDir) makeDir() error {
 	}
 	// Sync existing parents too. An earlier process may have created them without syncing.
 	for i, parent := range parents {
-		// MkdirAll has created a subdirectory in each of the first numMissing parents, so any error in syncing those
-		// parents is returned. For the other parents, tolerate errors such as a read-only file system.
+		// The first numMissing parents must be synced, because MkdirAll has just created a subdirectory in each.
+		// For the other parents, tolerate errors such as a read-only file system.
 		if err := engine.SyncDir(d.fs, parent); err != nil && (i < numMissing || !cantSync(err)) {
 			return err
 		}

@@ -65,7 +65,7 @@
 //	forward_serve.go         the sequencer's side of forwarded writes
 //	progress_timeout.go      extends the timeout of a large delete while the sequencer works
 //	read.go                  readPath: Read, RangeStream, ReadIndex, and the revision of a linearizable read
-//	read_point.go            asks the sequencer what a linearizable read must wait for, on both sides
+//	read_point.go            the call to the sequencer before a linearizable read, and its handler
 //	read_serializable.go     the revision of a serializable read
 //	read_changes.go          past events and previous values, for watches
 //	scan.go                  long scans of keys or versions, with limited use of the block cache

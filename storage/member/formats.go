@@ -43,7 +43,7 @@ type formats struct {
 
 	// applied is the format level recorded in this member's replica of core.
 	applied atomic.Int64
-	// bindMu is held while the data directory's format level is raised.
+	// bindMu serializes changes to the data directory's format level.
 	bindMu sync.Mutex
 }
 

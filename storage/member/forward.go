@@ -137,7 +137,7 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 		wp.pending.add(done)
 		wp.releaseAnswers() // Answer the forwarded writes whose revisions this member has already applied.
 		if wp.stopCtx.Err() != nil {
-			// The member is stopping, and may already have failed its pending writes. Fail the new ones too.
+			// The member is stopping, and may already have called failAnswers. Call it again for the new writes.
 			wp.failAnswers()
 		}
 	}

@@ -14,7 +14,7 @@ import (
 // Each remaining call gets its own goroutine.
 func (wp *writePath) serveBatch(_ uint64, calls []*peer.Incoming) {
 	b := wp.newBatch()
-	isCorrupt := wp.corruptAlarm.Load() // If so, doLocal refuses the writes.
+	isCorrupt := wp.corruptAlarm.Load() // During a CORRUPT alarm, doLocal refuses the writes.
 	for _, c := range calls {
 		if isCorrupt || !b.addIncoming(c) {
 			c.Serve()

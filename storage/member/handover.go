@@ -15,7 +15,7 @@ import (
 // leader may be busy.
 const handOverLimit = 5 * time.Second
 
-// handover transfers the leadership of this member's groups to a successor.
+// A handover moves the leadership of this member's groups to a successor.
 type handover struct {
 	*env
 	backend *backend

@@ -41,7 +41,7 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 	defer cancel()
 	reply, err := ho.network.peers.Call(ctx, id, methodAppliedIndexes, nil)
 	if err != nil {
-		// Older releases reject this call. Assume that they can take over.
+		// A member that runs an older release rejects this call. Assume that such a member can be the sequencer.
 		var remote *peer.RemoteError
 		return errors.As(err, &remote)
 	}

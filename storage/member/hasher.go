@@ -30,7 +30,7 @@ type HashResult struct {
 // HashKV returns a checksum of this member's key versions up to rev. A rev of 0 means the newest revision.
 //
 // If the last compaction was at exactly rev, HashKV returns the checksum from before that compaction, as etcd does.
-// This relies on data in memory, so the result differs after a restart.
+// That checksum relies on data in memory, so the same call returns a different checksum after a restart.
 func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	began := m.cfg.Clock.Now()
 	res, err := m.hasher.hashAt(ctx, rev, m.hasher.rememberedHash)

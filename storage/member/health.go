@@ -25,8 +25,8 @@ type health struct {
 	*env
 	backend *backend
 
-	// applying and committing hold one counter per group. They measure how long the group has been stuck applying or
-	// committing log entries.
+	// applying and committing are slices with one counter per group. The counters measure how long the group has been
+	// stuck applying or committing log entries.
 	applying, committing []stallCounter
 	// closing counts the ticks for which the closed revision has been stalled.
 	closing stallCounter

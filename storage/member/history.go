@@ -97,7 +97,7 @@ func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
 //
 // The result is false if the member has no usable history.
 //
-// NB: after history.ErrFailed is returned, another goroutine might still call fn.
+// NB: after EachReplacedSize returns history.ErrFailed, another goroutine might still call fn.
 func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.withDatabases(ctx, func(ctx context.Context) error {
 		a := m.history.usable()

@@ -34,7 +34,7 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 }
 
 // completeFrom returns the revision after which this member has every change of group g, and that revision's time, if
-// known. afterGap is true if the history also has an older part, followed by a gap.
+// known. afterGap is true if the history has a gap before that revision, and covers older revisions before the gap.
 //
 // historyStore may be nil.
 func completeFrom(
@@ -52,7 +52,7 @@ func completeFrom(
 }
 
 // checkNotDropped returns ErrVersionsDropped if the member has deleted some of the requested versions during a read of
-// span. oldExtent describes the history before the read, and h is the header that was sent to the client.
+// span. The oldExtent argument describes the history before the read, and h is the header that was sent to the client.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
 	a := kh.usableFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
@@ -71,8 +71,9 @@ func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *Versi
 	return nil
 }
 
-// notKept lists the resources in span whose history is turned off. It returns nil if the member has no history at all.
-// It also returns nil if the read starts at or after the compacted revision, because such a read needs no history.
+// notKept lists the resources that overlap span and have their history turned off. It returns nil if the member has no
+// history at all. It also returns nil if the read starts at or after the compacted revision, because such a read needs
+// no history.
 func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []string {
 	if a == nil || from >= kh.backend.space.Compacted() {
 		return nil

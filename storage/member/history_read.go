@@ -14,7 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Moment is a point in the history, given as either a revision or a time. The zero Moment means "no limit".
+// Moment is a point in the history, given as either a revision or a time. If a bound of an interval is the zero Moment,
+// the interval is unbounded on that side.
 type Moment struct {
 	Revision int64
 	Time     time.Time
@@ -59,7 +60,7 @@ type VersionsHead struct {
 	NotKept []string
 }
 
-// PastVersion is a version of a key with its approximate time, which is zero if it is unknown.
+// PastVersion is a version of a key with its approximate time. An unknown time is zero.
 type PastVersion struct {
 	mvcc.Version
 	Time time.Time
@@ -100,9 +101,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// Calling begin tells the client how far back the history reaches. If a requested version expires after that call
-	// but before we read the version, the request fails. For a single key, avoid this failure by reading the first page
-	// before calling begin. That page usually holds all of the key's versions.
+	// The begin callback tells the client how far back the history reaches. If a requested version expires after that
+	// call but before we read the version, the request fails. For a single key, avoid this failure by reading the first
+	// page before the call. That page usually holds all of the key's versions.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]
@@ -284,7 +285,7 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 	return nil
 }
 
-// hideStale removes from w the keys that only appear to exist at revision w.head.From. The history can have gaps, in
+// hideStale removes from w the keys that wrongly appear to exist at revision w.head.From. The history can have gaps, in
 // which revisions are missing. A key that was deleted in a gap has no tombstone, so its last version looks current.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 	kept := w.all[:0]
@@ -294,9 +295,9 @@ func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
 			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
 				// The history has a gap between v and revision w.head.From, so the key may have been deleted in the
-				// gap. v comes from the history, so the key changed again after v. Look at the key's first version
-				// after w.head.From. Keep v only if that version is a tombstone, or a put with v's create revision.
-				// Otherwise the key did not survive the gap.
+				// gap. The history holds only superseded versions, so a key that survived the gap must have a later
+				// version. Look at the key's first version after w.head.From. Keep v only if that version is a
+				// tombstone, or a put with v's create revision.
 				next := window{
 					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},

@@ -20,7 +20,8 @@ func (kh *keyHistory) timesHorizon() time.Time {
 	return kh.cfg.Clock.Now().Add(-longest - 2*time.Hour)
 }
 
-// revisionAt converts a [Moment] to a revision. It returns fallback for the zero Moment. head is the current revision.
+// revisionAt converts a [Moment] to a revision. For the zero Moment it returns the fallback argument. The head argument
+// is the current revision.
 func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error) {
 	switch {
 	case at.Revision > head:

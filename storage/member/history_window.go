@@ -25,8 +25,7 @@ func (p versionPosition) compare(key []byte, rev mvcc.Revision) int {
 // order, and more than once.
 type window struct {
 	head VersionsHead
-	// If changed is set, the window includes a key only if it has changed since revision head.From (see
-	// VersionsRequest.Changed).
+	// This flag limits the window to keys that have changed since revision head.From (see VersionsRequest.Changed).
 	changed bool
 	// visible, if not nil, reports whether the caller may see a key (see VersionsRequest.Visible).
 	visible func(key []byte) (bool, error)
@@ -41,14 +40,14 @@ type window struct {
 
 	// lastKey is the key that the scan visited last.
 	lastKey []byte
-	// sawNewer is set once the scan has seen a version of lastKey in the revisions (head.From, head.To]. sawOlder is
-	// set once it has seen a version at or below head.From.
+	// sawNewer is set once the scan has seen a version of lastKey with head.From < revision <= head.To.
+	// sawOlder is set once the scan has seen a version of lastKey with revision <= head.From.
 	sawNewer, sawOlder bool
 }
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has reports whether a version belongs in w. If the key is past the end of w, it returns [history.ErrNextSlot]. The
+// has reports whether a version belongs in w. It returns [history.ErrNextSlot] if the key is past the end of w. The
 // history is divided into time periods, each sorted by key, and this error makes a scan skip to the next period.
 func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
@@ -116,8 +115,8 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts the collected versions and cuts them down to one page. It drops duplicates, and versions that were no
-// longer current at revision w.head.From. It keeps the first w.limit bytes, and leaves the rest for the next page.
+// shrink sorts the collected versions and cuts them down to one page. It drops a version that is a duplicate or was
+// already superseded at revision w.head.From. It keeps the first w.limit bytes, and leaves the rest for the next page.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]

@@ -20,7 +20,7 @@ const (
 	laggardSilenceTimeouts = 10
 )
 
-// laggards tracks the followers in one raft group that are catching up from a snapshot.
+// laggards tracks the followers that are catching up from a snapshot. It covers one raft group.
 type laggards struct {
 	mu sync.Mutex // guards the map and each laggard's fields; no other lock is taken while it is held
 	// all is keyed by member ID.

@@ -36,7 +36,7 @@ type LeaseInfo struct {
 	ID int64
 	// GrantedTTL is the full time to live, in seconds. TTL is the number of seconds that remain.
 	GrantedTTL, TTL int64
-	// Keys are the attached keys, sorted, if they were requested.
+	// Keys holds the attached keys in sorted order. It is set only if the keys were requested.
 	Keys [][]byte
 }
 
@@ -141,7 +141,7 @@ func (m *Member) LeaseKeys(id int64) ([][]byte, error) {
 	return m.backend.space.LeaseKeys(id)
 }
 
-// Leases returns the IDs of all leases. The IDs are sorted by expiry on the sequencer, and by value on other members.
+// Leases returns the IDs of all leases. The sequencer sorts the leases by expiry. Other members sort them by ID.
 //
 // The read is normally linearizable. If no leader appears within two election timeouts, Leases falls back to the local
 // list, which may be stale.

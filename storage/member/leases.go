@@ -54,7 +54,7 @@ func (l *leases) load(core *mvcc.Store) error {
 	return nil
 }
 
-// applied updates l with the lease changes that the core group has applied.
+// applied is called after the core group has applied lease changes. It updates the in-memory view.
 func (l *leases) applied(changes []mvcc.LeaseChange) {
 	for _, c := range changes {
 		switch c.Kind {

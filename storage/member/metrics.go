@@ -252,7 +252,7 @@ func (m *Member) register(reg prometheus.Registerer) {
 	reg.MustRegister(group.NewCollector(names, groups), newDBCollector(m))
 }
 
-// sum returns a function that calls value for each replica, and adds up the results.
+// sum returns a function that adds up value(r) for all replicas r.
 func (be *backend) sum(value func(*replica) int64) func() float64 {
 	return func() float64 {
 		var n int64

@@ -26,8 +26,8 @@ func (m *Member) loadMirroring() error {
 	return m.updateRestrictions()
 }
 
-// mirrorBase returns the revision at which the history of a migrated cluster starts. Older versions may be missing,
-// because the source cluster had compacted them. It returns 0 if there was no migration.
+// mirrorBase returns the revision at which the history of a migrated cluster starts, or 0 if there was no migration.
+// Older versions may be missing, because the source cluster had compacted them.
 func (rs *records) mirrorBase() (base int64, err error) {
 	_, rows, err := rs.read(MirrorTable)
 	for _, row := range rows {

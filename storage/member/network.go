@@ -21,7 +21,7 @@ type network struct {
 	peers *peer.Transport
 	// ticks is a coarse clock that advances once per Config.TickInterval.
 	ticks atomic.Uint64
-	// lastHeard maps each other member to the tick at which its last raft message arrived.
+	// lastHeard maps each peer to the tick at which its last raft message arrived.
 	lastHeard sync.Map
 	// leaving holds the IDs of the members that have announced a shutdown. An ID is removed when its member
 	// reconnects.
@@ -88,7 +88,7 @@ func (nw *network) isConnected(id uint64) bool {
 // isUnreachable reports whether a member is disconnected or silent.
 func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) || nw.isSilent(id) }
 
-// heardFrom records that a raft message has arrived from a member.
+// heardFrom is called when a raft message arrives from a member. It records the current tick.
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
 // expectAll starts measuring the silence of connected peers that have never sent us a raft message. A new sequencer

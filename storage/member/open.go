@@ -257,7 +257,7 @@ func (m *Member) openPeers() {
 		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Dial: m.cfg.dialConfig(),
 		FirstState: string(m.backend.origin.encode()), AdmitFirstState: m.backend.origin.admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,
-		// Match raft, whose followers wait at most two election timeouts to hear from their leader.
+		// Use the same limit as raft, whose followers wait at most two election timeouts to hear from their leader.
 		MaxSilence: 2 * m.cfg.electionTimeout(),
 	})
 }

@@ -65,7 +65,7 @@ func (d *DataDir) writeOrigin(o origin) error {
 	return nil
 }
 
-// readOrigin reads ORIGIN. found is false if the file does not exist.
+// readOrigin reads the ORIGIN file, and reports whether the file exists.
 func (d *DataDir) readOrigin() (o origin, found bool, err error) {
 	content, err := d.readFile(originName)
 	if errors.Is(err, fs.ErrNotExist) {

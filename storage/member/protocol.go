@@ -29,7 +29,7 @@ const (
 	methodRecords
 	// methodLinearizableMembers asks the sequencer for a member list that includes every acknowledged change.
 	methodLinearizableMembers
-	// methodHash asks a member for a checksum of its keys and values. It may be called on any member.
+	// methodHash asks any member for a checksum of its keys and values.
 	methodHash
 	// methodDoChecked is like methodDo, but its payload begins with a table version. The write fails if that table has
 	// changed.
@@ -41,17 +41,18 @@ const (
 	methodFormats
 	// methodTime asks any member for the time on its clock.
 	methodTime
-	// methodAppliedIndexes asks a member for the applied index of each of its groups. It may be called on any member.
+	// methodAppliedIndexes asks any member for the applied index of each of its groups.
 	methodAppliedIndexes
-	// methodTokenKeys asks a member for the keys with which it signs auth tokens. It may be called on any member.
+	// methodTokenKeys asks any member for the keys with which it signs auth tokens.
 	methodTokenKeys
-	// methodWorkCounter asks the sequencer how much work it has done, to tell a slow request from a stalled one.
+	// methodWorkCounter asks the sequencer how much work it has done. The answer lets the caller distinguish a slow
+	// request from a stalled one.
 	methodWorkCounter
-	// methodLeaving tells a member that the caller is stopping. It may be called on any member.
+	// methodLeaving tells any member that the caller is stopping.
 	methodLeaving
-	// methodReport asks a member for its health report (see Config.Report). It may be called on any member.
+	// methodReport asks any member for its health report (see Config.Report).
 	methodReport
-	// methodAudit fetches a member's audit events after a cursor. It may be called on any member.
+	// methodAudit asks any member for the audit events that follow a cursor.
 	methodAudit
 )
 

@@ -64,8 +64,8 @@ func (rp *readPath) atHead(
 		trace.Mark(tracing.Reading)
 		res, err := fn(head)
 		trace.Mark(tracing.Read)
-		// Retry ErrCompacted at a newer revision if a compaction may have passed head: either the compacted revision
-		// was already above head, or it changed during this attempt.
+		// On ErrCompacted, retry the read if the chosen revision might have been compacted. That is possible if the
+		// compacted revision was already higher, or if it changed during this attempt.
 		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.backend.space.Compacted() == compacted {
 			return res, err
 		}

@@ -83,7 +83,7 @@ func (rp *readPath) isStuck() bool {
 	if still == 0 {
 		return false
 	}
-	// If we are not the sequencer, stop waiting after one election timeout without progress. On any member, stop
+	// A member other than the sequencer stops waiting after one election timeout without progress. Every member stops
 	// waiting if no quorum is reachable.
 	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true

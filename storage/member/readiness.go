@@ -30,7 +30,7 @@ type readiness struct {
 // has published its name and client URLs.
 func (m *Member) Ready() <-chan struct{} { return m.readiness.ready }
 
-// update marks the member as ready if it has caught up, and has published its name and client URLs.
+// update marks the member as ready once the member has both caught up and published its name and client URLs.
 func (rd *readiness) update() {
 	first := rd.firstPromise.Load()
 	current := rd.wasSequencer.Load() || first > 0 && rd.backend.line.Closed() >= first
@@ -69,7 +69,7 @@ func (m *Member) publish(ctx context.Context) {
 		}
 	}
 	m.reconfig.waitInSync(ctx)
-	// A sole member raises the format level before it is ready, so that the first clients can use all features.
+	// A sole member raises the format level before becoming ready, so that the first clients can use all features.
 	if r := m.backend.core.Replicas(); len(r.Voters)+len(r.Learners) == 1 && m.Formats() < m.cfg.Formats {
 		if err := m.formats.maybeRaise(ctx); err != nil {
 			m.cfg.Logger.Debug("cannot switch to a newer data format yet", "formats", m.Formats(), "error", err)

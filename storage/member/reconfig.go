@@ -143,8 +143,7 @@ func (rc *reconfig) begin(ctx context.Context) error {
 
 func (rc *reconfig) end() { <-rc.changeSem }
 
-// serveChange carries out a membership change that a member has requested with reconfig.request. It runs at the
-// sequencer.
+// serveChange runs at the sequencer. It carries out a membership change that a member sent with [reconfig.request].
 func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, error) {
 	var change memberChange
 	if err := json.Unmarshal(payload, &change); err != nil {

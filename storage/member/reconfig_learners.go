@@ -36,7 +36,7 @@ func (rc *reconfig) checkPromote(ctx context.Context, learner Info) error {
 	return nil
 }
 
-// inSync returns ErrLearnerNotReady unless a learner is in sync in every group. It returns
+// inSync returns ErrLearnerNotReady unless the given learner is in sync in every group. It returns
 // group.ErrNoLeader if a group has no leader to ask.
 func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 	for i := range rc.backend.replicas {

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// records caches the tables of records from this member's replica of core (see storage/mvcc/records.go).
+// records is a cache of the tables of records in this member's replica of core (see storage/mvcc/records.go).
 type records struct {
 	*env
 	backend *backend
@@ -109,8 +109,8 @@ func (m *Member) updateRestrictions() error {
 	return nil
 }
 
-// Records returns this member's copy of a table, and its version, which counts the table's changes. The caller must not
-// modify the rows. Records fails only if the disk has failed or the member has stopped.
+// Records returns the version and the rows of this member's copy of a table. The version is the number of changes to
+// the table. The caller must not modify the rows. Records fails only if the disk has failed or the member has stopped.
 func (m *Member) Records(name string) (version int64, rows map[string][]byte, err error) {
 	return m.records.get(name)
 }

@@ -18,7 +18,7 @@ type replica struct {
 	// laggards tracks the followers that are catching up from a snapshot, so that the leader keeps the log entries that
 	// they will need next.
 	laggards laggards
-	// receiving counts the snapshots being received.
+	// receiving is the number of snapshots being received.
 	receiving atomic.Int64
 	// acknowledged is the log index in this replica's last response to a raft append.
 	acknowledged atomic.Uint64

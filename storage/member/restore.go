@@ -91,7 +91,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	if err := initial.CheckAdvertised(ctx, cfg.Name, cfg.PeerURLs, ResolveTCP); err != nil {
 		return Restored{}, err
 	}
-	cfg.Dir = cfg.FS.PathJoin(cfg.Dir) // Clean the path as DataDir does, so that both see the same directory.
+	cfg.Dir = cfg.FS.PathJoin(cfg.Dir) // Clean the path, so that prepareCleanup and DataDir see the same directory.
 	remove, err := prepareCleanup(cfg.FS, cfg.Dir)
 	if err != nil {
 		return Restored{}, err
@@ -200,7 +200,7 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 			return Restored{}, err
 		}
 	}
-	var res Restored // Read it only after receiving from done.
+	var res Restored // The goroutine below owns res until it sends on the done channel.
 	done, failed := make(chan error, 1), make(chan error, 1)
 	fail := func(err error) {
 		select {
@@ -257,8 +257,8 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	if err != nil {
 		return err
 	}
-	// An error from either callback below is blamed on a damaged snapshot file. This is safe, because the callbacks
-	// never see disk failures: Pebble writes in the background, and reports failed writes through Fatal (see
+	// File.Versions and File.Leases wrap their callbacks' errors in snapshot.ErrDamaged. A disk failure cannot be
+	// mislabeled in this way: Pebble writes in the background, and reports failed writes through Fatal (see
 	// restoreState).
 	last, err := cfg.File.Versions(ctx, func(v *mvcc.Version) error {
 		res.Versions++

@@ -16,7 +16,7 @@ import (
 // scrubRows is how many rows a scrub deletes in one step.
 const scrubRows = 1000
 
-// scrubber deletes, in the background, the versions that compactions free.
+// A scrubber runs in the background and deletes compacted versions.
 type scrubber struct {
 	*env
 	backend     *backend
@@ -132,7 +132,7 @@ func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 	return s.forgetTimes()
 }
 
-// scrubbed reports whether all groups have deleted the versions that a compaction at rev has freed.
+// scrubbed returns true if all groups have deleted the versions that a compaction at rev has freed.
 func (s *scrubber) scrubbed(rev int64) bool {
 	for _, r := range s.backend.replicas {
 		if !r.store.HasScrubbed(rev) {

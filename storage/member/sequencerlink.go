@@ -119,7 +119,8 @@ func (sl *sequencerLink) callRemote(ctx context.Context, method byte, payload []
 	return sl.network.callMember(ctx, leader, method, payload)
 }
 
-// awaitChange waits until the sequencer or a group's leader may have changed. It waits for at most one raft tick.
+// awaitChange waits up to one raft tick for a change of the sequencer or of a group's leader. It may return early
+// even if nothing has changed.
 func (sl *sequencerLink) awaitChange(ctx context.Context) error {
 	return sl.await(ctx, sl.changed.wait(), sl.cfg.TickInterval)
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// checkVersion returns evaluate.ErrRecordsChanged if this member's copy of the table is newer than version v.
+// checkVersion returns evaluate.ErrRecordsChanged if this member's copy of v.Table is newer than v.Version.
 func (rs *records) checkVersion(v evaluate.TableVersion) error {
 	if v.Table == "" {
 		return nil
@@ -25,7 +25,7 @@ func appendTableVersion(dst []byte, v evaluate.TableVersion) []byte {
 	return append(binary.AppendUvarint(dst, uint64(len(v.Table))), v.Table...)
 }
 
-// decodeTableVersion decodes a table version that appendTableVersion encoded. It also returns the rest of data.
+// decodeTableVersion decodes a table version that appendTableVersion encoded. It also returns the remaining bytes.
 func decodeTableVersion(data []byte) (v evaluate.TableVersion, rest []byte, err error) {
 	version, n := binary.Uvarint(data)
 	data = data[max(n, 0):]

@@ -100,8 +100,8 @@ func (tr *truncator) truncatableUpTo(rep *replica, maxIndex uint64) uint64 {
 	return min(tr.cfg.catchUpTruncateIndex(rep.log, maxIndex), rep.laggards.maxTruncateIndex())
 }
 
-// catchUpTruncateIndex returns the index up to which the log may be truncated, at most maxIndex. It leaves enough
-// entries for a slightly lagging replica to catch up.
+// catchUpTruncateIndex returns the index up to which the log may be truncated so that a slightly lagging replica can
+// still catch up. The result is at most maxIndex.
 func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 	first, _ := log.FirstIndex()
 	from := min(max(maxIndex-min(maxIndex, c.CatchUpEntries), first-1), maxIndex)
@@ -117,9 +117,9 @@ func bytesFor(log *group.Log, index uint64) int64 {
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
 }
 
-// updateLaggards releases the log entries that lagging replicas no longer need. If a group still holds more than
-// Config.HeldLogBytes for such replicas, updateLaggards gives up on the slowest ones until the limit is met. The
-// abandoned replicas will need another snapshot.
+// updateLaggards releases the log entries that laggards no longer need. A laggard is a replica that is catching up
+// after a snapshot. If a group still holds more than Config.HeldLogBytes for laggards, updateLaggards gives up on the
+// slowest ones until the limit is met. The abandoned replicas will need another snapshot.
 func (tr *truncator) updateLaggards(ctx context.Context) {
 	for _, r := range tr.backend.replicas {
 		if r.laggards.isEmpty() {

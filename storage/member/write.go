@@ -31,8 +31,8 @@ type writePath struct {
 	corruptAlarm atomic.Bool
 }
 
-// Do runs a write request, and returns once this member has applied it. After [ErrCorruptAlarm] or an error from
-// package mvcc, evaluate or lease, the request had no effect. After any other error, the outcome is unknown.
+// Do runs a write request, and returns once this member has applied it. If Do returns [ErrCorruptAlarm] or an error
+// from package mvcc, evaluate or lease, the request had no effect. For any other error, the outcome is unknown.
 //
 // checkedVersion is the version of the auth data that the caller used to check permissions. Do fails with
 // [evaluate.ErrRecordsChanged] if that version is outdated when the sequencer evaluates the request.

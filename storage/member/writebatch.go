@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A WriteBatch collects writes, to submit them in one step. Each outcome arrives through the write's group.Proposal. No
-// method blocks. A WriteBatch is not safe for concurrent use. On the zero value, Add always returns false.
+// A WriteBatch collects writes, to submit them in one step. Each outcome arrives through the write's group.Proposal. A
+// WriteBatch never blocks, and is not safe for concurrent use. On the zero value, Add always returns false.
 type WriteBatch struct {
 	writes *writePath
 	// local holds the proposals for each group, in the order of backend.replicas.
@@ -23,11 +23,11 @@ func (m *Member) NewWriteBatch() WriteBatch { return m.writes.newBatch() }
 
 func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 
-// Add tries to add a request to the batch. If it returns false, as it does for a range delete, the caller must use
-// [Member.Do] instead.
+// Add tries to add a request to the batch. It returns false for some requests, such as range deletes. The caller must
+// then use [Member.Do] instead.
 //
-// When an added request finishes, the caller must check the outcome with [MustRetry]. It must also report each added
-// request to [Member.ObserveWrite] or [Member.ObserveAbandonedWrite].
+// When an added request finishes, the caller must check the outcome with [MustRetry]. The caller must also report each
+// added request to [Member.ObserveWrite] or [Member.ObserveAbandonedWrite].
 func (b *WriteBatch) Add(p *group.Proposal) (ok bool) {
 	wp := b.writes
 	switch {

@@ -11,8 +11,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Batch collects the effects of committed entries, and Commit applies them together. Only the applying goroutine
-// may use a Batch.
+// Batch collects the effects of committed raft entries. [Batch.Commit] writes these effects to the state together. Only
+// the goroutine that applies the log may use a Batch.
 type Batch struct {
 	store *Store
 	pb    *engine.Batch
@@ -45,7 +45,7 @@ type Batch struct {
 	// staged holds the pieces of a split entry that have arrived so far (see staged.go).
 	staged [][]byte
 
-	// puts and deletes are the numbers of changes in the batch.
+	// These fields count the keys that the batch has put and deleted.
 	puts, deletes int64
 	// putBytes is the total size of the keys and values that were put.
 	putBytes int64
@@ -56,7 +56,7 @@ type Batch struct {
 	*scratch
 }
 
-// scratch holds memory that the batches of a store reuse.
+// scratch holds memory that is reused from one batch to the next.
 type scratch struct {
 	keyBuf, valueBuf []byte
 	// eventsHint is the number of events in the previous batch, capped at maxEventsHint.

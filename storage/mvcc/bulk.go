@@ -77,7 +77,7 @@ type bulkDelete struct {
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
 type bulkDeletes []*bulkDelete
 
-// deletes reports whether any bulk delete up to maxRev removes the version of key written at modRev. getLease returns
+// deletes reports whether any bulk delete up to maxRev removes the key's version with revision modRev. getLease returns
 // that version's lease, and is called only if needed.
 func (bd bulkDeletes) deletes(key []byte, modRev, maxRev int64, getLease func() (int64, error)) (bool, error) {
 	h := Head{Mod: modRev}

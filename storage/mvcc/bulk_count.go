@@ -27,8 +27,8 @@ type Selected struct {
 	First, Last []byte
 }
 
-// Change adjusts the counts and bounds after a key has changed from prev to cur. prevLive and curLive report whether
-// the key existed before and after.
+// Change adjusts the counts and bounds after a key's version has changed from prev to cur. prevLive and curLive report
+// whether the key existed before and after.
 func (sel *Selected) Change(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
 	had, has := s.has(key, prev, prevLive), s.has(key, cur, curLive)
 	switch {

@@ -18,11 +18,11 @@ type bulkKeys struct {
 	d     *bulkDelete
 	// scan reads the keys as they were just before d. It is set only if d deletes a range.
 	scan *Scanner
-	// attached iterates over the lease index. It is set only if d revokes a lease.
+	// attached is an iterator over the lease index. It is set only if d revokes a lease.
 	attached *engine.Iterator
 	// data is the iterator that reads the versions of the lease's keys.
 	data *engine.Iterator
-	// earlier holds the pending bulk deletes that precede d.
+	// earlier is the list of pending bulk deletes that precede d.
 	earlier bulkDeletes
 	begun   bool
 	// visitSpared makes the iterator also return the keys that are in the lease index but must not be deleted.
@@ -308,10 +308,9 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 // attachedAgain reports whether a key that was deleted at revision minRev has been recreated with the given lease.
 // seekKey is the Pebble key at which to find the key's newest version.
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
-	// Checking only the newest version is not enough, because it might come from a partly written log entry. That entry
-	// might revoke the lease and then put the key without a lease. The key must stay in the lease index, so that the
-	// revocation finds the key. So check every version, back to the newest fully applied one (see
-	// TestTombstonesAmidLongEntry).
+	// Check every version, back to the newest fully applied one. The newest version alone is not enough, because it can
+	// come from a partly written log entry. Suppose that this entry revokes the lease and then puts the key without a
+	// lease. The key must stay in the lease index, or the revocation would miss it (see TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

@@ -136,7 +136,7 @@ func openChanges(stores []*Store, span Span, from, to int64) (*ChangesView, erro
 	return &ChangesView{w}, nil
 }
 
-// Each calls fn for every change in span, like [Changes]. Each must be called at most once on a view.
+// Each is like [Changes]: it calls fn for every change in span. Call it at most once on a view.
 func (v *ChangesView) Each(ctx context.Context, span Span, fn func(*mvccpb.Event) error) error {
 	w := v.w
 	w.ctx = ctx

@@ -32,7 +32,7 @@ func (d *Delta) Next() bool { return d.w.next() }
 // Revision returns the revision of the current version, without reading its value.
 func (d *Delta) Revision() Revision { return d.w.rev }
 
-// Read fills v with the current version. Its key and value are valid until the next call on d.
+// Read fills v with the current version. The version's key and value are valid until the next call on d.
 func (d *Delta) Read(v *Version) error { return d.w.read(v) }
 
 // Err returns the error that made Next return false, if any.

@@ -36,7 +36,8 @@ type Export struct {
 	maxBytes int
 	applied  Applied
 	conf     []byte
-	// closedKey and restoredKey name the rows that are not exported, because they describe the member, not the group.
+	// closedKey and restoredKey are the keys of two rows that describe the member, not the group. The export skips
+	// these rows.
 	closedKey, restoredKey []byte
 	sum                    uint32 // the running checksum
 	rows                   uint64

@@ -20,7 +20,7 @@ func (s *Store) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 // exists.
 func (s *Store) Head(key []byte) (h Head, ok bool, err error) { return s.HeadAt(key, maxRevision) }
 
-// HeadAt returns the metadata that key had at main revision rev. ok reports whether the key existed then.
+// HeadAt returns the key's metadata at main revision rev. ok reports whether the key existed then.
 func (s *Store) HeadAt(key []byte, rev int64) (h Head, ok bool, err error) {
 	err = s.point(key, rev, func(found Head, _ []byte) { h, ok = found, true })
 	return h, ok, err
@@ -29,7 +29,8 @@ func (s *Store) HeadAt(key []byte, rev int64) (h Head, ok bool, err error) {
 // Latest is like Get for the newest applied version.
 func (s *Store) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.Get(key, maxRevision) }
 
-// point calls fn with the version of key at rev, if the key existed then. The value is valid only during the call.
+// point is a lookup of one key at rev. If the key existed then, its version is passed to fn. The value is valid only
+// during the call.
 func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
 	if len(key) == 0 {
 		return nil

@@ -107,7 +107,7 @@ func (h *hasher) addAll(w *walk, compacted, liveRev int64) error {
 	return w.err
 }
 
-// add hashes the change at which w is positioned.
+// add updates the hash with w's current change.
 func (h *hasher) add(w *walk) error {
 	var v Version
 	err := w.read(&v)

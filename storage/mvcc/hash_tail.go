@@ -15,7 +15,7 @@ type HashTail struct {
 	sum uint32
 	// size is the number of bytes that went into the checksum.
 	size int64
-	// isFullHash marks a special case: the checksum starts at revision 0, and so is the complete result of HashKV.
+	// isFullHash is set if the checksum starts at revision 0. The checksum is then the complete result of HashKV.
 	isFullHash bool
 }
 

@@ -44,7 +44,7 @@ func (h Head) keyValue(key, value []byte) *mvccpb.KeyValue {
 	return kv
 }
 
-// cloneKeyValue builds a KeyValue from copies of key and value, which share one allocation.
+// cloneKeyValue builds a KeyValue from copies of key and value. The two copies share one allocation.
 func (h Head) cloneKeyValue(key, value []byte) *mvccpb.KeyValue {
 	buf := make([]byte, len(key)+len(value))
 	n := copy(buf, key)

@@ -14,7 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// ingestPrefix begins the name of each temporary directory that holds an incoming raft snapshot.
+// ingestPrefix is the name prefix of the temporary directories that hold incoming raft snapshots.
 const ingestPrefix = "ingest-"
 
 // maxTableBytes is the approximate maximum size of an sstable that an Ingest writes.
@@ -296,7 +296,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	// here, so that reads of these versions are refused.
 	s.Compact(in.scrubbed)
 	s.scrubbing.Store(in.scrubbed)
-	// Register the snapshot's bulk deletes before its rows become visible, or readers would see deleted keys.
+	// Register the snapshot's bulk deletes before its rows become visible. Otherwise readers would see deleted keys.
 	s.addIngestedBulk(in.bulk)
 	// NB: Store.view relies on this order: register the bulk deletes, increment ingestCount, replace the rows.
 	s.ingestCount.Add(1)

@@ -56,7 +56,7 @@ func (g GroupID) dataKey(dst, key []byte, rev Revision) []byte {
 // maxSub is the greatest sub revision.
 const maxSub = math.MaxUint32 - 1
 
-// dataSeek returns the Pebble key to pass to SeekGE in order to read key as of the given main revision.
+// dataSeek returns the SeekGE target for reading a user key at the given main revision.
 func (g GroupID) dataSeek(dst, key []byte, main int64) []byte {
 	return g.dataKey(dst, key, Revision{main, maxSub + 1})
 }

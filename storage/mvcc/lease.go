@@ -109,7 +109,7 @@ func (s *Store) LeaseKeys(id int64) ([][]byte, error) {
 // errEnough stops an iteration early.
 var errEnough = errors.New("mvcc: the requested number of keys has been read")
 
-// AttachedKeys returns up to limit keys that are attached to a lease, in order. A limit of 0 means all keys.
+// AttachedKeys returns the keys that are attached to a lease, in order. A nonzero limit caps the number of keys.
 func (s *Store) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte, error) {
 	lower, upper := s.group.attachBounds(id)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: upper})

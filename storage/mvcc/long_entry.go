@@ -14,8 +14,8 @@ import "errors"
 //     lease. The entry may have revoked the lease before writing that version, and the revocation needs the index to
 //     find the key (see attachedAgain).
 
-// defaultLongBytes is the default for SetLongBytes. If an entry's effects are larger, they are written in batches
-// of about this size.
+// defaultLongBytes is the default for SetLongBytes. If an entry's effects exceed this size, they are written in
+// batches of about this size.
 const defaultLongBytes = 16 << 20
 
 // SetLongBytes sets the size above which a log entry is applied in several Pebble batches. Call it before the store is

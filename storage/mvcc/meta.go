@@ -144,7 +144,7 @@ func (s *Store) Decision() (id uint64, others []byte, err error) {
 // Closed returns the closed revision last stored by [Batch.SetClosed], or 0 if there is none.
 func (s *Store) Closed() (int64, error) { return s.readMetaRevision(metaClosed) }
 
-// DurableApplied returns the applied position that is on disk, and would survive a crash.
+// DurableApplied returns the applied position that is on disk. This position survives a crash.
 func (s *Store) DurableApplied() (Applied, error) {
 	key := s.group.metaKey(metaApplied)
 	_, upper := s.group.bounds(tableMeta)

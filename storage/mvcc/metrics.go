@@ -38,8 +38,8 @@ func (s *Store) Stats() Stats {
 	}
 }
 
-// versionBytes returns the stored size of one version of key, including its row in the revision index. The argument
-// record is the size of the version's encoded metadata and value.
+// versionBytes returns the stored size of one version of key, including its row in the revision index. The record
+// argument is the size of the version's encoded metadata and value.
 func versionBytes(key []byte, record int) int64 {
 	const fixed = 2*tablePrefixLen + 24 // The revisions and the key terminators take 24 bytes.
 	return int64(fixed + 2*len(key) + record)

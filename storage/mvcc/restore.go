@@ -153,7 +153,7 @@ func (r *Restore) Finish(revision, compactedRev, scrubbedRev int64) error {
 	return nil
 }
 
-// attach removes stale rows from g's lease index, and records in core which leases have keys in g.
+// attach removes stale rows from g's lease index. It also adds a row to core for each lease that has keys in g.
 func (r *Restore) attach(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {

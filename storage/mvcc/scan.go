@@ -128,7 +128,7 @@ func (s *Store) openSegment(span Span, rev int64) (openSegment, error) {
 	return openSegment{s, it, deletes.in(span, rev)}, nil
 }
 
-// ScanLatest is like Scan for the newest applied state.
+// ScanLatest is like Scan, but reads the newest applied state.
 func (s *Store) ScanLatest(ctx context.Context, span Span) (*Scanner, error) {
 	return s.scan(ctx, span, maxRevision)
 }
@@ -185,7 +185,8 @@ func (sc *Scanner) nextSegment() {
 }
 
 // settle moves the iterator past versions that are newer than the scan's revision, and sets sc.key to the iterator's
-// key. live reports whether that key exists at the scan's revision. ok is false at the end or on an error.
+// key. The first result reports whether that key exists at the scan's revision. The second is false at the end or on an
+// error.
 func (sc *Scanner) settle() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())

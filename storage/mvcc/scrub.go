@@ -126,7 +126,7 @@ type scrubRound struct {
 	changes []scrubChange
 	// tooLong is set if a single revision has too many changes to scrub at once.
 	tooLong bool
-	// last is the revision up to which all compacted versions are deleted.
+	// last is the revision up to which all compacted versions have been deleted so far.
 	last int64
 	// looked is the number of changes examined so far.
 	looked int
@@ -264,8 +264,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 				continue
 			}
 		}
-		// If c is a deletion, mark its tombstone for removal. The exception is a key that the same revision writes
-		// again. That later write replaced the tombstone, so the tombstone is removed like any other replaced version.
+		// If c is a deletion, mark its tombstone for removal, unless the key is written again in the same revision. In
+		// that case the later write replaces the tombstone, which is then removed like any other replaced version.
 		isLast := i == 0 || byKey[i-1].rev.Main != c.rev.Main || !bytes.Equal(byKey[i-1].key, c.key)
 		if v := data.LazyValue(); v.Len() == 0 && isLast {
 			c.tombstone = true

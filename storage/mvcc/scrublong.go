@@ -15,7 +15,7 @@ import (
 // A crash can therefore leave a revision marked as scrubbed, but only partly done. To finish the work, the store scrubs
 // that revision again after a restart.
 
-// scrubFrom returns the revision at which the deletion of compacted versions continues. REQUIRES: s.scrubMu is held.
+// scrubFrom returns the revision after which scrubbing should resume. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
 	from := s.scrubbed.Load()
 	if !s.resumed || s.partlyScrubbed.Load() {
@@ -41,7 +41,7 @@ func (r *scrubRound) cutLong(main int64) {
 // raft snapshot.
 func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause func() bool) (goOn bool, err error) {
 	// Go over the revision twice, so that the history gets the old versions before any is deleted. The first pass hands
-	// the versions to s.keeper. The second pass has no keeper, and deletes them.
+	// the versions to s.keeper. The second pass has no keeper, and deletes the versions.
 	keepers := []Keeper{s.keeper, nil}
 	if s.keeper == nil {
 		keepers = keepers[1:]

@@ -3,8 +3,8 @@ package mvcc
 // Span is the interval [Key, End) of user keys; a nil End is unbounded.
 type Span struct{ Key, End []byte }
 
-// SpanOf converts etcd's key and range_end to a Span. An empty end selects only key. An end of "\x00" selects
-// key and all keys after it.
+// SpanOf converts etcd's key and range_end to a Span. If range_end is empty, the span holds only the given key. If
+// range_end is "\x00", the span has no upper bound.
 func SpanOf(key, end []byte) Span {
 	switch {
 	case len(end) == 0:

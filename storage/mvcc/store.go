@@ -16,7 +16,7 @@ type Store struct {
 	db    *engine.DB
 	group GroupID
 
-	// revision is the greatest revision whose changes all readers may see.
+	// revision is the greatest revision that readers may see.
 	revision atomic.Int64
 	// compacted is the compacted revision, 0 if there never was a compaction.
 	compacted atomic.Int64
@@ -24,7 +24,7 @@ type Store struct {
 	scrubbed atomic.Int64
 	// scrubbing is the revision up to which Scrub has started to delete compacted versions.
 	scrubbing atomic.Int64
-	// partlyScrubbed is set while Scrub has not finished the revision that Store.scrubbed holds (see scrublong.go).
+	// partlyScrubbed is set while the revision in Store.scrubbed is only partly scrubbed (see scrublong.go).
 	partlyScrubbed atomic.Bool
 	// resumed is set when Scrub makes progress, and cleared by Open and by a raft snapshot. While it is false, Scrub
 	// repeats the last scrubbed revision, which may be only partly done (see scrublong.go). Guarded by scrubMu.
@@ -45,7 +45,7 @@ type Store struct {
 	// commitMu keeps the applier and [Store.WriteTombstones] from writing at the same time. No other lock is taken
 	// while it is held.
 	commitMu sync.Mutex
-	// The field bulk lists the unfinished BulkDeletes. The applying goroutine changes this field under either scrubMu
+	// bulk holds the unfinished BulkDeletes. The applying goroutine changes this field under either scrubMu
 	// or commitMu. So WriteTombstones, the only other writer, must hold both locks.
 	bulk atomic.Pointer[bulkDeletes]
 	// missingTombstones counts the deleted keys whose tombstones are not written yet. Changing it requires the same
@@ -58,16 +58,16 @@ type Store struct {
 
 	// applied is the position of the last applied log entry. The applying goroutine owns it.
 	applied Applied
-	// decided is the revision of the last compaction in the log, which might not be in effect yet. The applying
-	// goroutine owns it.
+	// decided is the revision of the last compaction in the log. That compaction might not be in effect yet. The
+	// applying goroutine owns this field.
 	decided int64
 	// scratch is owned by the applying goroutine.
 	scratch scratch
 	// staged holds the pieces of an incomplete entry. The applying goroutine owns it.
 	staged      [][]byte
 	stagedBytes atomic.Int64
-	// unfinished is 0, except while a very large log entry is partly written. Then it is the highest revision that the
-	// entry has written so far. The applying goroutine owns it.
+	// unfinished is the highest revision written so far from a very large, partly written log entry, or 0 if there is
+	// no such entry. The applying goroutine owns this field.
 	unfinished int64
 	// longBytes is the size above which a log entry's effects are written in several batches. See SetLongBytes.
 	longBytes int
@@ -139,7 +139,7 @@ func (s *Store) load() error {
 // DeferCompactions lets the caller decide when compactions take effect. The caller must then call [Store.Compact] for
 // each compaction, once all groups have reached its revision.
 //
-// Call DeferCompactions before using the store. It returns the revision of the last compaction in the log.
+// DeferCompactions returns the revision of the last compaction in the log. Call it before using the store.
 func (s *Store) DeferCompactions() (decided int64) {
 	s.deferred = true
 	s.compacted.Store(s.scrubbed.Load())

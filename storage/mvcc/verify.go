@@ -46,7 +46,7 @@ type verifier struct {
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
-	// attachFound counts the keys with a lease that have their row in the lease index (an 'a' row).
+	// attachFound counts the leased keys that have their row in the lease index (an 'a' row).
 	attachFound int64
 	keyBuf      []byte
 

@@ -18,7 +18,7 @@ type Version struct {
 	Tombstone bool
 }
 
-// set decodes a stored version into v. rec is empty for a tombstone.
+// set decodes a stored version into v. An empty rec is a tombstone.
 func (v *Version) set(rev Revision, key, rec []byte) (err error) {
 	*v = Version{Rev: rev, Key: key, Tombstone: len(rec) == 0}
 	if !v.Tombstone {
@@ -40,8 +40,7 @@ func (v *Version) read(it *engine.Iterator) error {
 	return v.set(rev, key, rec)
 }
 
-// DecodeVersion decodes the arguments of [Keeper.Keep] into a Version. The result shares memory with the key and record
-// slices.
+// DecodeVersion decodes the arguments of [Keeper.Keep] into a Version. The result shares memory with the arguments.
 func DecodeVersion(rev Revision, key, record []byte) (v Version, err error) {
 	err = v.set(rev, key, record)
 	return v, err

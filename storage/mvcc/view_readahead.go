@@ -151,7 +151,7 @@ func (b *rowBatch) each(fn func(*Version) error) error {
 
 // eachVersion calls fn for each version that w visits, while another goroutine reads ahead.
 func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
-	// Keep the caller's context to detect cancellation at once. The child context below may be canceled slightly later.
+	// Keep the caller's context, because its cancellation may take a moment to reach the child context below.
 	caller := ctx
 	ctx, cancel := context.WithCancel(ctx)
 	w.ctx = ctx
@@ -161,7 +161,7 @@ func eachVersion(ctx context.Context, w *walk, fn func(*Version) error) error {
 		// provides memory only for the pages that get written.
 		free <- &rowBatch{data: make([]byte, 0, maxBatchBytes)}
 	}
-	var failed error // The goroutine below sets failed before it closes the channel.
+	var failed error // The goroutine below sets this error before it closes its output channel.
 	go func() {
 		defer close(full)
 		r := batcher{w: w, rows: firstBatchRows}

@@ -45,8 +45,8 @@ type storeWalk struct {
 	sub  int64
 }
 
-// newWalk returns an iterator over the changes in the main revisions [from, to]. The span is only a hint: the iterator
-// returns all changes inside the span, and may return others.
+// newWalk returns an iterator over the changes in the main revisions [from, to]. The key span is only a hint: the
+// iterator returns all changes to keys in the span, and may return changes to other keys.
 //
 // After newWalk returns, the caller must check that these revisions are not compacted.
 func newWalk(ctx context.Context, stores []*Store, span Span, from, to int64) (*walk, error) {
@@ -92,8 +92,8 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if err != nil {
 			return err
 		}
-		// NB: use the sub-revisions of this bulk delete only for ordering. They can be too low, because the walk
-		// derives them by counting keys, and skips the keys outside the span.
+		// NB: the walk computes the sub-revisions of a bulk delete by counting keys. It skips keys outside the span, so
+		// the sub-revisions can be too low. Use them only for ordering.
 		w.stores = append(w.stores, storeWalk{store: s, number: len(w.stores), keys: keys, sub: d.Rev.Sub + d.written - 1})
 	}
 	return nil
@@ -187,8 +187,8 @@ func (w *walk) read(v *Version) error {
 	return v.set(w.rev, w.key, rec)
 }
 
-// record returns the value and metadata that the current change wrote, as stored on disk. The result is empty for a
-// deletion, and is valid until the next call on w.
+// record returns the value and metadata of the current change, as stored on disk. The result is empty for a deletion,
+// and is valid until the next call on w.
 func (w *walk) record() ([]byte, error) {
 	if w.cur.keys != nil {
 		return nil, nil

@@ -118,7 +118,7 @@ type dialedCallback struct {
 	member uint64
 }
 
-// bypassesTLS reports whether this member requires TLS (Config.TLSOnly), but a callback to rawURL would not use TLS.
+// bypassesTLS reports whether a callback to rawURL would violate Config.TLSOnly by not using TLS.
 func (t *Transport) bypassesTLS(rawURL string) bool {
 	u, err := url.Parse(rawURL)
 	return t.cfg.TLSOnly && (err != nil || !isSecure(u))

@@ -41,7 +41,7 @@ type callTable struct {
 	// mu guards the fields below. No other lock is taken while it is held.
 	mu    sync.Mutex
 	slots []callSlot
-	// free lists the unused slots. The table grows only when none is left.
+	// free holds the indexes of the unused slots. The table grows only when none is left.
 	free   []uint32
 	closed bool
 }

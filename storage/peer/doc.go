@@ -9,8 +9,8 @@
 // sends the messages of all groups, and receives the replies to its calls. Each snapshot gets an extra connection, so
 // that it delays nothing else.
 //
-// A firewall may allow dialing in only one direction. The blocked member then asks its peer to "call back", which means
-// to open a connection on the blocked member's behalf.
+// A firewall may allow dialing in only one direction. The member that cannot dial then asks its peer to "call back",
+// that is, to open the connection instead.
 //
 //	                    dialed by A
 //	A: Send, Notify ──▶ outbox ─▶ writer ══ stream ══▶ reader ─▶ B: Handler.Raft, Notice

@@ -6,7 +6,7 @@ import (
 )
 
 var (
-	// ErrNotSent means that a call or a snapshot has not reached the other member and will not.
+	// ErrNotSent means that a call or a snapshot has not reached the other member, and never will.
 	ErrNotSent = errors.New("peer: the request was not sent")
 	// ErrUnknown means that a call may have been sent, and might take effect.
 	ErrUnknown = errors.New("peer: the call may have been sent, and its outcome is unknown")
@@ -14,7 +14,7 @@ var (
 	ErrBusy = errors.New("peer: too many calls or bytes are in flight")
 	// ErrClusterMismatch means that the other side belongs to another cluster.
 	ErrClusterMismatch = errors.New("peer: the member belongs to another cluster")
-	// ErrMemberMismatch means that a different member answers at a member's URL.
+	// ErrMemberMismatch means that the member that answers at a URL is not the expected one.
 	ErrMemberMismatch = errors.New("peer: the wrong member answers at this URL")
 	// ErrVersionMismatch means that two members have no protocol version in common.
 	ErrVersionMismatch = errors.New("peer: no common protocol version")

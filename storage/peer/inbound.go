@@ -204,14 +204,14 @@ func (s *inbound) answer(answers []record) {
 func (s *inbound) fail(id uint64, f failure) error {
 	err := s.out.push(f.record(id), false)
 	if err != nil {
-		// The error reply cannot be added to the send queue. Close the connection, so that the caller gets ErrUnknown.
+		// The error reply cannot be added to the send queue. Close the connection, so that the peer gets ErrUnknown.
 		s.cut()
 	}
 	return err
 }
 
-// repliesTaken is called when a batch leaves the send queue. Each answer in the batch ends one call, which makes room
-// for a new call under Config.MaxCalls.
+// repliesTaken is called when a batch leaves the send queue. Each answer in the batch ends one call, which then no
+// longer counts against Config.MaxCalls.
 func (s *inbound) repliesTaken(batch []record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

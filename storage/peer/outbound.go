@@ -73,7 +73,8 @@ func (s *outbound) abandon(matchMethod func(method byte) bool) {
 	s.t.answered(finished)
 }
 
-// notSent converts an error of the send queue or the [callTable] to ErrBusy or ErrNotSent.
+// notSent converts an error that kept a call from being sent. It returns ErrBusy for errFull, and wraps any other error
+// in ErrNotSent.
 func notSent(err error) error {
 	if err == errFull { //nolint:errorlint // errFull is never wrapped.
 		return ErrBusy

@@ -41,7 +41,7 @@ type peer struct {
 	// notice holds the newest [Transport.Notify] payload that could not be sent yet. The next connection sends it.
 	notice notice
 
-	// failures holds each URL's last error, to avoid logging it again. Only the run goroutine uses it.
+	// failures holds each URL's last error, to avoid logging it again. Only peer.run's goroutine uses this map.
 	failures map[string]string
 }
 
@@ -71,7 +71,7 @@ const (
 	dropLong        = "too long"
 )
 
-// drop counts and logs dropped raft messages.
+// drop records dropped raft messages in the metrics and in the log.
 func (p *peer) drop(why string, n int) {
 	p.dropped.Add(float64(n))
 	p.t.metrics.dropped.WithLabelValues(formatID(p.id), why).Add(float64(n))
@@ -158,8 +158,8 @@ func (p *peer) run() {
 	}
 }
 
-// sleep waits for d between connection attempts, and returns false if the peer is removed. A signal on p.kicks shortens
-// the wait.
+// sleep pauses for the duration d between connection attempts. It returns false if the peer is removed. A signal on
+// p.kicks shortens the pause.
 func (p *peer) sleep(d time.Duration) bool {
 	select {
 	case <-p.kicks:
@@ -240,7 +240,7 @@ func (p *peer) dial(ctx context.Context, urls []string, method string) (l *link,
 	return l, st, err
 }
 
-// failed handles a failed connection attempt. It does not log repeated errors.
+// failed is called when a connection attempt fails. It does not log repeated errors.
 func (p *peer) failed(url string, err error, unreachable bool) {
 	kind := "failed"
 	switch {
@@ -308,7 +308,7 @@ func (p *peer) runSession(s *outbound) {
 	}
 }
 
-// begin makes s the peer's connection.
+// begin sets the peer's current connection to s.
 func (p *peer) begin(s *outbound) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -356,8 +356,8 @@ func (t *Transport) Notify(to uint64, payload []byte) {
 // Call calls a member and returns the reply, which the caller owns. Call fails at once if there is no connection. The
 // payload must not be modified, even after Call returns.
 //
-// An error is a *RemoteError, or matches ErrNotSent, ErrUnknown or ErrBusy. If ctx has ended the call, the error also
-// matches ctx.Err().
+// An error is a *RemoteError, or matches ErrNotSent, ErrUnknown or ErrBusy. If the call fails because ctx is done, the
+// error also matches ctx.Err().
 func (t *Transport) Call(ctx context.Context, to uint64, method byte, payload []byte) ([]byte, error) {
 	if len(payload) > MaxPayloadBytes {
 		return nil, fmt.Errorf("%w: the payload of %d bytes is too large", ErrNotSent, len(payload))
@@ -369,8 +369,8 @@ func (t *Transport) Call(ctx context.Context, to uint64, method byte, payload []
 	return s.call(ctx, method, payload)
 }
 
-// HasPendingCall reports whether any call to the member is still unanswered. It considers only the methods that the
-// given function accepts.
+// HasPendingCall reports whether any call to the member is still unanswered. A call counts only if the given function
+// returns true for the call's method.
 func (t *Transport) HasPendingCall(to uint64, matches func(method byte) bool) bool {
 	s := t.session(to)
 	return s != nil && len(s.calls.find(matches)) > 0

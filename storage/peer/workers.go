@@ -16,13 +16,14 @@ type workers struct {
 	idle    atomic.Int32
 	running sync.WaitGroup
 
-	// mu guards closed, and keeps the pool open while a call is submitted. No other lock is taken while it is held.
+	// mu guards the field below, and keeps the pool open while a call is being submitted. No other lock is taken while
+	// mu is held.
 	mu     sync.RWMutex
 	closed bool
 }
 
-// do hands the call c to a worker goroutine, without blocking. A closed pool drops the call. That is safe, because the
-// call's connection has ended by then.
+// do submits the call c to a worker goroutine, without blocking. A closed pool drops the call. That is safe, because
+// the call's connection has ended by then.
 func (w *workers) do(c *Incoming) {
 	w.mu.RLock()
 	defer w.mu.RUnlock()

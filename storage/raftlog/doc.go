@@ -14,8 +14,8 @@
 // A segment's file is named NUMBER-ID.log. NUMBER counts up by one, ID is random, and each has 16 hexadecimal digits.
 //
 // A segment is a sequence of records. The rest of the file is unused, and may hold old data. Each write adds one
-// record. The exception is an unsynced write that only truncates, which is saved with the next record. Below, sizes in
-// bytes are in parentheses. All numbers are big-endian.
+// record, unless the write is unsynced and only truncates logs. Such a truncation is saved with the next record. The
+// layout below gives each field's size in bytes, in parentheses. All numbers are big-endian.
 //
 //	record   ID (8), items, 'z', checksum (4)
 //	item     kind (1), group (2), and by kind:

@@ -32,13 +32,13 @@ type Change struct {
 	Entries []*raftpb.Entry
 	// HardState is raft's hard state as protobuf, or nil if it is unchanged.
 	HardState []byte
-	// Before is the log's last index before this change.
+	// Before records the last index that the log had prior to this change.
 	Before uint64
 }
 
 // Stored holds the metadata of a group's raft log.
 type Stored struct {
-	// Begins holds the raft index and term just before the log's first entry.
+	// Begins is the position that immediately precedes the log's first entry.
 	Begins    Position
 	HardState []byte
 }

@@ -92,8 +92,8 @@ func (f *Files) openForAppend(start, end int64) error {
 
 // firstNeeded returns the index in f.segments of the oldest log file that is not obsolete.
 func (f *Files) firstNeeded() (int, error) {
-	// The first record of each file names the oldest file that was needed when the record was written. Use the newest
-	// file whose first record is intact.
+	// The first record of each file names the oldest file that was needed when the record was written. Find the newest
+	// such record that is intact.
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
 		_, _, err := f.eachRecord(s, func(items []item) error {

@@ -92,7 +92,7 @@ func (w *recordWriter) entry(g mvcc.GroupID, e *raftpb.Entry) (offset int64) {
 	return offset
 }
 
-// addSum updates w.sum with the bytes of w.buf that the checksum does not cover yet.
+// addSum extends the checksum to cover the rest of w.buf.
 func (w *recordWriter) addSum() {
 	w.sum = crc32.Update(w.sum, castagnoli, w.buf[w.checksummed:])
 	w.checksummed = len(w.buf)

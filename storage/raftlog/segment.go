@@ -30,7 +30,7 @@ const (
 // segment is one log file.
 type segment struct {
 	number, id uint64
-	// size is the file's size. It changes only while the segment is the newest, under Files.writeMu.
+	// size is the file's size. Only the newest segment's size changes, and only while Files.writeMu is held.
 	size int64
 	// reader is the file opened for reading, or nil before the first read. Files.mu guards it.
 	reader engine.File
@@ -58,8 +58,8 @@ func parseName(name string) (*segment, bool) {
 	return s, n == 2 && err == nil && len(name) == len("0123456789abcdef-0123456789abcdef.log")
 }
 
-// beginRecord starts a log record of about the given size, in a new segment if the current one is full. The record also
-// gets any log truncations that are not yet on disk.
+// beginRecord starts a log record of about the given size, in a new segment if the current one is full. If any log
+// truncations are not yet on disk, it writes them to the record.
 func (f *Files) beginRecord(bytes int64) (*segment, error) {
 	if f.w.file == nil || f.w.offset >= f.cfg.SegmentBytes {
 		if err := f.beginSegment(); err != nil {

@@ -51,8 +51,8 @@ const defaultMaxHeldBytes = 64 << 20
 // Line tracks, on one member, the sequence of revisions that all raft groups share.
 type Line struct {
 	cfg Config
-	// These three revisions can be read without a lock. They are written under mu, except that Line.published is
-	// written under publishMu if Config.Sink is set.
+	// These three revisions can be read without a lock. They are written under mu. If Config.Sink is set, the published
+	// revision is written under publishMu instead.
 	present, closed, published atomic.Int64
 	// forgotten counts how often unpublished events were dropped because they exceeded Config.MaxHeldBytes.
 	forgotten atomic.Int64

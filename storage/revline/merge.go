@@ -23,8 +23,8 @@ type merge struct {
 	largest heldRevision
 	// bulk holds the bulk deletes in revision order. Their events are not in merge.queues.
 	bulk []mvcc.BulkDelete
-	// missingRev is the last revision of a gap in the events, or 0 if there is no gap. For example, applying a raft
-	// snapshot causes a gap. The queues hold only events after this revision.
+	// missingRev is the last revision of a gap in the events, or 0 if there is no gap. The queues hold only events
+	// after this revision. A gap occurs, for example, when a raft snapshot is applied.
 	missingRev int64
 }
 
@@ -60,8 +60,8 @@ func (m *merge) missed(revision, closed int64) {
 	m.resetLargestUpTo(m.missingRev)
 }
 
-// addAndTake queues a group's new events. It then dequeues all events up to the closed revision, and returns them in
-// order for publishing. If the remaining events exceed m.maxBytes, addAndTake discards them and sets dropped.
+// addAndTake queues a group's new events. It then dequeues all events up to the closed revision, and returns them as
+// ordered publications. If the remaining events exceed m.maxBytes, addAndTake discards them and returns dropped = true.
 func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []publication, dropped bool) {
 	n := len(out.Events)
 	if m.queuedBytes == 0 && m.missingRev == 0 && len(m.bulk)+len(out.Bulk) == 0 &&

@@ -89,7 +89,7 @@ func (p Promise) Append(dst []byte) []byte {
 
 var errBadPromise = errors.New("revline: cannot decode the sequencer's promise message")
 
-// DecodePromise decodes the result of Append for the given number of groups.
+// DecodePromise decodes the result of [Promise.Append]. The promise must have the given number of groups.
 func DecodePromise(data []byte, groups int) (Promise, error) {
 	p := Promise{Indexes: make([]uint64, groups)}
 	var closed uint64

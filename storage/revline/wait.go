@@ -8,14 +8,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// ErrEpochEnded means that this member's epoch, its term as the sequencer, ended during the wait.
+// ErrEpochEnded means that this member's epoch as the sequencer ended during the wait.
 var ErrEpochEnded = errors.New("revline: the sequencer's epoch ended while the request was waiting")
 
 // Point specifies the revision of a read, and the log indexes that the groups must apply before the read is served.
 type Point struct {
 	// Revision is the revision to read at.
 	Revision int64
-	// Indexes holds the log index that each group must apply before serving the read, in the order of Config.Groups.
+	// Indexes holds a log index for each group, in the order of Config.Groups. A group must apply its log up to its
+	// index before serving the read.
 	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
 	Compacted int64
@@ -170,7 +171,8 @@ func (l *Line) outstandingLocked(groups mvcc.GroupSet, revision int64) bool {
 	return false
 }
 
-// WaitPoint blocks until the given groups have applied their logs up to p.Indexes, and core up to p.MinCoreIndex.
+// WaitPoint blocks until the given groups have applied their logs up to p.Indexes, and the core group has applied
+// its log up to p.MinCoreIndex.
 func (l *Line) WaitPoint(ctx context.Context, groups mvcc.GroupSet, p Point) error {
 	return l.wait(ctx, func(*waiter) bool {
 		for i, index := range p.Indexes {

@@ -54,8 +54,8 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 	return path[:i], true
 }
 
-// ResourcePath returns the prefix of key that identifies its resource, such as "/registry/pods/", or nil if key does
-// not name an object. It does not allocate.
+// ResourcePath returns the leading part of the key, up to and including the resource, such as "/registry/pods/". It
+// returns nil if the key does not name an object. It does not allocate.
 func (p Prefix) ResourcePath(key []byte) []byte {
 	below, isObject := p.ResourceOf(key)
 	if !isObject || len(below) == 0 || below[len(below)-1] == '/' {

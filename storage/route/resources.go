@@ -16,7 +16,8 @@ type Resources struct {
 	numbers []int
 }
 
-// Other and OtherName identify the catch-all resource in metrics. It covers every key that the core group owns.
+// Other and OtherName identify the catch-all resource in metrics. That resource covers every key that the core group
+// owns.
 const (
 	Other     = 0
 	OtherName = "other"

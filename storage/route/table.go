@@ -175,7 +175,7 @@ func (t *Table) Touches(span mvcc.Span) mvcc.GroupSet {
 	}
 }
 
-// cut limits the given span to the end of the table's i-th key range. It returns the resulting end, and reports whether
+// cut returns the end of the given span or of the table's i-th key range, whichever comes first. It reports whether
 // the span continues into the next range.
 func (t *Table) cut(i int, span mvcc.Span) (end []byte, spanContinues bool) {
 	if i+1 < len(t.borders) {

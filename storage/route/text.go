@@ -17,8 +17,8 @@ const maxTextBytes = 32 << 10
 //	etcd-prefix=/registry core=1 events=2:/registry/events,/registry/events/
 //
 // The etcd-prefix field is for information only, and "core=1" is constant. Each further field describes one group, as
-// NAME=ID:KEY,KEY,... These IDs are at least 2, and increase. A KEY that ends in a slash stands for all keys with that
-// prefix.
+// NAME=ID:KEY,KEY,... The groups are listed in ascending order of ID, and each ID is 2 or greater. A KEY that ends in a
+// slash stands for all keys with that prefix.
 //
 // Each group's keys are listed in byte order. Each table has exactly one encoding. As a special case, a table without
 // routes omits the etcd-prefix field. The encoding is part of the file format, and should not be changed.
@@ -42,8 +42,8 @@ func encode(prefix string, groups []routed) string {
 	return b.String()
 }
 
-// Decode parses the result of [Table.String]. An empty text, as found in data directories that predate routes,
-// yields a table without routes.
+// Decode parses the result of [Table.String]. An empty text yields a table without routes. Data directories from before
+// routing was added have an empty text.
 func Decode(text string) (*Table, error) {
 	t, err := decode(text)
 	if err != nil {

@@ -29,8 +29,8 @@ type Findings struct {
 	// MissingDecision is the log index of the first committed decision that this member lacks, or 0 if none was found.
 	// Any entries that this member has in core's log from that index on were never committed.
 	MissingDecision uint64
-	// Unverified is set if the search for missing decisions is incomplete, because it needed revisions that have been
-	// compacted.
+	// Unverified is set if the search for missing decisions is incomplete. This happens when the search needs revisions
+	// that have been compacted.
 	Unverified bool
 }
 
@@ -99,10 +99,10 @@ type survey struct {
 	// decision describes the last multi-group change that core has applied. For each group except core, it lists the
 	// revisions that the change writes in that group.
 	decision map[mvcc.GroupID][]int64
-	// decidedBy maps a revision to the ID of the committed multi-group change that created it, where that is known.
+	// decidedBy maps a revision to the ID of the committed multi-group change that created it, if the ID is known.
 	decidedBy map[int64]uint64
-	// lastCompleted is the index in core's log of the newest decision that has a completion in any group. The
-	// completion may be applied or only logged.
+	// lastCompleted identifies the newest decision that has a completion in any group. It is an index in core's log.
+	// The completion may be applied or only logged.
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64

@@ -15,7 +15,7 @@
 //
 // # Files
 //
-//	sequencer.go  taking over, ending an epoch, and read points for linearizable reads
+//	sequencer.go  taking over, ending an epoch, and preparing linearizable reads
 //	round.go      multi-group requests: queuing, evaluating and committing them in batches
 //	decision.go   the encoding of a decision's effects, and LastDecision
 //	pause.go      pausing all groups, so that another member can take over

@@ -18,7 +18,7 @@ type Weights struct {
 	Put, Delete, Txn, Range, Compact, Grant, Revoke int
 }
 
-// DefaultWeights returns weights that include every kind of request and favor writes.
+// DefaultWeights returns weights that favor writes but include every kind of request.
 func DefaultWeights() Weights {
 	return Weights{Put: 30, Delete: 10, Txn: 30, Range: 20, Compact: 2, Grant: 3, Revoke: 2}
 }
@@ -41,7 +41,7 @@ type State interface {
 	Get(key []byte) *mvccpb.KeyValue
 }
 
-// Generator generates random requests. The same seed and states yield the same requests.
+// Generator generates random requests. It is deterministic, given its seed and the [State] values it receives.
 type Generator struct {
 	Weights Weights
 	Keys    [][]byte

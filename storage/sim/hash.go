@@ -22,8 +22,7 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	}
 	before := []int64{m.compacted}
 	// At exactly the compacted revision, etcd may return a hash that it cached while compacting. That hash depends on
-	// the revision of the previous compaction that the server finished. A server can skip compactions, so any earlier
-	// compaction might be that previous one. Try them all.
+	// the last compaction that etcd had finished before then. etcd can skip compactions, so try every one.
 	if revision == m.compacted {
 		before = m.compactions
 	}

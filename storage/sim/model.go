@@ -179,7 +179,7 @@ type step struct {
 }
 
 func (m *Model) run(t *evaluate.Txn) (evaluate.Result, error) {
-	// Compares and validation use the state from before the txn, even in nested txns.
+	// Evaluate the conditions and validate the operations against the state before the txn, even in nested txns.
 	s := m.decide(t)
 	if err := m.check(s); err != nil {
 		return evaluate.Result{}, err
@@ -226,7 +226,7 @@ func (m *Model) decide(op evaluate.Op) step {
 func (m *Model) holds(c evaluate.Compare) bool {
 	kvs := m.live(c.Key, c.End, m.revision)
 	if len(kvs) == 0 {
-		// A missing key fails any value comparison. Its other fields count as 0.
+		// A missing key fails any value comparison. Its version, revisions and lease count as 0.
 		if c.Target == evaluate.CompareValue {
 			return false
 		}
@@ -605,7 +605,7 @@ func (m *Model) Adopt(target Target, isUncertain func(lease int64) bool) error {
 		}
 	}
 	for _, id := range ids {
-		// Overwrite the model's TTL with the store's, because unanswered calls may have revoked the lease and granted
+		// Overwrite the model's TTL with the target's, because unanswered calls may have revoked the lease and granted
 		// it again with a different TTL.
 		if isUncertain(id) {
 			if m.leases[id], _, err = target.Lease(id); err != nil {

@@ -130,8 +130,8 @@ func openPages(path string, size int64) (f *File, err error) {
 	return f, nil
 }
 
-// guard calls fn, which reads the memory-mapped file. A damaged file can cause a panic in bbolt or a memory fault.
-// guard turns a panic, a fault or an error from fn into an error that wraps [ErrDamaged].
+// guard calls fn, which reads the memory-mapped file. A damaged file can cause a memory fault, or a panic in bbolt.
+// guard turns a fault, a panic or an error from fn into an error that wraps [ErrDamaged].
 func guard(path string, fn func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {

@@ -29,7 +29,7 @@ type Source struct {
 	Voters, Learners []uint64
 	Members          []Member
 	Removed          []uint64
-	// Tables are the rows of the buckets alarm, auth, authRoles and authUsers.
+	// Tables holds the rows of the bbolt buckets "alarm", "auth", "authRoles" and "authUsers".
 	Tables Tables
 }
 
@@ -114,8 +114,8 @@ func (wr *Writer) noteLease(id int64) {
 		return
 	}
 	wr.leaseIDs[id] = true
-	// A key uses this lease, but the store no longer has it, because it was revoked after the snapshot's revision. Add
-	// the lease with a short TTL, so that its keys expire soon after a restore.
+	// The lease was revoked after the snapshot's revision, but a key in the snapshot still uses it. Add the lease with
+	// a short TTL, so that its keys expire soon after a restore.
 	at, _ := slices.BinarySearchFunc(wr.leases, id, func(l Lease, id int64) int {
 		return cmp.Compare(uint64(l.ID), uint64(id))
 	})

@@ -149,7 +149,7 @@ func verifyAgainstCluster(cmd *cobra.Command, r *backup.Repository, c *backup.Ca
 	if err != nil {
 		return err
 	}
-	// Request the hash before the restore. By the time the restore ends, the cluster may have compacted p.Revision.
+	// Request the hash first. By the time the restore ends, the cluster may have compacted p.Revision.
 	want, err := backupclient.Hash(cmd.Context(), cfg, p.Revision)
 	if err != nil {
 		return fmt.Errorf("cannot get the cluster's hash at revision %d: %w", p.Revision, err)

@@ -66,7 +66,8 @@ func (p program) mappings(smaps io.Reader) (found []mapping, err error) {
 		name, rest, _ := strings.Cut(line, " ")
 		switch name {
 		case "Anonymous:", "Swap:":
-			// Skip a mapping with modified pages. Dropping them would undo the patches of a debugger or kernel probe.
+			// Skip a mapping with modified pages. They may hold patches from a debugger or kernel probe, which
+			// MADV_DONTNEED would discard.
 			if constant && strings.TrimSpace(rest) != "0 kB" {
 				found, constant = found[:len(found)-1], false
 			}

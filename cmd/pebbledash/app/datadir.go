@@ -78,7 +78,7 @@ func withRemedy(err error, dir string) error {
 
 // isBelow reports whether path is dir or is inside it.
 func isBelow(dir, path string) bool {
-	// Rel fails if only one of the paths is absolute.
+	// Rel fails if one path is absolute and the other is relative.
 	if filepath.IsAbs(dir) != filepath.IsAbs(path) {
 		dir, _ = filepath.Abs(dir) // If Abs fails, so does Rel.
 		path, _ = filepath.Abs(path)

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
-// printable escapes a key or a value for display on one line of a terminal.
+// printable returns a key or a value, escaped for display on one line of a terminal.
 func printable(b []byte) string { return terminal.EscapeLine(string(b)) }
 
 // shorten truncates a value so that it fits on one line.

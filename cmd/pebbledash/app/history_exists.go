@@ -63,7 +63,7 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 }
 
 // checkObjects searches the history for each object that the command line names, and writes a note for each missing
-// object. If every target is a missing object, it returns an error instead.
+// object. If the command line names only missing objects, checkObjects returns an error instead.
 func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string

@@ -210,8 +210,8 @@ func (f *historyFlags) target(path string, scope objects.Scope, name string) tar
 	return t
 }
 
-// open returns a reader for the history between two moments. If a target names a custom resource, open uses the
-// resource's CRD to update the target. It fails if a target names an unknown resource or namespace.
+// open returns a reader for the history between two moments. If a target names a custom resource, open sets the
+// target's key range from the resource's CRD. It fails if a target names an unknown resource or namespace.
 func (f *historyFlags) open(cmd *cobra.Command, start, end string, targets []target) (*historyReader, error) {
 	hr, err := f.connect(cmd, start, end)
 	if err != nil {

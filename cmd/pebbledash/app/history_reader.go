@@ -30,7 +30,7 @@ type historyReader struct {
 	onlyChanged bool
 	// withAuthors asks the server for the users who wrote each version.
 	withAuthors bool
-	// The fields from and to are the ends of the time range to read. After the first response they are replaced by
+	// These two moments are the start and end of the time range to read. After the first response they are replaced by
 	// exact revisions, so that later requests read the same range.
 	from, to *historypb.Moment
 	head     *historypb.Head
@@ -118,7 +118,7 @@ func (hr *historyReader) distinctVersions(targets []target, fn func(target, *his
 			if owner, ok := owners[string(v.Key)]; ok && owner != i {
 				return nil
 			}
-			if i < len(targets)-1 { // Only later targets need the entry.
+			if i < len(targets)-1 { // The map is needed only for later targets.
 				owners[string(v.Key)] = i
 			}
 			return fn(t, v)

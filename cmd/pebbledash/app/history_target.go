@@ -28,8 +28,7 @@ type target struct {
 	// shallow limits the range to direct children: keys with no further slash after the prefix.
 	shallow bool
 
-	// resource, object and kubeNamespace select the versions to read through kube-apiserver. An empty field matches
-	// all.
+	// These fields select the versions to read through kube-apiserver. An empty field matches any value.
 	resource, object, kubeNamespace string
 }
 
@@ -46,8 +45,8 @@ func namespaceTarget(prefix route.Prefix, namespace string) target {
 	return t
 }
 
-// keyOf returns the key of an object. The object is written as resource/namespace/name, such as deployments/shop/web or
-// deploy/shop/web.
+// keyOf returns the key of an object. The object argument has the form resource/namespace/name, such as
+// deployments/shop/web or deploy/shop/web.
 func keyOf(prefix route.Prefix, object string) string {
 	key := prefix.Join(object)
 	if path, _ := prefix.ResourceOf([]byte(key)); !objects.IsBuiltin(string(path)) {

@@ -18,7 +18,7 @@ func routeKlog(logger *slog.Logger) {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, errs.Writer()))
 }
 
-// DiscardGRPCLogs turns off gRPC's logging, because subcommands report their own errors. Run turns it on again.
+// DiscardGRPCLogs turns off gRPC's logging, because subcommands report their own errors. [Run] turns it on again.
 func DiscardGRPCLogs() {
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
 }

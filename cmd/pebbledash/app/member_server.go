@@ -61,7 +61,7 @@ type memberServer struct {
 }
 
 // open opens the member's store and starts its gateway. It is the only place that connects storage
-// and gateway. ctx cancels the opening.
+// and gateway. Canceling ctx aborts the call.
 func open(ctx context.Context, env *Env) (server, error) {
 	c := env.Config
 	prefix, err := route.ParsePrefix(c.EtcdPrefix)

@@ -53,7 +53,7 @@ func colour(text, code string) string {
 	return style(code) + text + style(uncoloured)
 }
 
-// output passes a buffered writer for the command's output to the given function. The writer escapes control
+// output calls the given function to print the command's output. The function's writer is buffered, and escapes control
 // characters. On a terminal, the text is shown in a pager. It is not an error if the program that reads the text exits
 // early, as "head" does.
 func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) error {
@@ -82,7 +82,7 @@ func buffered(to io.Writer, write func(*terminal.Writer) error) error {
 	return cmp.Or(err, flushErr)
 }
 
-// page shows the output in a pager. It returns when the user quits the pager or cmd's context is cancelled.
+// page shows the output in a pager. It returns when the user quits the pager, or when cmd's context is cancelled.
 func page(cmd *cobra.Command, shellCommand string, environ []string, write func(*terminal.Writer) error) error {
 	if _, given := lookupEnv(environ, "LESS"); !given {
 		// FRX tells "less" to exit if the text fits the screen (F), show colours (R), and not clear the screen (X).

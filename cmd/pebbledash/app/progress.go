@@ -71,7 +71,7 @@ func (l *liveLine) show(now time.Time, fraction float64, text string) {
 }
 
 // rewind returns a control sequence that moves the cursor to the start of the line. If the line has wrapped, the
-// sequence also clears its rows.
+// sequence also clears the line's rows.
 func (l *liveLine) rewind() string {
 	// If the terminal was resized, the number of wrapped rows is unknown. In that case do not clear those rows.
 	if !l.drawn || l.extraRows == 0 || l.columns != columnsOf(l.out) {
@@ -157,7 +157,7 @@ func (p *progress) show(now time.Time) {
 	p.line.show(now, share, text)
 }
 
-// end updates the progress line on the terminal a last time, and ends it with a newline.
+// end draws the final progress and prints a newline, if a progress line is on the terminal.
 func (p *progress) end() {
 	if p.line.drawn {
 		p.show(time.Now())

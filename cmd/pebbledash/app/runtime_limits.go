@@ -64,7 +64,7 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 	return goDefault, "one thread per processor"
 }
 
-// These constants divide up the memory limit. If the limit is at least 2 GiB, no memory flag's default is lowered.
+// These constants divide up the memory limit. If the limit is at least 2 GiB, the memory flags keep their defaults.
 const (
 	// By default, each cache gets at most 1/cacheShare of the memory limit.
 	cacheShare = 8

@@ -57,8 +57,8 @@ type server interface {
 	Serve() error
 	// Ready returns a channel that is closed once requests can be answered: the log is replayed, and there is a leader.
 	Ready() <-chan struct{}
-	// Stop drains requests and streams until ctx is done, closes the store, and makes Serve return.
-	// Run calls Stop once, even if Serve has failed.
+	// Stop drains requests and streams until ctx is done. It then closes the store and makes Serve return. Run calls
+	// Stop once, even if Serve has failed.
 	Stop(ctx context.Context) error
 }
 
@@ -82,7 +82,7 @@ type runner struct {
 	open           func(context.Context, *Env) (server, error)
 	clock          clock.Clock
 	stdout, stderr io.Writer
-	// logClock is the clock of the [logQueue], which limits how long callers wait for a blocked log output.
+	// logClock is the clock that the [logQueue] uses to limit waits for a blocked log output.
 	logClock clock.Clock
 	// routeKlog, if not nil, redirects the logs of libraries to the given logger.
 	routeKlog    func(*slog.Logger)

@@ -39,8 +39,8 @@ func addSkipExisting(cmd *cobra.Command) {
 			return err
 		}
 		if isBelow(dir, flags.Lookup("wal-dir").Value.String()) {
-			// The restore checks that --wal-dir is inside --data-dir, and otherwise ignores --wal-dir. That check would
-			// fail after we point --data-dir at the staging directory below, so clear --wal-dir.
+			// The restore command uses --wal-dir only to check that it is inside --data-dir. That check would fail
+			// once --data-dir points at the staging directory, so clear --wal-dir.
 			_ = flags.Set("wal-dir", "")
 		}
 		// If dir is a symbolic link, keep the link and restore into its target. The target may be on another disk.

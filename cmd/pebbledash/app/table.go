@@ -14,7 +14,7 @@ type tableWriter struct {
 	out  io.Writer
 	rows int
 	err  error
-	// wasWide is set if the last row exceeded maxAlignedBytes.
+	// wasWide is set if the previous row had a cell wider than maxAlignedBytes.
 	wasWide bool
 }
 

@@ -169,8 +169,8 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 	}
 }
 
-// lacksHistory reports whether key, a string returned by describe, is kube-apiserver's compact_rev_key. Old versions of
-// that key are never kept.
+// lacksHistory reports whether key is kube-apiserver's compact_rev_key, whose old versions are never kept. The argument
+// is in the format that [describe] returns.
 func lacksHistory(key string) bool { return strings.HasPrefix(key, `"compact_rev_key" `) }
 
 func describe(key []byte, create, mod, version, lease int64, value []byte) string {

@@ -17,7 +17,7 @@
 //	harness_test.go     tests of the network and the disks
 //	load_test.go        the load: random requests over keys of several groups
 //	client_test.go      sends one request and records its outcome
-//	watcher_test.go     watches that last long, break and resume, or start at old revisions
+//	watcher_test.go     long-lived watches, resumed watches, and watches from old revisions
 //	op_test.go          requests and responses
 //	recorder_test.go    all requests, with their times
 //	watchlog_test.go    a watcher's deliveries
@@ -53,18 +53,18 @@
 // The final watch cannot read compacted revisions. For those, the checker uses the events that watches received before
 // the compaction. All watches must agree on these events.
 //
-// The checker in judge_test.go checks the history in one pass. Independently, porcupine searches for an order of the
-// same requests on its own model. A search that times out is a failure too.
+// The checker in judge_test.go checks the history in one pass. Independently, porcupine uses its own model to search
+// for a valid order of the same requests. A search that times out is a failure too.
 //
 // # The faults
 //
 // A session is one run of a cluster under one kind of fault. Some sessions keep the raft logs very short, so that a
-// member needs a snapshot after a brief absence. With -short-logs, all sessions do.
+// member needs a snapshot after a brief absence. The -short-logs flag shortens the logs in all sessions.
 //
-// Some faults start a rare operation and then interrupt it: a restore, start, stop, membership change, compaction,
-// snapshot or backup. An interruption may come too late, after the operation has finished. A session passes only if
-// each of its operations was interrupted at least once while it was running. The last table of the report counts these
-// interruptions.
+// Some faults start a rare operation and then interrupt it. These operations are restores, startups, shutdowns,
+// membership changes, compactions, snapshots and backups. An interruption may come too late, after the operation has
+// finished. A session passes only if each of its operations was interrupted at least once while it was running. The
+// last table of the report counts these interruptions.
 //
 // Three faults, called outages, check that members remember the cluster's membership after a crash. These faults change
 // the membership, kill all members, and restart them in the order in which they were killed. Until a majority is up,

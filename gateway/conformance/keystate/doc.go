@@ -1,3 +1,3 @@
-// Package keystate holds code that the test packages "crash" and "faults" share. It provides comparable forms
+// Package keystate holds code shared by the "crash" and "faults" test packages. It provides comparable forms
 // of keys and events, a [Model] of the store, and a [Verdict] that collects violations.
 package keystate

@@ -8,7 +8,7 @@ import (
 
 const maxLines = 20
 
-// Verdict collects the violations that a test's checks find. Its zero value is ready to use, and it is safe for
+// Verdict collects the violations that are found during a test. Its zero value is ready to use, and it is safe for
 // concurrent use.
 type Verdict struct {
 	mu     sync.Mutex // guards the fields below
@@ -52,7 +52,7 @@ func (v *Verdict) failedLocked() chan struct{} {
 
 const maxDifferences = 3
 
-// Difference describes the first few differences of two lists.
+// Difference describes the first few differences between two lists.
 func Difference[T comparable](want, got []T, show func(T) string) string {
 	s := fmt.Sprintf("%d, want %d", len(got), len(want))
 	shown := 0

@@ -57,7 +57,7 @@ func Rerun(marker string) (int, error) {
 	return 0, err
 }
 
-// RaiseLoopback brings the new namespace's only interface up.
+// RaiseLoopback brings up the loopback interface, which is the only interface in the new namespace.
 func RaiseLoopback() error {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -32,8 +32,8 @@ func InitialCluster(peerURLs []string) string {
 // MemberName returns the name of the member with index i: m1 for 0, m2 for 1, and so on.
 func MemberName(i int) string { return fmt.Sprintf("m%d", i+1) }
 
-// StartCluster starts a new cluster of n members, m1 to mn, and waits until all serve clients. If one fails to start,
-// all are killed. Each member's name is appended to cfg.DataDir and cfg.LogPath.
+// StartCluster starts a new cluster of n members, and waits until every member serves clients. If one fails to start,
+// all are killed. Each member's name (m1, m2, ...) is appended to cfg.DataDir and cfg.LogPath.
 func StartCluster(ctx context.Context, cfg Config, n int) ([]*Server, error) {
 	urls, err := FreeURLs(2 * n)
 	if err != nil {

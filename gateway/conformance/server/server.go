@@ -39,8 +39,8 @@ type Config struct {
 	InitialCluster string
 	// Args are additional flags, such as --watch-progress-notify-interval=100ms.
 	Args []string
-	// Env lists additional environment variables. The member also inherits this program's variables, except those that
-	// begin with ETCD_.
+	// Env lists additional environment variables. The member also inherits the variables in [os.Environ], except those
+	// that begin with ETCD_.
 	Env []string
 	// Line is an optional callback for each line of output. If the callback blocks, the process may block too.
 	Line func(line []byte)
@@ -237,7 +237,7 @@ func (s *Server) Kill() error {
 }
 
 // Stop sends SIGTERM and waits for the process to exit. After stopTimeout, it kills the process and returns an error.
-// Pebbledash exits with an exit code. etcd is terminated by the signal, and so has none.
+// The returned state has an exit code for Pebbledash, but not for etcd, which is terminated by the signal.
 func (s *Server) Stop() (*os.ProcessState, error) {
 	p := s.current()
 	if err := p.signal(syscall.SIGTERM); err != nil {

@@ -41,11 +41,11 @@ type Config struct {
 	Location string
 	// Endpoint is the service's URL. If it is empty, Amazon S3 is used.
 	Endpoint string
-	// Region is the bucket's region. If it is empty, it is looked up.
+	// Region is the bucket's region. By default, minio-go looks it up.
 	Region string
 	// RootCAs verifies the endpoint's certificate. If it is nil, the system's roots are used.
 	RootCAs *x509.CertPool
-	// PathStyle puts the bucket's name in the URL's path instead of its host. If it is false, minio-go chooses.
+	// PathStyle puts the bucket's name in the URL's path, not in the host name. By default, minio-go chooses the style.
 	PathStyle bool
 	// Getenv reads the AWS_ variables that select credentials.
 	Getenv func(string) string

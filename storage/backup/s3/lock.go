@@ -129,8 +129,8 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// A lock has expired if it was written more than lockLife before our own lock. A lock that is dated that long
-		// after ours also counts as expired, because the bucket's clock might have been set back.
+		// A lock has expired if it was written more than lockLife before our own lock. A lock dated more than
+		// lockLife after ours also counts as expired, because the bucket's clock might have been set back.
 		//
 		// But a live lock can have such a late date too, if this process was suspended after it wrote its own lock. So
 		// a lock that changed between our two listings never counts as expired.

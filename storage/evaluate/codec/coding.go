@@ -136,7 +136,7 @@ func (d *decoder) uint() uint64 {
 
 func (d *decoder) int() int64 { return int64(d.uint()) }
 
-// bytes reads a byte string, which is nil if it is empty.
+// bytes reads a byte string. It returns nil for an empty string.
 func (d *decoder) bytes() []byte {
 	n := d.uint()
 	if n > uint64(len(d.b)) {

@@ -50,7 +50,7 @@ const (
 	deleteFlags  = 1<<iota - 1
 )
 
-// Flags of a record write. If recordSet is absent, the write deletes the record.
+// Flags of an encoded mvcc.RecordWrite. If recordSet is absent, the write deletes the record.
 const (
 	recordSet   = 1 << iota
 	recordFlags = 1<<iota - 1
@@ -164,7 +164,7 @@ func appendTxn(b []byte, op *evaluate.Txn) []byte {
 	return b
 }
 
-// op decodes an operation. The argument depth limits the nesting of transactions.
+// op decodes an operation. It rejects transactions that are nested deeper than the given limit.
 func (d *decoder) op(depth int) evaluate.Op {
 	switch kind := d.byte(); kind {
 	case kindRange:

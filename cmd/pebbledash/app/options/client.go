@@ -57,7 +57,7 @@ func newClientOptions() *ClientOptions {
 	}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags adds the flags for ClientOptions to fs.
 func (o *ClientOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.Var(&o.ListenURLs, "listen-client-urls",
 		"URLs on which to listen for clients: http, https, unix or unixs.")
@@ -85,7 +85,7 @@ func (o *ClientOptions) AddFlags(fs *pflag.FlagSet) {
 		"Interval of progress notifications on idle watches; at least 100ms.")
 }
 
-// Complete fills in the advertised URLs. host is this machine's address.
+// Complete fills in the advertised URLs. The host argument is this machine's address.
 func (o *ClientOptions) Complete(wasSet func(flag string) bool, fromFile bool, host string) {
 	switch {
 	case !wasSet("listen-client-urls") || wasSet("advertise-client-urls"):
@@ -168,7 +168,7 @@ func (o *ClientOptions) applyTo(c *CompletedConfig) {
 	c.MaxTxnOps = int(o.MaxTxnOps)
 	c.MaxConcurrentStreams = cmp.Or(o.MaxConcurrentStreams, math.MaxUint32)
 	c.KeepAlive = o.KeepAlive.withDefaults()
-	c.KeepAlive.Interval = max(c.KeepAlive.Interval, time.Second) // This is grpc-go's minimum, and so etcd's.
+	c.KeepAlive.Interval = max(c.KeepAlive.Interval, time.Second) // grpc-go and etcd have the same minimum.
 	c.WatchProgressNotifyInterval = min(o.WatchProgressInterval, maxWatchProgressInterval)
 	switch {
 	case o.WatchProgressInterval == 0: // As in etcd, 0 selects the default.

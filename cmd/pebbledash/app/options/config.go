@@ -164,7 +164,7 @@ type CompletedConfig struct {
 	// Flags holds all of the server's flags and their parsed values.
 	Flags cliflag.NamedFlagSets
 
-	// Warnings are logged when the server starts, for example about a flag without effect.
+	// Warnings holds messages that the server logs at startup. For example, a warning names a flag that has no effect.
 	Warnings []string
 }
 

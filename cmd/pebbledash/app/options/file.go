@@ -181,7 +181,7 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 		r.reportUnknown(path, key, n, s)
 		return
 	}
-	// An empty value counts as unset, except in `resource-groups: ""`. That setting asks for no resource groups.
+	// An empty value counts as unset, except in `resource-groups: ""`. That setting puts all keys in one raft group.
 	if isEmpty(n) && (flag.Name != "resource-groups" || resolve(n).Tag != "!!str") {
 		return
 	}
@@ -271,7 +271,7 @@ func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 				continue
 			}
 			text := scalar(flag, element)
-			if strings.HasSuffix(flag.Name, "-allowed-cn") { // Quote a common name, because it may contain a comma.
+			if strings.HasSuffix(flag.Name, "-allowed-cn") { // Quote a certificate's CN, as it may contain a comma.
 				text = `"` + strings.ReplaceAll(text, `"`, `""`) + `"`
 			}
 			parts = append(parts, text)

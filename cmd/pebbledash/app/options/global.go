@@ -18,7 +18,7 @@ func (o *GlobalOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVarP(&o.Help, "help", "h", o.Help, "Print this help and exit.")
 }
 
-// isCommandFlag reports whether a flag is valid only on the command line.
+// isCommandFlag reports whether a flag belongs to [GlobalOptions]. The configuration file cannot set such a flag.
 func isCommandFlag(name string) bool {
 	return name == ConfigFileFlag || name == "version" || name == "help"
 }

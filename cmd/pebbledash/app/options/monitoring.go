@@ -30,7 +30,7 @@ const (
 	extensiveMetrics = "extensive"
 )
 
-// AddFlags adds the section's flags to fs.
+// AddFlags adds the monitoring flags to fs.
 func (o *MonitoringOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.Var(&o.ListenMetricsURLs, "listen-metrics-urls",
 		"URLs on which to serve metrics, health checks and other pages for operators. https URLs use the same TLS "+
@@ -52,7 +52,7 @@ func (o *MonitoringOptions) AddFlags(fs *pflag.FlagSet) {
 			"Set this flag on all members.")
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate checks the monitoring flags, and returns an error for each problem that it finds.
 func (o *MonitoringOptions) Validate() []error {
 	errs := append(o.ListenMetricsURLs.checkBind("listen-metrics-urls"),
 		o.ListenOperatorsURLs.checkBind("listen-operators-urls")...)

@@ -132,8 +132,8 @@ func (f *obsoleteFlag) effect() string {
 	return "has no effect: " + f.reason
 }
 
-// Complete copies each obsolete flag's value to its successor. Setting both a flag and its successor is an error in
-// etcd 3.6. Here it causes only a warning, because an earlier Pebbledash release (commit c6eac26) allowed it.
+// Complete passes each obsolete flag's value to the flag's successor. Setting both a flag and its successor is an error
+// in etcd 3.6. Here it causes only a warning, because an earlier Pebbledash release (commit c6eac26) allowed it.
 func (o *ObsoleteOptions) Complete() {
 	if o.fs == nil {
 		return

@@ -108,7 +108,7 @@ func mustURLs(s string) URLs {
 	return urls
 }
 
-// parseURLs parses a comma-separated list of URLs. It ignores empty elements and white space around each URL.
+// parseURLs parses a comma-separated list of URLs. It trims white space around each URL, and skips empty elements.
 func parseURLs(s string) (URLs, error) {
 	var urls URLs
 	for part := range strings.SplitSeq(s, ",") {

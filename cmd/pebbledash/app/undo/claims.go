@@ -60,8 +60,8 @@ func (p *Plan) claimUsers() claimUsers {
 
 func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
 
-// makers returns the steps for the objects that would automatically recreate a missing PersistentVolumeClaim. These
-// objects are the claim's StatefulSet if it has one, or else its direct and indirect owners.
+// makers returns the steps for the objects that would automatically recreate a missing PersistentVolumeClaim. It looks
+// first for the claim's StatefulSet. If there is none, it looks for the claim's direct and indirect owners.
 func (u claimUsers) makers(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
@@ -90,8 +90,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// If s.onDemand is set, skip the claim unless the plan restores its namespace or a workload that uses the
-		// claim. Clear s.onDemand if the claim is needed.
+		// An optional claim (s.onDemand) becomes required if the plan restores the claim's namespace, or a workload
+		// that uses the claim. Skip a claim that stays optional.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}
@@ -120,7 +120,7 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 }
 
 // guardUnselectedClaims refuses workload updates that could erase the disk of a terminating PersistentVolumeClaim. It
-// checks the claims that the user did not select for the undo.
+// checks the claims that were not selected for the undo.
 //
 // Kubernetes keeps a terminating claim only while pods use it. An update can replace those pods, and Kubernetes would
 // then delete the claim and perhaps its disk.

@@ -14,13 +14,13 @@
 //	step.go           the step and action for one object
 //	rules.go          rules for skipped objects, and warnings about risky changes
 //	fieldmanagers.go  the owners of fields (people's tools or controllers), and transfers between them
-//	prepare.go        the desired manifest and the reason of a step that updates or creates an object
+//	prepare.go        the desired manifest for an update or a creation, and the reason for that step
 //	merge.go          the field-by-field merge of old and current versions
 //	manifest.go       the fields that a manifest keeps, its overlay on a live object, and access to fields
 //	resolve.go        Resolve: live objects, dry runs, Helm's records, dependencies on namespaces and CRDs
 //	autoscalers.go    the search for workloads that an autoscaler controls
 //	claims.go         PersistentVolumeClaims: their workloads, their updates, and guards for terminating claims
-//	volumes.go        PersistentVolumes: their past, and their binding to a recreated or surviving claim
+//	volumes.go        PersistentVolumes: their history, and their binding to a recreated or surviving claim
 //	do.go             Do: writes, retries, and restoration of field managers
 //	apiserver.go      clients for kube-apiserver, parallel calls, waits for deletions
 //

@@ -34,8 +34,8 @@ type Config struct {
 	Client dynamic.Interface
 	// Volumes iterates over the PersistentVolumes that have changed since the target time.
 	Volumes func(func(*Change)) error
-	// Selector filters the objects by their labels at the undo's target time. If an object did not exist then, its
-	// newest labels are used.
+	// Selector filters the objects by the labels that they had at the undo's target time. If an object did not exist
+	// then, its newest labels are used.
 	Selector labels.Selector
 	// Managers holds patterns for the names of additional field managers that act for people, as kubectl does. Their
 	// changes are undone, unlike the changes of controllers.

@@ -201,9 +201,8 @@ func (p *Plan) checkParent(s *Step, ref Ref, liveParent *unstructured.Unstructur
 	case p.owners(liveParent).names(true) != fieldManager:
 		s.addRisk("its namespace was recreated, so users of the new namespace can read this object")
 	case s.Resource == claims:
-		// A claim is normally restored together with its namespace. In this case, an earlier undo recreated the
-		// namespace but stopped before it reached the claim. So restore the claim now, even if no other object needs
-		// it.
+		// An earlier undo recreated the namespace, but stopped before it reached this PersistentVolumeClaim. Claims are
+		// normally restored with their namespace, so restore this one now, even if no other object needs it.
 		s.onDemand = false
 	}
 }

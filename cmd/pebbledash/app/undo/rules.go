@@ -91,8 +91,8 @@ var (
 	leaving = rule{reason: "it was being deleted at the requested time", override: ByName}
 )
 
-// schedulerKinds matches the kinds that only schedule jobs, such as CronJob. These kinds are safe to restore. The list
-// keeps them from being mistaken for one-off jobs, which an undo skips.
+// schedulerKinds holds patterns for kinds that schedule jobs, such as CronJob. An undo skips one-off jobs, but these
+// kinds are safe to restore, even if their names look like those of jobs.
 var schedulerKinds = []string{"*Cron*.*", "Scheduled*", "Recurring*", "ScaledJob.*"}
 
 // ruleFor returns the [rule] that excludes an object from a plan, if any. current is nil for a deleted object.
@@ -141,7 +141,7 @@ func hazardOf(old, current *unstructured.Unstructured) *rule {
 	return nil
 }
 
-// hasRun reports whether the status of an object, of any kind, has a completion time.
+// hasRun reports whether obj has a completion time in its status. obj can be of any kind.
 func hasRun(obj *unstructured.Unstructured) bool {
 	return slices.ContainsFunc([]string{"completionTime", "completionTimestamp", "finishedAt"}, func(name string) bool {
 		return nested(obj, "status", name) != nil
@@ -224,9 +224,9 @@ func helmRelease(obj *unstructured.Unstructured) string {
 	return ""
 }
 
-// applyRules marks the step s as skipped if its object should not be restored. Examples are Jobs and objects that a
-// controller wrote (see [rule] for more). The user can override most of these decisions by naming the object on the
-// command line.
+// applyRules marks the step s as skipped if its object should not be restored (see [rule]). For example, it skips Jobs,
+// and it skips objects that a controller wrote. The user can override most of these decisions by naming the object on
+// the command line.
 //
 // current is nil for a deleted object.
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {

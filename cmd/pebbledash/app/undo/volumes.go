@@ -104,17 +104,16 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 		volume.Action, volume.Before, volume.Risk = Update, volume.guardedFields(live), ""
 	}
 	volume.reserve(claim.Ref)
-	// Restore the claim's namespace before the volume. Otherwise another user could create that namespace and a claim
-	// of the same name, and get the volume's data.
+	// Restore the claim's namespace before the volume. Otherwise another user could create both the namespace and the
+	// claim, and get the volume's data.
 	volume.needs = slices.Clone(claim.needs)
 	claim.needs = append(claim.needs, volume)
 	claim.Reason += "; bound to its volume " + name
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
 }
 
-// check verifies that the PersistentVolume with the given name still holds the claim's data, judging by the volume's
-// history. If so, it returns the volume's newest version. liveVolume is the volume as it is in the cluster now, or nil
-// if it was deleted.
+// check uses the history to verify that the named PersistentVolume still holds the claim's data. It returns the
+// volume's newest version. liveVolume is the volume as it is in the cluster now, or nil if it was deleted.
 func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
 	v := cmp.Or(past.byName[name], &pastVolume{})
 	versions := v.versions
