@@ -68,8 +68,8 @@
 // more than one seat may use only half of the GOMAXPROCS threads ([Visit.AcquireProcessor]). They also yield
 // periodically.
 //
-// On a small machine, cmd/pebbledash/app doubles GOMAXPROCS. With 4 CPUs, for example, lists can then run on 4 threads
-// and use every CPU. Other requests still find a free thread.
+// [New] computes this limit once. On a small machine, cmd/pebbledash/app doubles GOMAXPROCS afterwards, which does not
+// raise the limit. With 4 CPUs, for example, two such lists can run at a time.
 //
 // # Invariants
 //

@@ -132,8 +132,8 @@ func New(cfg Config) (*Limiter, error) {
 		l.gates[Leases] = newGate(Leases.String(), leases, l.clock)
 		l.gates[Mutating] = newGate(Mutating.String(), max(1, n-leases), l.clock)
 	}
-	// GOMAXPROCS and NumCPU can both overstate the available CPUs, so take the smaller. Pebbledash doubles GOMAXPROCS
-	// on small machines, and NumCPU ignores a container's CPU quota.
+	// GOMAXPROCS and NumCPU can both overstate the available CPUs, so take the smaller. GOMAXPROCS can be set to any
+	// value, and NumCPU ignores a container's CPU quota.
 	processors := min(runtime.GOMAXPROCS(0), runtime.NumCPU())
 	l.gates[Passwords] = newGate(Passwords.String(), max(1, processors/passwordShare), l.clock)
 	l.cpuSem = make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
