@@ -99,7 +99,7 @@ func (r readOnlyFS) MkdirAll(dir string, perm fs.FileMode) error {
 }
 
 // Lock implements FS. It succeeds without locking if the lock file is missing or the file system is mounted read-only.
-// In both cases there is no writer to exclude.
+// NB: Lock then cannot detect a member that writes to the directory through another mount.
 func (r readOnlyFS) Lock(name string) (io.Closer, error) {
 	if _, err := r.Stat(name); errors.Is(err, fs.ErrNotExist) {
 		return io.NopCloser(nil), nil
