@@ -46,7 +46,7 @@ func newClusterOptions() *ClusterOptions {
 	}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags registers the flags for these options with fs.
 func (o *ClusterOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.Var(&o.AdvertisePeerURLs, "initial-advertise-peer-urls", "URLs at which other members reach this one.")
 	fs.StringVar(&o.InitialCluster, "initial-cluster", o.InitialCluster,
@@ -70,7 +70,7 @@ func (o *ClusterOptions) Complete(name string) {
 	}
 }
 
-// Validate returns an error for each problem with this section's flags. name is the value of --name.
+// Validate returns an error for each problem with these options. The argument is the value of --name.
 func (o *ClusterOptions) Validate(name string) []error {
 	var errs []error
 	if len(o.AdvertisePeerURLs) == 0 {

@@ -21,7 +21,7 @@ func newHTTPOptions() *HTTPOptions {
 	return &HTTPOptions{JSON: true, CORS: all, HostWhitelist: all}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags registers the flags for these options with fs.
 func (o *HTTPOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.JSON, "enable-grpc-gateway", o.JSON, "Serve the API as JSON below /v3/.")
 	fs.StringVar(&o.CORS, "cors", o.CORS,
@@ -30,7 +30,7 @@ func (o *HTTPOptions) AddFlags(fs *pflag.FlagSet) {
 		"Host names that are accepted for HTTP without TLS, comma-separated; empty or * for all.")
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate checks these options, and returns an error for each problem that it finds.
 func (o *HTTPOptions) Validate() (errs []error) {
 	if _, err := o.origins(); err != nil {
 		errs = append(errs, fmt.Errorf("--cors: %w", err))

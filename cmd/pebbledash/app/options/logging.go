@@ -41,7 +41,7 @@ func newLoggingOptions() *LoggingOptions {
 	return &LoggingOptions{Logger: "zap", Level: "info", Format: "json", Outputs: logOutputDefault, Rotation: defaultRotation}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags registers the flags for these options with fs.
 func (o *LoggingOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Level, "log-level", o.Level, "Minimum log level: debug, info, warn or error. The values panic and "+
 		"fatal are treated as error.")
@@ -57,7 +57,7 @@ func (o *LoggingOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Logger, "logger", o.Logger, "No effect. Accepted for compatibility with etcd, where the value is \"zap\".")
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate checks these options, and returns an error for each problem that it finds.
 func (o *LoggingOptions) Validate() []error {
 	var errs []error
 	if _, ok := logLevel(o.Level); !ok {

@@ -38,7 +38,7 @@ func newMemberOptions() *MemberOptions {
 	}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags registers the flags for these options with fs.
 func (o *MemberOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Name, "name", o.Name, "Name of this member, unique in its cluster.")
 	fs.StringVar(&o.DataDir, "data-dir", o.DataDir, "Directory of this member's data. (default ${name}.etcd)")
@@ -53,7 +53,7 @@ func (o *MemberOptions) AddFlags(fs *pflag.FlagSet) {
 		"At startup, begin an election early if no leader is found. Always on; false has no effect.")
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate checks these options, and returns an error for each problem that it finds.
 func (o *MemberOptions) Validate() []error {
 	var errs []error
 	if o.Name == "" {

@@ -54,7 +54,7 @@ type NoopOptions struct {
 	fs *pflag.FlagSet
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags registers the flags for these options with fs.
 func (o *NoopOptions) AddFlags(fs *pflag.FlagSet) {
 	o.fs = fs
 	for _, f := range noopFlags {

@@ -167,7 +167,7 @@ func (o *ObsoleteOptions) setSuccessor(f obsoleteFlag, value string) error {
 	return nil
 }
 
-// Validate returns an error for each problem that Complete found in the flags of this section.
+// Validate returns an error for each problem that Complete found in these options.
 func (o *ObsoleteOptions) Validate() []error { return o.errs }
 
 func (o *ObsoleteOptions) applyTo(c *CompletedConfig) { c.Warnings = append(o.warnings, c.Warnings...) }

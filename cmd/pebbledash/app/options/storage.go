@@ -51,7 +51,7 @@ func newStorageOptions() *StorageOptions {
 	}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags registers the flags for these options with fs.
 func (o *StorageOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.Uint64Var(&o.SnapshotCount, "snapshot-count", o.SnapshotCount,
 		"Number of applied entries after which a group's state is written to disk and its log truncated (0 for the default).")

@@ -50,7 +50,7 @@ func newSecurityOptions() *SecurityOptions {
 // maxValidityYears limits the lifetime of a self-signed certificate, so that its expiry date can still be encoded.
 const maxValidityYears = 100
 
-// AddFlags adds the section's flags to fs.
+// AddFlags registers the flags for these options with fs.
 func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 	c, p := &o.Client, &o.Peer
 	fs.StringVar(&c.CertFile, "cert-file", c.CertFile, "Certificate for serving clients, in PEM. All TLS files are reloaded when they change.")

@@ -25,7 +25,7 @@ func newTracingOptions() *TracingOptions {
 	return &TracingOptions{Address: "localhost:4317", ServiceName: "etcd"}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags registers the flags for these options with fs.
 func (o *TracingOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.ConfigFile, "tracing-config-file", o.ConfigFile,
 		"Path to a TracingConfiguration file, in kube-apiserver's format. It sets where to send traces and how many "+
@@ -41,7 +41,7 @@ func (o *TracingOptions) AddFlags(fs *pflag.FlagSet) {
 		"Number of traced requests per million, in addition to requests whose clients ask for a trace.")
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate checks these options, and returns an error for each problem that it finds.
 func (o *TracingOptions) Validate() []error {
 	var errs []error
 	if o.ConfigFile != "" && o.Distributed {

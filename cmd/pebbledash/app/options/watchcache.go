@@ -25,7 +25,7 @@ func newWatchCacheOptions() *WatchCacheOptions {
 	return &WatchCacheOptions{Enabled: true, DefaultSize: 10_000, MaxMiB: 256}
 }
 
-// AddFlags adds the section's flags to fs.
+// AddFlags registers the flags for these options with fs.
 func (o *WatchCacheOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.BoolVar(&o.Enabled, "watch-cache", o.Enabled,
 		"Cache each resource's recent events and listed objects in memory. If false, they are read from disk.")
@@ -38,7 +38,7 @@ func (o *WatchCacheOptions) AddFlags(fs *pflag.FlagSet) {
 		"Maximum memory for the events and objects of all resources, in MiB. The least recently read objects are dropped first. The default is at most an eighth of a container's memory limit.")
 }
 
-// Validate checks the flags of this section, and returns an error for each problem that it finds.
+// Validate checks these options, and returns an error for each problem that it finds.
 func (o *WatchCacheOptions) Validate() []error {
 	var errs []error
 	if o.DefaultSize < 0 || o.DefaultSize > maxWatchCacheSize {
