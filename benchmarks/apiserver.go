@@ -65,7 +65,7 @@ func runAPIServer(ctx context.Context, t *turn) (err error) {
 	return err
 }
 
-// callAt repeats call at the given rate per second, and returns the number of calls.
+// callAt calls a function at the given rate (in calls per second). It returns the total number of calls.
 func callAt(ctx context.Context, rate float64, length time.Duration, call apiserver.Call) (int, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)

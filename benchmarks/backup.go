@@ -20,7 +20,7 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// backupEvery selects the keys that are rewritten between two backups: every 101st. The number is prime, so that the
+// backupEvery selects the keys that are rewritten between two backups: every 101st. The stride is prime, so that the
 // writes reach all resources and namespaces.
 const backupEvery = 101
 

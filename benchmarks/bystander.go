@@ -65,7 +65,7 @@ func startBystander(ctx context.Context, address string) (*bystander, error) {
 	b.all.Go(func() {
 		for last := time.Now(); ; last = time.Now() {
 			err := stream.RecvMsg(new(pb.WatchResponse))
-			storeMax(&b.longestGap, time.Since(last)) // A gap that lasts until the end counts too.
+			storeMax(&b.longestGap, time.Since(last)) // Include the gap after the last event.
 			if err != nil {
 				if ctx.Err() == nil {
 					b.gotErr = err

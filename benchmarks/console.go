@@ -198,7 +198,7 @@ func nodeValue(i int) []byte {
 	return encode(n)
 }
 
-// askPage requests a page pageRequests times, and measures the latency and the server's extra memory.
+// askPage loads one page repeatedly (see pageRequests), and measures the latency and the server's extra memory.
 func askPage(ctx context.Context, server process.Cluster, at string) (sample, error) {
 	var took []time.Duration
 	c, err := atRest(server, func() error {

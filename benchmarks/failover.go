@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// probeInterval is the time between two puts to each surviving member.
+	// probeInterval is how often a put is sent to each surviving member.
 	probeInterval = 10 * time.Millisecond
 	// probeTimeout is the timeout of one put. Puts may overlap.
 	probeTimeout = 5 * time.Second
@@ -40,7 +40,7 @@ var (
 	}
 )
 
-// runFailover kills and restarts the leader t.kills times.
+// runFailover repeatedly kills and restarts the leader. The number of rounds is t.kills.
 func runFailover(ctx context.Context, t *turn) (err error) {
 	cluster, stop, err := t.start(ctx)
 	if err != nil {

@@ -81,8 +81,8 @@ func inTime(r *mix.Report) bool {
 		milliseconds(r.Of(mix.Renew), 0.99) <= mixLimit.Seconds()*1000
 }
 
-// largest estimates the largest n in [first, most] for which ok(n) is true, or returns 0 if there is none. It doubles n
-// until ok(n) is false, and then bisects for the given number of steps.
+// largest returns an estimate of the largest n in [first, most] for which ok(n) is true, or 0 if there is none. It
+// doubles n until ok(n) is false, and then bisects for the given number of steps.
 func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) {
 	good, bad := 0, 0
 	try := func(n int) error {

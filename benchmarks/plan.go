@@ -44,7 +44,7 @@ type plan struct {
 
 	// overloadKinds lists the kinds of clients that the "overload" benchmark runs.
 	overloadKinds []string
-	// fill is how many bytes of values the snapshot and backup benchmarks write to the store.
+	// fill is the total size in bytes of the values that the snapshot and backup benchmarks write to the store.
 	fill int64
 	// value is the size of each value.
 	value int64
@@ -56,7 +56,7 @@ type plan struct {
 	minKeys int
 	// deleteMethods lists the kinds of deletion that the mode "bulk" measures.
 	deleteMethods []bulk
-	// growing is the list of quantities that the mode "growth" increases.
+	// growing lists the quantities to scale up in the "growth" benchmark.
 	growing []growing
 	// leases is the number of leases to keep alive.
 	leases int
@@ -64,7 +64,7 @@ type plan struct {
 	watchers int
 	// revisions is the number of versions that the mode "compaction" writes and then compacts.
 	revisions int
-	// puts is how many puts the mode "compaction" sends to measure write amplification.
+	// puts is the number of Put requests with which the "compaction" benchmark measures write amplification.
 	puts int
 	// kills is the number of times that the leader is killed.
 	kills int

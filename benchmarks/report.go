@@ -20,7 +20,7 @@ const (
 	pageCommand  = "page"
 )
 
-// results parses the -results flag in args, and reads the saved results from the folder that the flag names.
+// results returns the saved results. It reads them from the folder given by the -results flag in args.
 func results(command string, args []string) (dir string, files []*record.File, err error) {
 	flags := flag.NewFlagSet("benchmarks "+command, flag.ContinueOnError)
 	flags.StringVar(&dir, "results", "results", "where results are kept")
@@ -31,7 +31,8 @@ func results(command string, args []string) (dir string, files []*record.File, e
 	return dir, files, err
 }
 
-// goals checks the saved results against report.Goals, and prints which goals are met.
+// goals implements the "goals" command. It checks the saved results against report.Goals, and prints which goals are
+// met.
 func goals(args []string, out io.Writer) error {
 	_, files, err := results(goalsCommand, args)
 	if err != nil {

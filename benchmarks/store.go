@@ -27,8 +27,8 @@ func (p *plan) filling() string {
 	return fmt.Sprintf("%d MiB of values of %d B, put %s", p.fill>>20, p.value, order)
 }
 
-// fillStore writes the benchmark's keys to the server. The last argument selects the share of keys to write: 1 means
-// all keys, and 10 means every tenth key.
+// fillStore writes the benchmark's keys to the server. The last argument is the step between keys: 1 writes all keys,
+// and 10 writes every tenth key.
 func (t *turn) fillStore(ctx context.Context, server process.Cluster, every int) error {
 	return fill.Run(ctx, fill.Config{
 		Address: server[0].Address, To: int(t.fill/t.value) / every, Stride: len(families),

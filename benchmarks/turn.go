@@ -33,7 +33,7 @@ type turn struct {
 	starts int // how many times turn.start has been called
 }
 
-// inTurn returns a function that calls measure for one server after the other.
+// inTurn returns a function that runs the given measurement against each server, one at a time.
 func inTurn(measure func(context.Context, *turn) error) func(context.Context, []*turn) error {
 	return func(ctx context.Context, turns []*turn) error {
 		for _, t := range turns {

@@ -102,7 +102,7 @@ func (a *alarms) load() {
 	}
 }
 
-// suspects reports whether a CORRUPT alarm names the given member. An alarm for member 0 names all members.
+// suspects reports whether there is a CORRUPT alarm for the given member. An alarm for member 0 applies to all members.
 func (s *alarmSet) suspects(id uint64) bool {
 	return s.corrupt && slices.ContainsFunc(s.list, func(a alarm.Alarm) bool {
 		return a.Kind == alarm.Corrupt && (a.Member == id || a.Member == 0)

@@ -28,7 +28,7 @@ func (s *authServer) AuthStatus(ctx context.Context, _ *pb.AuthStatusRequest) (*
 	return &pb.AuthStatusResponse{Header: s.header(0), Enabled: by.State.Enabled(), AuthRevision: by.State.Revision()}, nil
 }
 
-// AuthEnable turns authentication on. The user root must exist.
+// AuthEnable turns authentication on. The root user must exist.
 func (s *authServer) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*pb.AuthEnableResponse, error) {
 	err := s.changeAuth(ctx, func(st *auth.State) ([]auth.Write, error) { return st.Enable(users.NewSecret()) })
 	if err != nil {

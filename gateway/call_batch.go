@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// maxAsyncBytes is the size of the largest request or response that is copied or encoded inline in a [callBatch]. The
+// maxAsyncBytes limits the size of the requests that a [callBatch] copies, and of the responses that it encodes. The
 // calls of a batch share one goroutine, so a larger message would delay them all.
 const maxAsyncBytes = 32 << 10
 

@@ -83,8 +83,7 @@ type Config struct {
 	// CompactHashCheckTime is like CorruptCheckTime, but compares the data only if there has been a new compaction.
 	CompactHashCheckTime time.Duration
 
-	// Hub fans out the store's events. The caller creates the hub, because the store needs the hub and is opened before
-	// the Server is created.
+	// Hub fans out the store's events. The caller creates it, because the store needs it before the Server exists.
 	Hub *watchcache.Hub
 	// Prefix is kube-apiserver's --etcd-prefix, such as /registry. Setting it speeds up kube-apiserver's consistent
 	// reads: when kube-apiserver reads a key such as /registry/pods, the watches on pods report their progress at once.
@@ -123,7 +122,7 @@ type Config struct {
 	TracerProvider trace.TracerProvider
 	// TracesPerMillion is the sampling rate for calls that arrive without a trace context.
 	TracesPerMillion int32
-	// Routes maps keys to raft groups, for quotas, alarms and request counters.
+	// Routes is the table that assigns keys to raft groups. It is used for quotas, alarms and request counters.
 	Routes *route.Table
 
 	// ExtensiveMetrics adds histograms of the time that calls take.

@@ -34,7 +34,7 @@
 //	server_stream.go       the interceptor of streams
 //	leader_streams.go      cancellation of "require leader" streams when the leader is lost
 //	async_call.go          a write or a single-key read that has no goroutine of its own
-//	call_batch.go          starting such calls in batches, and answering the writes among them
+//	call_batch.go          starting async calls in batches, and answering a batch's writes
 //	read_batch.go          the goroutines that answer the reads of a batch
 //	admit.go               admission of calls that have their own goroutine, including lists
 //	list_seats.go          the seats and the CPU slot that a list request holds until its answer is sent
@@ -76,7 +76,7 @@
 //	backup_changes.go      the Backup service: the changes since an earlier backup
 //	history.go, search.go  the History and Search services, and their entry points for HTTP handlers
 //	migration.go           the Migration service
-//	migration_records.go   the stored state of migrations, and the errors for writes during one
+//	migration_records.go   the stored state of migrations, and the errors for writes during a migration
 //
 //	quota.go               space quotas, which raise the NOSPACE alarm
 //	corruption_check.go    periodic comparison of the members, which raises the CORRUPT alarm

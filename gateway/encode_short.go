@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// Most responses have only a key or two. This file encodes them straight into the output buffer of
+// Most responses have only a key or two. This file encodes such responses straight into the output buffer of
 // gateway/transport.
 
 // These protobuf tags are fixed by etcd's protocol.

@@ -103,8 +103,8 @@ var translations = [...]translation{
 	{context.DeadlineExceeded, context.DeadlineExceeded},
 }
 
-// toGRPC translates a storage error into a gRPC error. A gRPC status passes unchanged. As in etcd, any other
-// error becomes Unknown with its text.
+// toGRPC translates a storage error into a gRPC error. It returns a gRPC status unchanged. As in etcd, an unrecognized
+// error keeps its text and gets the code Unknown.
 func toGRPC(err error) error {
 	if err == nil {
 		return nil

@@ -29,7 +29,7 @@ const (
 type historyServer struct {
 	*serviceBase
 	historypb.UnsafeHistoryServer
-	// running limits the concurrent reads of the history. Each read holds one token in this channel.
+	// running is a semaphore for the reads of the history. Each read holds one token.
 	running chan struct{}
 }
 

@@ -45,8 +45,8 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	return resp, translateTimeout(ctx, err)
 }
 
-// grant creates a lease. If the client specified no ID, grant picks a random ID. In that case it also retries if the ID
-// is taken or the leader changes, until ctx ends.
+// grant creates a lease. If the client specified no ID, grant picks a random ID, and retries if that ID is taken or
+// the leader changes. The retries stop when ctx ends.
 func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
 	id, lost := r.ID, false
 	for try := 1; ; try++ {

@@ -40,7 +40,7 @@ func mayBeLong(r *pb.RangeRequest) bool {
 	return len(r.RangeEnd) > 0 && !r.CountOnly && !r.KeysOnly && checkRangeStream(r) == nil && r.SortTarget == pb.RangeRequest_KEY
 }
 
-// longList is an answer to a Range that is sent while it is still being read from the store.
+// longList is a Range response that is sent while it is still being read from the store.
 type longList struct {
 	sender *admitter
 	ctx    context.Context //nolint:containedctx // It is the call's context.
@@ -57,7 +57,7 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// paddingTooLarge is set if begin has returned errPaddingExceedsLimit.
+	// paddingTooLarge is set if longList.begin has returned errPaddingExceedsLimit.
 	paddingTooLarge bool
 }
 

@@ -243,7 +243,7 @@ func callType(m grpc.MethodInfo) string {
 	}
 }
 
-// countVersion counts a call by the version of its client.
+// countVersion increments the call counter for the given client version.
 func (m *serverMetrics) countVersion(version string, stream bool) {
 	if len(version) > maxClientVersionLen {
 		version = "other"

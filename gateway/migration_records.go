@@ -22,7 +22,7 @@ type migration struct {
 	// GapEnd is 0 unless the source cluster compacted some revisions before the migration could copy them. It is then
 	// the revision of the latest such compaction. This cluster may lack versions below that revision.
 	GapEnd int64 `json:"gapEnd,omitempty"`
-	// Empty is set once Begin has verified that this cluster holds no data. Only then may copying start.
+	// Empty is set once Begin has verified that this cluster holds no data. Copying must not start before that.
 	Empty bool `json:"empty,omitempty"`
 	// Revision is the revision at which the migration finished.
 	Revision int64 `json:"revision,omitempty"`

@@ -51,7 +51,7 @@ func (s *Server) beginStream(ss grpc.ServerStream, method string) *serverStream 
 	return wrapped
 }
 
-// end records the outcome of the stream, and turns a panic into an error. It must be called with defer.
+// end must be called with defer. It records the outcome of the stream, and turns a panic into an error.
 func (ss *serverStream) end(err *error) {
 	s := ss.server
 	if p := recover(); p != nil {

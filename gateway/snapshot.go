@@ -44,7 +44,7 @@ type snapshotSender struct {
 	stream  grpc.ServerStreamingServer[pb.SnapshotResponse]
 	version string
 	buf     []byte
-	// left counts the bytes that are still to be sent.
+	// left is the number of bytes that are still to be sent.
 	left int64
 	// mayContinue fails once the transfer has taken too long, or the user is no longer an administrator.
 	mayContinue func() error
@@ -79,7 +79,7 @@ func (s *snapshotSender) flush() error {
 		return nil
 	}
 	blob := s.buf
-	s.buf = s.buf[:0] // Send copies blob, so the buffer can be reused.
+	s.buf = s.buf[:0] // The buffer can be reused, because a successful Send has copied blob.
 	if err := s.mayContinue(); err != nil {
 		return err
 	}

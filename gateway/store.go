@@ -35,7 +35,8 @@ type Store interface {
 	// RangeStream is like Read, but passes the keys to w, in order, instead of returning them.
 	RangeStream(ctx context.Context, r *evaluate.Range, serializable bool, checked evaluate.TableVersion,
 		w *evaluate.Walk) (evaluate.Result, error)
-	// Alive checks that the store responds. It reads key from the local state, without contacting other members.
+	// Alive checks that the store responds. It reads the given key from the local state, without contacting other
+	// members.
 	Alive(key []byte) error
 	// ReadIndex waits until everything that was acknowledged before the call
 	// has been applied here.
@@ -90,12 +91,13 @@ type Store interface {
 	// Snapshot writes a snapshot file in etcd's format. It calls begin(size) to get the writer. If a quorum is
 	// reachable, the file includes every write acknowledged before Snapshot was called.
 	Snapshot(ctx context.Context, begin func(size int64) io.Writer) error
-	// Checkpoint pins the state's files for a backup. The checkpoint includes the same writes as a file from Snapshot.
+	// Checkpoint pins the state's files for a backup. If a quorum is reachable, the checkpoint includes every write
+	// acknowledged before the call.
 	Checkpoint(ctx context.Context) (*member.Checkpoint, error)
 	// WriteChanges writes all changes after mark.Revision to w. If some changes have been compacted, it fails unless
 	// allowGap is set. With allowGap, it writes the versions that remain.
 	WriteChanges(ctx context.Context, mark backup.Mark, allowGap bool, w io.Writer) error
-	// CheckMark checks that mark identifies a revision of this cluster. A restore can invalidate a mark.
+	// CheckMark checks that the given mark identifies a revision of this cluster. A restore can invalidate a mark.
 	CheckMark(ctx context.Context, mark backup.Mark) error
 	// Versions reads the versions of keys, including compacted versions that the history still holds.
 	Versions(ctx context.Context, r *member.VersionsRequest, begin func(*member.VersionsHead) error, emit func(*member.PastVersion) error) error

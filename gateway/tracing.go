@@ -41,7 +41,7 @@ func newTracer(cfg *Config) *tracer {
 	}
 }
 
-// tracedCall is a traced call. A nil *tracedCall stands for an untraced call; calling end on it does nothing.
+// tracedCall is a traced call. A nil *tracedCall stands for an untraced call; tracedCall.end then does nothing.
 type tracedCall struct {
 	*tracer
 	ctx   context.Context

@@ -137,7 +137,7 @@ func toCompares(from []*pb.Compare, to []evaluate.Compare) []evaluate.Compare {
 // toCompare translates a comparison. If alwaysTrue is set, the comparison needs no evaluation.
 func toCompare(c *pb.Compare) (cmp evaluate.Compare, alwaysTrue bool) {
 	cmp = evaluate.Compare{Key: c.Key, End: c.RangeEnd}
-	// As in etcd, a missing or mistyped operand counts as 0 or empty.
+	// As in etcd, an operand counts as 0 or empty if it is missing or has the wrong type.
 	switch c.Target {
 	case pb.Compare_VERSION:
 		cmp.Target, cmp.Number = evaluate.CompareVersion, c.GetVersion()

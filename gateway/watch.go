@@ -48,8 +48,9 @@ type watchServer struct {
 
 	// interval is the time between periodic progress notifications.
 	interval time.Duration
-	// largeResponse is a semaphore that lets one stream at a time build a large response in memory without measuring it
-	// first. Meanwhile, other streams use a slower method that limits their memory use (see watch_large.go).
+	// largeResponse is a semaphore that lets one stream at a time build a large response in memory without first
+	// computing its size. Meanwhile, other streams use a slower method that limits their memory use (see
+	// watch_large.go).
 	largeResponse chan struct{}
 	// measuredBytes is a memory budget for large responses. A stream computes the size of its response, and acquires
 	// that many bytes before building the response.

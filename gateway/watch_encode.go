@@ -99,8 +99,8 @@ func (m *eventsMessage) appendBare(b []byte) []byte {
 	return b
 }
 
-// sendFragments sends m in fragments, split as in etcd. Each fragment is smaller than limit, unless it has only one
-// event.
+// sendFragments splits m into fragments as etcd does, and sends them. Each fragment is smaller than limit, unless it
+// has only one event.
 func (m *eventsMessage) sendFragments(limit int, send func(any) error) error {
 	m.fragment = false
 	total := m.sizeBare()

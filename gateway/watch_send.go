@@ -76,7 +76,7 @@ func (ws *watchStream) sendEvents(ctx context.Context, w *watch, d *watchcache.D
 	return ws.flushEvents(w, d.Revision)
 }
 
-// flushAndDeliverLarge sends the earlier revisions in ws.message, if there are any, and then the large revision d.
+// flushAndDeliverLarge sends any earlier revisions that ws.message holds, and then the large revision d.
 func (ws *watchStream) flushAndDeliverLarge(ctx context.Context, w *watch, d *watchcache.Delivery) error {
 	if len(ws.message.events) > 0 {
 		if err := ws.flushEvents(w, d.Revision-1); err != nil {

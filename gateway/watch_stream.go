@@ -348,7 +348,7 @@ func (ws *watchStream) forget(w *watch) {
 // cancelCompacted ends w, because w needs a revision that has been compacted. It notifies the client.
 func (ws *watchStream) cancelCompacted(w *watch, revision int64) error {
 	ws.end(w)
-	// As in etcd, the response has no CancelReason. Unlike in etcd, its header has a revision.
+	// As in etcd, the response has no CancelReason. The header has a revision, which etcd omits.
 	return ws.send(&pb.WatchResponse{
 		Header: ws.server.header(0), WatchId: w.id, Canceled: true, CompactRevision: revision,
 	})

@@ -22,7 +22,7 @@ type About struct {
 	Rows  [][2]string
 }
 
-// New starts the description of a run. command is the result of Command.
+// New starts the description of a run. The command line should come from [Command].
 func New(commit, command string) *About {
 	a := &About{Began: time.Now()}
 	a.Add("date", "%s", a.Began.Format("2006-01-02 15:04 MST"))

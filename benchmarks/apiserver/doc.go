@@ -1,5 +1,5 @@
 //go:build linux
 
-// Package apiserver runs a real kube-apiserver on a store, without controllers or nodes. It sends kube-apiserver the
-// calls of a small cluster.
+// Package apiserver runs a real kube-apiserver on a store, without controllers or nodes. The package simulates the API
+// requests of a small cluster.
 package apiserver

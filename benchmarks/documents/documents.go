@@ -68,7 +68,7 @@ func uid(r *rand.Rand) string {
 	return fmt.Sprintf("%08x-%04x-4%03x-%04x-%012x", a>>32, a>>16&0xffff, a&0xfff, b>>48, b&0xffffffffffff)
 }
 
-// exactly is a helper that truncates b to the given size, or pads it with spaces.
+// exactly returns b, truncated or padded with spaces to the given size.
 func exactly(size int, b []byte) []byte {
 	for len(b) < size {
 		b = append(b, ' ')

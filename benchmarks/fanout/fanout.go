@@ -202,7 +202,7 @@ func sentAt(event []byte) int64 {
 	return int64(binary.BigEndian.Uint64(value))
 }
 
-// write calls Put at the configured rate. It slows down if the server cannot keep up.
+// write is the writer's loop. It calls Put at the configured rate, and slows down if the server cannot keep up.
 func (r *run) write(ctx context.Context, kv pb.KVClient, fail func(error)) {
 	interval := time.Second / time.Duration(r.cfg.Rate)
 	room := make(chan struct{}, maxInFlight)

@@ -26,7 +26,7 @@ type child struct {
 
 	cmd  *exec.Cmd
 	gone chan struct{}
-	// use is the meter for the process's CPU, memory and disk usage. Each start of the process replaces it.
+	// use measures the process's CPU, memory and disk usage. This field is replaced each time the process starts.
 	use atomic.Pointer[process.Server]
 }
 

@@ -31,7 +31,7 @@ func (s *store) etcdctl(ctx context.Context, endpoints []string, args ...string)
 	return tool(ctx, s.binaries["etcdctl"], append([]string{"--endpoints=" + strings.Join(endpoints, ",")}, args...)...)
 }
 
-// patiently is like store.etcdctl, but retries the command until it succeeds or the changePatience timeout expires.
+// patiently runs an etcdctl command, and retries it until it succeeds or the changePatience timeout expires.
 func (s *store) patiently(ctx context.Context, endpoints []string, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, changePatience)
 	defer cancel()

@@ -158,7 +158,7 @@ func (s *store) launch(i int) error {
 	return s.members[i].start()
 }
 
-// end stops a member and records its resource usage. The usage during the shutdown is not counted.
+// end shuts down member i, and records its resource usage. The usage during the shutdown is not counted.
 func (s *store) end(i int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -29,7 +29,7 @@ type turn struct {
 type result struct {
 	start, fill, removal time.Duration // how long it took to start the cluster, create the pods and remove the namespaces
 	took                 time.Duration // length of the measured period, from pod creation through namespace removal
-	storeUsed, apiUsed   process.Usage // resources used in the measured period
+	storeUsed, apiUsed   process.Usage // CPU time and disk writes in the measured period
 	peakBytes, diskBytes int64         // the store's peak memory use, and its size on disk
 	answered, failed     int           // how many of the benchmark's API calls were answered, and how many failed
 	// requests holds kube-apiserver's request durations, by kind.

@@ -81,7 +81,7 @@ func (w *podWatcher) list(ctx context.Context, c *client) (revision string, err 
 	return list.Metadata.ResourceVersion, nil
 }
 
-// watch processes the events of one watch until it ends, and returns the last revision.
+// watch runs a single watch request to its end, and handles the events. It returns the last revision.
 func (w *podWatcher) watch(ctx context.Context, c *client, revision string) (string, error) {
 	resp, err := c.Get(ctx, "/api/v1/pods?watch=true&allowWatchBookmarks=true&resourceVersion="+revision)
 	if err != nil {

@@ -74,8 +74,8 @@ func (r *run) update(ctx context.Context, i int, due time.Time) error {
 	return r.write(ctx, one, one.objects[at], due, stale, func(v int) []byte { return documents.Pod(at, v, size) })
 }
 
-// write sends an update of an object, and retries after a conflict. If stale is set, the first attempt is made to
-// conflict.
+// write sends an update of an object, and retries after a conflict. If stale is set, the first attempt uses an old
+// revision, to cause a conflict.
 func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time, stale bool, value func(v int) []byte) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -170,8 +170,8 @@ func (r *run) grant(ctx context.Context) error {
 	return nil
 }
 
-// compact compacts each server once, as kube-apiserver does every five minutes. It keeps the revisions written in
-// roughly the last second.
+// compact compacts each server once, as kube-apiserver does every five minutes. The revisions of roughly the last
+// second are kept.
 func (r *run) compact(ctx context.Context) error {
 	done := map[string]bool{}
 	for name, one := range r.resources {

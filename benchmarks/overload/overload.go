@@ -32,7 +32,7 @@ import (
 
 const (
 	nodes = 100
-	// period is how often a node renews its lease. The real ten seconds would give too few samples.
+	// period is how often a node renews its lease. Kubernetes' period of ten seconds would give too few samples.
 	period     = 2 * time.Second
 	leaseBytes = 512
 	// nodesNice is the nice value of the process that simulates the nodes.
@@ -46,7 +46,7 @@ const (
 	// backoff is a writer's average wait after a refusal.
 	backoff = 100 * time.Millisecond
 
-	// lists is the number of clients that repeatedly list all pods without a limit.
+	// lists is the number of clients that repeatedly list all pods, without paging.
 	lists    = 10
 	pods     = 10_000
 	podBytes = 2 << 10
@@ -54,7 +54,7 @@ const (
 
 // Report holds the results of one client process.
 type Report struct {
-	// Latencies are the sorted latencies of lease renewals. Other kinds of clients report none.
+	// Latencies are the sorted latencies of lease renewals. Only a client of kind Nodes reports them.
 	Latencies []time.Duration `json:",omitempty"`
 	// Done counts the answered requests.
 	Done int64

@@ -77,11 +77,11 @@ func (s *Server) Start(ctx context.Context) error {
 
 func (s *Server) log() string { return filepath.Join(s.dir, "log") }
 
-// IsKine reports whether a program is kine, by its name. kine has different flags than etcd, and supports only some
-// requests.
+// IsKine reports whether the program's name begins with "kine". kine has different flags than etcd, and supports only
+// some requests.
 func IsKine(binary string) bool { return strings.HasPrefix(filepath.Base(binary), "kine") }
 
-// IsEtcd reports whether a program is etcd, by its name.
+// IsEtcd reports whether the program's name begins with "etcd".
 func IsEtcd(binary string) bool { return strings.HasPrefix(filepath.Base(binary), "etcd") }
 
 // arguments returns the flags for a program's addresses and data directory.
@@ -183,7 +183,7 @@ func CloseAll(conns []*grpc.ClientConn) {
 // maxTailBytes is the maximum number of bytes that LogTail returns from a log file.
 const maxTailBytes = 2 << 10
 
-// LogTail returns the end of a log file, or the error text if it cannot be read.
+// LogTail returns the end of a log file, or the error text if the file cannot be read.
 func LogTail(name string) string {
 	log, err := os.ReadFile(name)
 	if err != nil {

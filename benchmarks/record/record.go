@@ -24,7 +24,7 @@ type File struct {
 	Mode string `json:"mode"`
 	// Last is the name of the last server in the run. That server is the baseline for the printed ratios.
 	Last string `json:"last"`
-	// About describes the machine, the versions and the time.
+	// About describes the run: its time, its machine, and the versions of the programs.
 	About [][2]string `json:"about"`
 	Rows  []Row       `json:"-"`
 }

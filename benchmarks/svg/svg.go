@@ -19,7 +19,7 @@ func (c *Canvas) Line(x1, y1, x2, y2 float64, class, color string) {
 	fmt.Fprintf(&c.drawn, `<line x1="%.1f" y1="%.1f" x2="%.1f" y2="%.1f" class="%s"%s/>`, x1, y1, x2, y2, class, stroke(color))
 }
 
-// Dot draws a point with title as its tooltip.
+// Dot draws a point with the given title as its tooltip.
 func (c *Canvas) Dot(x, y float64, color, title string) {
 	fmt.Fprintf(&c.drawn, `<circle cx="%.1f" cy="%.1f" r="3.6" fill="%s"><title>%s</title></circle>`, x, y, color, html.EscapeString(title))
 }
@@ -118,7 +118,7 @@ func NewScale(values []float64, startPos, endPos float64, kind Kind) Scale {
 	return s
 }
 
-// At returns a value's position. A value that the scale cannot show is placed at the scale's start.
+// At returns a value's position. On a logarithmic scale, a value below the minimum is placed at the scale's start.
 func (s Scale) At(v float64) float64 {
 	if s.log {
 		if v <= s.low {
@@ -129,7 +129,7 @@ func (s Scale) At(v float64) float64 {
 	return s.from + (s.to-s.from)*(v-s.low)/(s.high-s.low)
 }
 
-// Ticks returns about n round values on the scale.
+// Ticks returns round numbers at which to label the scale. Their count is about n.
 func (s Scale) Ticks(n int) []float64 {
 	var ticks []float64
 	if !s.log {

@@ -8,7 +8,7 @@ import (
 
 // Load describes one kind of request with one value size.
 type Load struct {
-	// Name is a short identifier without spaces. Title is the description for readers.
+	// Name is a short identifier without spaces. Title is a human-readable description.
 	Name, Title string
 	// Writes is set if the load's requests are writes, each of which creates one revision.
 	Writes bool

@@ -31,8 +31,8 @@ func (p Population) resources() []string {
 	return names
 }
 
-// Loads returns a put load and a get load on random keys of the population.
-// Before running them, create the keys with fill.Run and p.Key.
+// Loads returns two loads on random keys of the population: one writes, and the other reads. Before running them,
+// create the keys with fill.Run and p.Key.
 func (p Population) Loads() (putLoad, getLoad Load) {
 	l := Load{valueBytes: p.ValueBytes, keys: p.Keys, folder: populated, resources: p.resources()}
 	putLoad, getLoad = l, l

@@ -135,7 +135,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	return Result{Ops: len(latencies), Elapsed: elapsed, Latencies: latencies}, err
 }
 
-// conduct times the warmup and the measurement of a run. It returns how long the measurement lasted.
+// conduct takes a run through its warmup and its measurement. It returns how long the measurement lasted.
 func conduct(ctx context.Context, cfg Config, p *progress) (time.Duration, error) {
 	for range cfg.Shape.Clients {
 		select {

@@ -25,7 +25,7 @@
 //
 // Most requests occupy one seat. A list occupies one seat for each 256 KiB that it is expected to return, judging by
 // earlier lists of the same kind. A transaction occupies the seats of all its lists, including those in nested
-// transactions. A request takes at most a quarter as many seats as the lists' gate has.
+// transactions. The seats of one request are capped at a quarter of the limit for lists.
 //
 // A request that finds no free seat waits in a fair queue, as in kube-apiserver. A flow consists of the requests of one
 // client for one resource. Shuffle sharding gives each flow a few of the many queues, so that a flood fills only its
@@ -51,7 +51,7 @@
 //
 // The exempt class consists of:
 //   - health checks, and requests that an operator needs in an emergency, such as status, membership and lease revokes
-//   - requests that free space, once the storage quota is reached (but not transactions that also list keys)
+//   - deletes and compactions while the storage quota is reached, except in transactions that also put or list keys
 //   - watches, lease keep-alives and snapshots, which are long-lived and are limited by their own handlers
 //
 // Traffic between members uses other listeners, and does not pass through this package.

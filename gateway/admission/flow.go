@@ -48,7 +48,7 @@ func nameOf(p *peer.Peer) string {
 	return address
 }
 
-// flowOf returns the hash of a flow, that is, of a resource and a client. The hash selects the flow's queues.
+// flowOf returns the hash of a flow, computed from its resource and its client. The hash selects the flow's queues.
 func (l *Limiter) flowOf(resource string, client *peer.Peer) uint64 {
 	var h maphash.Hash
 	h.SetSeed(l.seed)

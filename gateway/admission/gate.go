@@ -13,8 +13,8 @@ import (
 const (
 	// maxWaitingBytes bounds the total size of the requests that wait at one gate.
 	maxWaitingBytes = 64 << 20
-	// reservedBytes is the part of maxWaitingBytes that a request may use only if it joins an empty queue. This reserve
-	// keeps a flood in a few queues from locking out the other queues.
+	// reservedBytes is the part of maxWaitingBytes that a request may use only if it joins an empty queue. With this
+	// reserve, a few flooded queues cannot lock out the others.
 	reservedBytes = 16 << 20
 )
 
@@ -22,7 +22,7 @@ const (
 // waits for them in one of the gate's queues. These rules hold:
 //
 //  1. If any request is waiting, new requests must queue as well.
-//  2. A request stops counting as waiting and takes its seats in one atomic step.
+//  2. Seating a waiting request updates both counts in gate.state in one atomic step.
 //  3. Free seats are handed out whenever a request joins a queue or releases seats. So the next request in line
 //     runs as soon as there is room for it.
 type gate struct {

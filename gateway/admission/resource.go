@@ -16,8 +16,8 @@ const maxResources = 1 << 9
 // maxResources.
 const otherName = "other"
 
-// resource holds the limiter's state for one resource. A resource is named by its path in kube-apiserver's
-// keys, such as "pods", "minions", "services/specs" or "example.com/widgets".
+// resource holds the limiter's state for one resource. A resource is named by its path in kube-apiserver's keys.
+// Examples are "pods", "minions", "services/specs" and "example.com/widgets".
 type resource struct {
 	name string
 	// gate enforces the resource's own limit. It is nil if the resource has no limit.
@@ -92,7 +92,7 @@ func (l *Limiter) Sweep() {
 	l.resources.Store(&kept)
 }
 
-// isWhole reports whether a list that begins at key covers its whole resource.
+// isWhole reports whether a list that begins at the given key covers its whole resource.
 func (l *Limiter) isWhole(key []byte, r *resource) bool {
 	return r != l.other && len(key) > 0 && len(l.prefix.ResourcePath(key)) == len(key)
 }

@@ -28,7 +28,7 @@ type estimate struct {
 	bytes atomic.Int64
 }
 
-// record updates the estimate after a list request. Its arguments are the number of keys in the range, the number of
+// record adds a finished list request to the estimate. Its arguments are the number of keys in the range, the number of
 // keys returned, and the bytes returned.
 func (e *estimate) record(keys, sent, sentBytes int64) {
 	updateEstimate(&e.keys, max(keys, 1))
@@ -54,7 +54,7 @@ func (v *Visit) EstimatedBytes(r *pb.RangeRequest) int {
 	return (v.list.width(r) - 1) * seatBytes
 }
 
-// width estimates how many seats a list needs. The result may exceed Limiter.maxWidth.
+// width returns the estimated number of seats that a list needs. The result may exceed Limiter.maxWidth.
 func (e *estimate) width(r *pb.RangeRequest) int {
 	keys, size := e.keys.Load(), e.bytes.Load()
 	// A client may send any limit. Clamp it, so that the arithmetic below cannot overflow.

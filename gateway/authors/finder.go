@@ -38,7 +38,7 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 		return nil
 	}
 	// Also find requests for the whole collection, such as deletecollection. If this lookup fails, carry on: the
-	// requests found above may be enough to prove the author.
+	// requests found above may be enough to identify the author with certainty.
 	collection, err := f.Source.Find(key[:strings.LastIndexByte(key, '/')+1], from, to)
 	if len(requests)+len(collection) == 0 {
 		return nil

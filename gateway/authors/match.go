@@ -31,7 +31,7 @@ const (
 	certainMatch
 )
 
-// change holds a version of an object, and describes how it differs from the previous version.
+// change is a version of an object, together with its differences from the previous version.
 type change struct {
 	*historypb.Version
 	// prev and cur hold the decoded object before and after the change. Each is nil if that version is absent, unknown
@@ -132,9 +132,9 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
-		// managedFields credits the change to a different field manager, which normally rules out r. The exception is a
-		// change that only removes fields. kube-apiserver records no manager for such a change. So r's client could
-		// have made the change and could have forged the other manager's entry in managedFields.
+		// managedFields credits the change to a different field manager, which normally rules out r. But if a change
+		// only removes fields, kube-apiserver records no manager for it. In that case r's client could have made the
+		// change, and forged the other manager's entry.
 		if r.Revision == c.Revision && c.onlyRemoves() {
 			return maybeMatch
 		}
@@ -233,9 +233,9 @@ func (c *change) matchRemoval(r *auditlog.Request) verdict {
 		}
 		return maybeMatch
 	case auditlog.Remove:
-		// The match is certain if r and the change have the same revision. It is also certain if r names this object's
-		// UID and was not a dry run. If c.prev is known, change.match has already checked the UID. If r.HadBodies
-		// is set, event.requests has already ruled out a dry run.
+		// The match is certain if r and the change have the same revision, or if r names this object's UID and was not
+		// a dry run. The UID and the dry run have been checked earlier: the UID by change.match if c.prev is known, and
+		// the dry run by event.requests if r.HadBodies is set.
 		if r.HadBodies && c.prev != nil || r.Revision == c.Revision {
 			return certainMatch
 		}

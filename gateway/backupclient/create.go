@@ -180,7 +180,7 @@ func isOfSuspect(m *backup.Manifest) bool {
 // If the member gives no clear answer, "backup create" starts a new line and sets m.Unconfirmed. For "backup follow",
 // chooseLine returns the error instead.
 func (c *creator) chooseLine(ctx context.Context, client backuppb.BackupClient, m *backup.Manifest) (string, error) {
-	// Derive the name of a new line deterministically, so that concurrent backups choose the same name.
+	// Derive the names of backup lines deterministically, so that concurrent backups choose the same name.
 	seed := m.ClusterID
 	if p := c.to.Previous; p != nil {
 		if seed += p.ID; p.Line != "" {

@@ -19,14 +19,14 @@ const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
 	// minSpacing limits how often unscheduled backups are taken. Such a backup is needed when a compaction discards
-	// changes that were not copied yet. It starts at least minSpacing*FollowConfig.Interval after the start of the last
-	// successful backup. Scheduled backups are not delayed.
+	// changes that were not copied yet. The backup starts at least minSpacing*FollowConfig.Interval after the start of
+	// the last successful backup. Scheduled backups are not delayed.
 	minSpacing = 5
 )
 
 // FollowConfig configures a Follower.
 type FollowConfig struct {
-	// Dial is called for each connection, so it may load certificates that have changed.
+	// Dial is called for each connection, so that it can reload certificates that have changed.
 	Dial       func() (dial.Config, error)
 	Repository backup.Config
 	// Interval is how often new changes are stored in the repository, as a [backup.Segment].
@@ -202,9 +202,9 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	to.Interval = f.cfg.IncrementalEvery
 	opts := Options{onBegin: f.onBackupBegin}
 	if p := to.Previous; p != nil {
-		// Take a full backup if the age of the last one is near or above f.cfg.FullEvery. The clock may jump, so do not
-		// use the current time. Instead, take the age at the time of the previous backup p, and add one interval. Add
-		// another half interval for jitter.
+		// Take a full backup if the last full backup is about f.cfg.FullEvery old, or older. The clock may jump, so do
+		// not use the current time. Instead, estimate the current time as p's time plus one interval. Add another half
+		// interval for jitter.
 		opts.Full = p.SteadyTime.Sub(p.Checkpoint().SteadyTime)+to.Interval*3/2 > f.cfg.FullEvery
 	}
 	m, err := Run(ctx, from, to, opts)

@@ -27,12 +27,12 @@ func Hash(ctx context.Context, cfg dial.Config, revision int64) (hash backup.Has
 	return hash, conn.Close()
 }
 
-// hashKV calls HashKV, and gives up after hashLimit.
+// hashKV asks a member for its hash at a revision. It gives up after hashLimit.
 func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.Hash, error) {
 	ctx, cancel := context.WithTimeout(ctx, hashLimit)
 	defer cancel()
 	r, err := pb.NewMaintenanceClient(conn).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
-	// Map -1, which HashKV reports before the first compaction, to 0.
+	// Before the first compaction, HashKV reports a compact revision of -1. Use 0 instead.
 	return backup.Hash{Sum: r.GetHash(), Compacted: max(r.GetCompactRevision(), 0)}, err
 }
 

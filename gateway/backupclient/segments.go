@@ -27,7 +27,7 @@ const (
 	lastSegmentAttempts = 3
 	// logInterval is the minimum time between two log lines about failures to fetch or store a [backup.Segment].
 	logInterval = time.Minute
-	// stepsPerCheck is the number of ticks between two checks that the segments still have a base backup.
+	// stepsPerCheck is how often, in ticks, the segmenter checks that its segments still have a base backup.
 	stepsPerCheck = 30
 )
 

@@ -147,7 +147,7 @@ func (m *Member) markAbsent(absence, what, advice string) {
 	m.Absence, m.Findings = absence, []Finding{{Level: Warn, What: what, Advice: advice}}
 }
 
-// addFindings adds the problems that follow from a member's health report, or from its absence.
+// addFindings adds the problems that follow from a member's health report, or from the lack of a report.
 func (m *Member) addFindings() {
 	if m.Report == nil {
 		if m.Absence == "" {

@@ -1,9 +1,9 @@
 // Package checkup detects problems in a cluster and suggests remedies. The console's overview shows the result.
 //
-// Each member has a [Monitor], which builds that member's [Report] from the checks of /livez and /readyz, from the
-// file system, and from the metrics that the alerts in manifests/monitoring use. [Monitor.Cluster] collects the
-// reports of all members, and adds the findings that need a comparison: absent members, clock skew, lagging
-// members, and late backups. [Monitor.Run] also logs a warning when the disk is filling up.
+// Each member has a [Monitor], which builds that member's [Report] from the checks of /livez and /readyz, from the file
+// system, and from the metrics behind the alerts in manifests/monitoring. [Monitor.Cluster] collects the reports of all
+// members, and adds the findings that need a comparison: absent members, clock skew, lagging members, and late backups.
+// [Monitor.Run] also logs a warning when the disk is filling up.
 //
 // # Files
 //
@@ -16,7 +16,7 @@
 //
 // # Invariants
 //
-//  1. A member that sends no report causes a finding. So an empty list of findings means that every member
+//  1. There is a finding for each member that fails to report. So an empty list of findings means that every member
 //     has reported and is healthy.
 //  2. Findings contain no keys and no values: every user may see them.
 //  3. A member fetches the other members' reports at most once per second. All callers share the result.

@@ -171,7 +171,7 @@ func addHistogram(to map[float64]float64, h *dto.Histogram) {
 }
 
 // p99 estimates the 99th percentile of the values that a histogram recorded between two readings. It ignores the
-// largest 1% of the values, or the largest minOutliers values if that is more. The result is a bucket's upper bound,
+// largest values as outliers: 1% of all values, but at least minOutliers of them. The result is a bucket's upper bound,
 // and is never +Inf. It is 0 if there are no values.
 func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) {
 	total := newer[math.Inf(1)] - older[math.Inf(1)]

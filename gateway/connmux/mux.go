@@ -145,8 +145,8 @@ func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo
 	return nil, nil, m.passToHTTP(c, hc)
 }
 
-// passToHTTP hands c to the HTTP server. The server receives the argument named wrapped, which must be a wrapper around
-// c. passToHTTP always returns an error, so that gRPC abandons its handshake.
+// passToHTTP hands a connection to the HTTP server. The server receives the second argument, which must wrap c.
+// passToHTTP always returns an error, so that gRPC abandons its handshake.
 func (m *Mux) passToHTTP(c *conn, wrapped net.Conn) error {
 	c.passedToHTTP = true
 	c.slot.MarkEstablished()

@@ -73,7 +73,7 @@ type Config struct {
 	Find func(context.Context, gateway.Caller, *searchpb.FindRequest) (*searchpb.FindResponse, error)
 	// Resources resolves a resource name; see search.Searcher.Resources.
 	Resources func(ctx context.Context, name string, visible search.Visible) (paths []string, err error)
-	// Shares ranks namespaces by size, and field managers by number of writes; see operators.Server.Shares.
+	// Shares returns the largest namespaces and the busiest field managers; see operators.Server.Shares.
 	Shares func(resources []string) (namespaces, managers []v1alpha1.Share)
 	// Checkup returns the health of all members; see checkup.Monitor.Cluster.
 	Checkup func(context.Context) *checkup.Cluster

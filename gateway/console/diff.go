@@ -54,7 +54,7 @@ type diffPage struct {
 // Earlier returns the revision just before the diff's "before" version. The link "Previous change" uses it.
 func (p diffPage) Earlier() int64 { return p.Before.Revision - 1 }
 
-// diff builds the page that compares a key's versions at two times or revisions.
+// diff builds the page that compares two versions of a key. Each is selected by a time or a revision.
 func (c *console) diff(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	key := []byte(q.Get("key"))
@@ -193,7 +193,7 @@ func (p *diffPage) addCommon(a, b []string, i, j, n int) {
 	}
 }
 
-// addDiffering appends removed and added lines to the page, either side by side or one block after the other.
+// addDiffering appends the old and the new lines to the page, either side by side or one block after the other.
 func (p *diffPage) addDiffering(oldLines, newLines []string, i, j int) {
 	if !p.Columns {
 		for n, text := range oldLines {

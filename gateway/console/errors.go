@@ -100,8 +100,7 @@ type problem struct {
 	code    int
 }
 
-// capture handles errors that the user can correct: it stores such an error in p, and returns nil. It returns any other
-// error unchanged.
+// capture stores err in p and returns nil, if the user can correct the error. It returns any other error unchanged.
 func (p *problem) capture(err error) error {
 	if code := codeOf(err); code == http.StatusBadRequest || code == http.StatusNotFound {
 		p.Problem, p.code = failureOf(err).Text, code

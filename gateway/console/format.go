@@ -27,7 +27,7 @@ func iso(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339)
 // to the local time zone.
 func utc(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04:05 MST") }
 
-// parts splits a key after each slash, so that the page can wrap it there.
+// parts returns the pieces of key, split after each slash. The page can wrap the key between the pieces.
 func parts(key string) []string { return strings.SplitAfter(key, "/") }
 
 // share is a percentage.
@@ -48,7 +48,7 @@ func percent(part, of int64) share {
 	return share(min(100, float64(part)*100/float64(of)))
 }
 
-// size formats a number of bytes. console.js does the same.
+// size returns a byte count as text, in the same format as console.js.
 func size(bytes int64) string { return humanize.IBytes(uint64(bytes)) }
 
 // count formats a number with spaces between the thousands.
@@ -57,7 +57,7 @@ func count(n int64) string { return strings.ReplaceAll(humanize.Comma(n), ",", "
 // maxShown limits how many bytes of a value a page shows. The limit does not apply to Kubernetes objects.
 const maxShown = 64 << 10
 
-// short returns a key without kube-apiserver's prefix.
+// short removes kube-apiserver's prefix from key.
 func (c *console) short(key string) string { return cmp.Or(strings.TrimPrefix(key, c.root()), key) }
 
 func asYAML(v any) string {

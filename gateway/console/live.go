@@ -156,7 +156,7 @@ type changeRange struct {
 	hidesHeartbeats bool
 }
 
-// changesIn appends the changes selected by s to out. If it stops at maxChanges, it sets out.Next.
+// changesIn appends the selected changes to out.Changes. If it stops at maxChanges, it sets out.Next.
 func (c *console) changesIn(ctx context.Context, s *changeRange, out *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
 		if !s.scope.has(c.Prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.root(), string(e.Kv.Key)) {

@@ -49,7 +49,7 @@ func (c *console) scan(ctx context.Context, key, end []byte, fn func(mvcc.Cursor
 	return cmp.Or(checkRange(ctx, key, end), err) // Check again: permissions may have changed during the scan.
 }
 
-// eachChange calls fn for each change in the key range [key, end) whose revision is in [from, to].
+// eachChange calls fn for each change that has a key in [key, end) and a revision in [from, to].
 func (c *console) eachChange(ctx context.Context, key, end []byte, from, to int64, fn func(*mvccpb.Event) error) error {
 	if err := checkRange(ctx, key, end); err != nil {
 		return err

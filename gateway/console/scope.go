@@ -31,7 +31,7 @@ func (s scope) keys() (key, end []byte) {
 	return []byte(s.Prefix), endOf(s.Prefix)
 }
 
-// has reports whether the scope includes key. The key must lie in the range that s.keys returns.
+// has reports whether the scope includes a key. The key must lie in the range that s.keys returns.
 func (s scope) has(prefix route.Prefix, key []byte) bool {
 	at := search.ObjectRefOf(prefix, key)
 	if s.Name != "" && string(at.Name) != s.Name {

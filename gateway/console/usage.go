@@ -34,7 +34,7 @@ type resourceRow struct {
 type storePage struct {
 	// Counting is set while the keys in the store are still being counted.
 	Counting bool
-	// Of names the resource if the page shows only one. It is "" if the page shows all resources.
+	// Of is the name of the resource that the page shows, or "" if the page shows all resources.
 	Of        string
 	Columns   []column
 	CountedAt int64

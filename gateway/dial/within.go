@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Within calls fn with a time limit. If fn takes too long, Within calls cancel to interrupt it, and returns the error
-// tooLate.
+// Within runs fn with a time limit. If fn takes too long, it is interrupted by a call to cancel, and the returned error
+// is tooLate.
 //
 // Use Within to limit the time for opening a stream. A context deadline is unsuitable, because it would also end the
 // stream later on.

@@ -126,7 +126,7 @@ func (r *Record) Summary() string {
 	if len(r.Changes) == 0 {
 		return r.What
 	}
-	// List changes of the spec first, because changes of the status are only their consequence.
+	// Put the spec changes first, because the status changes only follow from them.
 	all := slices.Clone(r.Changes)
 	slices.SortStableFunc(all, func(a, b objects.Change) int { return cmp.Compare(weight(a), weight(b)) })
 	var parts []string

@@ -98,7 +98,7 @@ func (p *Policy) CheckOrigin(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// CheckHost reports whether the request uses TLS or names an allowed host. If not, it writes an error response.
+// CheckHost reports whether the request uses TLS or names an allowed host. If not, CheckHost writes an error response.
 func (p *Policy) CheckHost(w http.ResponseWriter, r *http.Request) bool {
 	if host := hostname(r); r.TLS == nil && !allowed(p.hosts, host) {
 		p.refuseHost(w, host)

@@ -179,7 +179,7 @@ func (b *batch) flush() error {
 	if n := b.next; len(n.Grants)+len(n.Revisions)+len(n.Revokes) == 0 && n.CompactRevision == 0 {
 		return nil
 	}
-	// The revisions in a [gap] are incomplete, so compact them before clients can read them.
+	// The revisions in a [gap] are incomplete. Compact them, so that clients cannot read them.
 	if upTo := min(b.lastAdded, b.gapEnd); upTo > b.m.sentCompacted {
 		b.next.CompactRevision, b.m.sentCompacted = upTo, upTo
 	}

@@ -164,8 +164,8 @@ func (c *cluster) head(ctx context.Context) (*pb.ResponseHeader, error) {
 	return r.GetHeader(), err
 }
 
-// isPebbledash reports whether the cluster runs Pebbledash, by calling its Migration service. A permission error also
-// shows that the service exists.
+// isPebbledash reports whether the cluster runs Pebbledash. It calls the Migration service to find out. Even a
+// permission error shows that the service exists.
 func (c *cluster) isPebbledash(ctx context.Context) (bool, error) {
 	_, err := c.migration.Status(ctx, &migrationpb.StatusRequest{})
 	switch status.Code(err) {

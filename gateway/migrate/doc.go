@@ -36,7 +36,7 @@
 //	users.go        reading the source's users and roles
 //	compare.go      comparison of both clusters' hashes and leases
 //	write_guard.go  detection and counting of late client writes at the source
-//	status.go       Status and Abort, which ask the first member of the destination that answers
+//	status.go       Status and Abort, which try the destination's members until one answers
 //	space.go        the check for free space at the destination
 //
 // In the destination, gateway/migration.go accepts or refuses each batch, and storage/evaluate evaluates it as a

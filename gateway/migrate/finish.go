@@ -24,8 +24,8 @@ type FinishResult struct {
 	Hash     uint32
 	Compared int64
 	Leases   int
-	// Lost counts the revisions that clients have written to the source after FinishResult.Revision. The destination
-	// lacks them.
+	// Lost is the number of revisions that clients have written to the source after FinishResult.Revision. The
+	// destination lacks them.
 	Lost int64
 	// Users is true if the users and roles were copied, along with the setting that enables authentication.
 	Users bool
@@ -54,7 +54,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 		done, err = m.finish(ctx, guard)
 		return err
 	})
-	// ErrFinished is not a failure if an earlier attempt finished the migration and its response was lost.
+	// ErrFinished is not a failure if an earlier attempt finished the migration, but got no response.
 	if err != nil && (!errors.Is(err, ErrFinished) || !done.finishRequested) {
 		return done, err
 	}

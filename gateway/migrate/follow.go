@@ -58,8 +58,8 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 	}
 }
 
-// errSkipped means that etcd's watch has omitted revisions. Releases of etcd before 3.5.16 may do so during a
-// compaction (etcd issues 17529 and 18089).
+// errSkipped means that etcd's watch has omitted revisions. Before etcd 3.5.16, this can happen during a compaction
+// (etcd issues 17529 and 18089).
 const errSkipped = transientError("the source's watch has skipped revisions")
 
 // mirrorWatched sends the source's queued watch events to the destination.

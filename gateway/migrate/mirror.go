@@ -44,8 +44,8 @@ type mirror struct {
 	// sentCompacted is the last compacted revision sent to the destination.
 	sentCompacted int64
 	lag           time.Duration
-	// needsSnapshot is set if this attempt must catch up from a snapshot of the source instead of a watch. That is the
-	// case if the previous attempt's watch skipped revisions, because a new watch might skip them too.
+	// needsSnapshot is set if the previous attempt's watch skipped revisions. A new watch might skip them too, so this
+	// attempt must catch up from a snapshot of the source.
 	needsSnapshot bool
 }
 

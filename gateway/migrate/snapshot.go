@@ -152,8 +152,8 @@ func removeSnapshot(path string) error {
 	return nil
 }
 
-// errOldSnapshot means that a new snapshot is older than the revision that the source reported earlier. This can happen
-// if the source is behind a proxy, which may send the snapshot request to a lagging member.
+// errOldSnapshot means that a snapshot lacks revisions that the source had reported before the download. This can
+// happen if the source is behind a proxy, which may send the snapshot request to a lagging member.
 const errOldSnapshot = transientError("the snapshot lacks the source's newest revisions")
 
 func (m *mirror) copyNewSnapshot(ctx context.Context) error {

@@ -28,7 +28,7 @@ func Abort(ctx context.Context, to Endpoint) error {
 	return err
 }
 
-// firstAnswering connects to the first member that reports its status.
+// firstAnswering tries the members in order, and connects to the first one that reports its status.
 func firstAnswering(ctx context.Context, e Endpoint) (*cluster, *migrationpb.StatusResponse, error) {
 	for n := range len(e.URLs) - 1 {
 		bounded, cancel := context.WithTimeout(ctx, memberTimeout)

@@ -93,8 +93,8 @@ func (c *comparison) values(path string, before, after any) {
 // idFields lists the fields that can identify a list item, in order of preference.
 var idFields = []string{"name", "type", "key", "containerPort", "port", "uid", "ip"}
 
-// lists compares two JSON arrays. It matches old and new items by an identifying field, such as "name", and compares
-// each pair. It returns false if the items have no such field.
+// lists finds the differences between two JSON arrays. It matches old and new items by an identifying field, such as
+// "name", and compares each pair. It returns false if the items have no such field.
 func (c *comparison) lists(path string, before, after []any) bool {
 	for _, field := range idFields {
 		b, order, ok := byField(before, field)

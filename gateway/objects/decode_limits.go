@@ -18,8 +18,8 @@ const (
 	// maxMessages limits the number of protobuf messages in an object. An empty message takes two bytes, but decodes to
 	// a struct of several hundred bytes.
 	maxMessages = 200_000
-	// maxPathBytes limits the total length of all field paths in an object, such as "spec.template.metadata". A diff
-	// prints the full path of each field, so a small but deeply nested object could produce huge output.
+	// maxPathBytes limits the total length of an object's field paths, such as "spec.template.metadata". A diff prints
+	// the full path of each field, so a small but deeply nested object could produce huge output.
 	maxPathBytes = 64 << 20
 	// maxQuantityBytes and maxExponentBytes limit the length of a resource.Quantity and of its exponent. Parsing a
 	// quantity such as 1e-2000000000 is very slow.

@@ -39,7 +39,7 @@ const (
 	// normal, because a create request takes time. Older entries are ignored, because they were probably copied from a
 	// manifest.
 	maxCreateDelay = time.Minute
-	// maxSearchedItems limits the length of the lists that changedIn searches, because the search takes quadratic
+	// maxSearchedItems limits the length of the lists that are searched for changes, because the search takes quadratic
 	// time.
 	maxSearchedItems = 1000
 )
@@ -133,7 +133,7 @@ func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	return changed
 }
 
-// child returns the field or item of parent that step selects, or nil.
+// child returns the map field or list item that the path element selects in the parent value, or nil.
 func child(parent any, step fieldpath.PathElement) any {
 	if fields, ok := parent.(map[string]any); ok && step.FieldName != nil {
 		return fields[*step.FieldName]

@@ -114,9 +114,9 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
 }
 
-// readOnly returns an authorizer that denies all writes. The authorizer allows reads by Pebbledash users, because the
-// handlers check these users' permissions later. It passes reads by Kubernetes users to fallback, or denies them if
-// fallback is nil.
+// readOnly returns an authorizer that denies all writes. The authorizer lets Pebbledash users read, because the
+// handlers check their permissions later. If a Kubernetes user wants to read, the fallback authorizer decides. A nil
+// fallback denies the read.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
 	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
 		if !what.IsReadOnly() {

@@ -101,8 +101,8 @@ func (c *collection) stampLocked(o object) {
 	o.SetResourceVersion(strconv.FormatUint(c.version, 10))
 }
 
-// since returns, in order, the watch events that are newer than the given resource version. It also returns the current
-// resource version.
+// since returns the watch events that are newer than the given resource version, oldest first. It also returns the
+// current resource version.
 func (c *collection) since(ctx context.Context, version uint64) ([]watch.Event, uint64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -53,8 +53,8 @@ type tally struct {
 	managers   map[string]*v1alpha1.Share
 }
 
-// load counts the stored keys, and returns a StoredResource for each resource. If the last count is recent, load
-// returns that result instead.
+// load counts the stored keys, and returns a StoredResource for each resource. If the last count is recent, it reuses
+// that count's result.
 //
 // The count continues if the request is canceled, so that a client that times out gets the result when it retries.
 func (c *counter) load(context.Context) ([]object, error) {
@@ -162,8 +162,8 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	return tallies, err
 }
 
-// tally looks up the key's resource in the given map, and returns its entry, creating one if needed. It also returns
-// the key's namespace, or "" if there is none.
+// tally returns the map entry for the key's resource, and creates the entry if needed. It also returns the key's
+// namespace, or "" if there is none.
 func (c *counter) tally(tallies map[string]*tally, key []byte, since int64) (t *tally, namespace string) {
 	path := c.prefix.ResourcePath(key)
 	if t = tallies[string(path)]; t == nil {

@@ -12,7 +12,7 @@
 //	recheck.go            the gate, which repeats the access checks during a watch
 //	kinds.go              each kind's names and table columns; loading of members and raft groups
 //	storage.go            get and list for members, raft groups and stored resources
-//	watcher.go            watch for these three kinds
+//	watcher.go            watches on these three kinds
 //	collection.go         one kind's objects in memory, with their resource versions
 //	count.go              the scan that counts keys, bytes and writes by resource
 //	shares.go             sums and rankings of these counts by namespace and field manager

@@ -81,12 +81,12 @@ func withRecovery(next http.Handler, log *slog.Logger) http.Handler {
 	})
 }
 
-// timeoutBody is the Status that answers a request at its deadline.
+// timeoutBody is the Status that is sent when a request times out.
 const timeoutBody = `{"kind":"Status","apiVersion":"v1","status":"Failure","reason":"Timeout","code":504,` +
 	`"message":"the request has timed out"}`
 
-// withLimits refuses a request if n others are running. It also answers a request at its deadline, even if the handler
-// is still busy. Watches are exempt from both limits.
+// withLimits refuses a request if n others are running. It also sends an error when a request's deadline passes, even
+// if the handler is still busy. Watches are exempt from both limits.
 func withLimits(next http.Handler, n int) http.Handler {
 	seats := make(chan struct{}, n)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -120,7 +120,8 @@ func withLimits(next http.Handler, n int) http.Handler {
 			defer close(handled)
 			next.ServeHTTP(w, r)
 		})
-		// When ctx expires, TimeoutHandler sends timeoutBody. Its own timeout is longer, and so has no effect.
+		// When ctx expires, TimeoutHandler sends timeoutBody. The timeout argument below is longer, and so has no
+		// effect.
 		http.TimeoutHandler(handle, 2*requestTimeout, timeoutBody).ServeHTTP(timeoutWriter{w, r}, r)
 	})
 }

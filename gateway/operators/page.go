@@ -75,9 +75,9 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		// The previous page may have ended among the versions of a key. Read that key's remaining versions first.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
-			// h describes a single key, but p.begin applies h to the whole list. If no history is kept for that key
-			// (h.Partly), h.Since is too recent for the other resources. So clear h.Since if the list covers all
-			// resources.
+			// h describes a single key, but p.begin applies h to the whole list. If the history is disabled for that
+			// key's resource (h.Partly), h.Since is too recent for other resources. So clear h.Since if the list covers
+			// all resources.
 			if h.Partly && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}

@@ -33,8 +33,8 @@ import (
 
 // router maps the API's paths to the handlers of k8s.io/apiserver.
 //
-// NB: do not use the generic server in k8s.io/apiserver/pkg/server instead. It imports all informers and admission
-// plugins, and makes the first build a third slower.
+// NB: do not replace the router with the generic server in k8s.io/apiserver/pkg/server. That package imports all
+// informers and admission plugins, and makes the first build a third slower.
 type router struct {
 	*mux.PathRecorderMux
 	scheme *runtime.Scheme
@@ -107,7 +107,7 @@ func (rt *router) addResources(resources map[string]rest.Storage) error {
 	return nil
 }
 
-// addOpenAPI adds the schemas of rt.services, which "kubectl explain" reads.
+// addOpenAPI adds the OpenAPI schemas of rt.services. "kubectl explain" reads these schemas.
 //
 //nolint:staticcheck // GetOperationIDAndTags is deprecated, but k8s.io/apiserver does not implement its replacement.
 func (rt *router) addOpenAPI(version string) {

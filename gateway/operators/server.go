@@ -35,7 +35,8 @@ type Source interface {
 // Config configures a Server. All fields are required unless noted.
 type Config struct {
 	Source Source
-	// AcquireHistorySlot waits for a turn to read the history. The caller must call done after its read.
+	// AcquireHistorySlot waits for a turn to read the history. The caller must call the returned function when it has
+	// finished reading.
 	AcquireHistorySlot func(context.Context) (done func(), err error)
 	// Authors is a function that finds the Kubernetes users who may have made a change. It may be nil.
 	Authors historyclient.AuthorsFunc

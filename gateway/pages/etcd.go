@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// Etcd supplies the data for the HTTP pages that etcd also serves, such as /version and /metrics.
+// An Etcd holds the data for the HTTP pages that etcd also serves, such as /version and /metrics.
 type Etcd struct {
 	// ServerVersion, ClusterVersion and StorageVersion are shown at /version.
 	ServerVersion, ClusterVersion, StorageVersion string

@@ -14,7 +14,7 @@ const (
 	maxHeaderBytes = 64 << 10
 )
 
-// A Mux routes HTTP requests to their handlers. The client ports share one Mux, and the metrics ports another.
+// A Mux routes HTTP requests to their handlers. The client ports share one Mux, and the metrics ports share another.
 type Mux struct {
 	mux   *http.ServeMux
 	paths []string

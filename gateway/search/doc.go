@@ -4,7 +4,7 @@
 //
 // # Queries
 //
-// A query is a list of terms, all of which must match. Double quotes keep blanks in a term.
+// A query is a list of terms, all of which must match. A term that contains spaces needs double quotes.
 //
 //	kind:deploy,sts   resources, named as for kubectl
 //	namespace:shop    also ns:shop

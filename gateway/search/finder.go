@@ -116,7 +116,7 @@ func ValueSize(c mvcc.Cursor) int64 {
 	return int64(max(0, c.MaxSize()-len(c.Key())-leastOverhead))
 }
 
-// addResult adds the object in f.kv to the search response. The plain argument is the object's decompressed value.
+// addResult adds the object in f.kv to the search response. The argument is the object's decompressed value.
 func (f *finder) addResult(plain []byte) {
 	text := func(b []byte) string { return strings.ToValidUTF8(string(b), "\ufffd") } // protobuf strings must be valid UTF-8
 	o := &searchpb.Object{
@@ -139,7 +139,7 @@ func (f *finder) addResult(plain []byte) {
 	f.found.Objects = append(f.found.Objects, o)
 }
 
-// tally counts matches per resource or per namespace.
+// tally holds the number of matches per resource or per namespace.
 type tally struct {
 	counts map[string]*int64
 	bytes  int

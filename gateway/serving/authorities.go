@@ -12,7 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/pemfile"
 )
 
-// caFile holds the content of a CA file. All methods except load may be called concurrently.
+// caFile holds the content of a CA file. All methods are safe for concurrent use, except [caFile.load].
 //
 // caFile is used instead of dynamiccertificates.DynamicFileCAContent, which silently skips the first certificate if the
 // file starts with a byte order mark.

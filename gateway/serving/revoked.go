@@ -63,8 +63,8 @@ func parseRevoked(content []byte) (map[string]struct{}, error) {
 	if len(lists) == 0 {
 		lists = [][]byte{content}
 	} else if len(lists) != max(bytes.Count(content, []byte("-----BEGIN")), bytes.Count(content, []byte("-----END"))) {
-		// pem.Decode has silently skipped a damaged block. Return an error, because the certificates that the block
-		// revokes would otherwise be accepted.
+		// pem.Decode has silently skipped a damaged block. Return an error, because otherwise we could accept revoked
+		// certificates.
 		return nil, errors.New("a PEM block is damaged or incomplete")
 	}
 	serials := map[string]struct{}{}

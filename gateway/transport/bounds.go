@@ -22,8 +22,8 @@ const (
 	maxIncompleteBytes = 128 << 20
 	// shortReserve is extra memory, beyond maxIncompleteBytes, for messages that fit into one frame.
 	shortReserve = 8 << 20
-	// uploadStallTicks is how many clock ticks an upload may take to deliver its next 16 KiB. A slower upload loses its
-	// turn. The value is 2 because the first tick may come at once.
+	// uploadStallTicks is how many clock ticks an upload may take to deliver its next 16 KiB. A slower upload stops
+	// counting as active, so that a waiting upload can start. The value is 2 because the first tick may come at once.
 	uploadStallTicks = 2
 	// callBytes estimates how much memory a call uses, excluding its message.
 	callBytes = 1 << 10
@@ -41,8 +41,8 @@ const (
 	maxCharge = maxUnreadBytes / 8
 	// maxOverdrawn is the hard limit of one [budget]. Beyond it, the client gets an error instead of a large answer.
 	//
-	// Unread answers can exceed maxUnreadBytes because a write request must not run twice, so the server keeps its
-	// answer. For a read-only request, the server can drop the answer and run the request again later.
+	// Unread answers can exceed maxUnreadBytes because the server keeps the answer to every write: a write must not run
+	// twice. For a read-only request, the server can drop the answer and run the request again later.
 	maxOverdrawn = 4 * maxUnreadBytes
 	// streamQueue limits a stream's send queue. The stream's handler blocks once this many bytes are queued.
 	streamQueue = 16 << 10

@@ -51,7 +51,7 @@ type Call struct {
 
 	complete bool // the client has sent the whole request
 	over     bool // the server will send nothing more
-	running  bool // a handler is running the call
+	running  bool // the call's handler is running
 	expired  bool // the deadline has passed
 	// hasUploadTurn is set while the call is allowed to receive a large request. See the uploads type.
 	hasUploadTurn bool
@@ -74,7 +74,7 @@ type Call struct {
 	answerDropped bool
 	// budget is the memory allowance that the call's answer counts against. It is nil until one is chosen.
 	budget *budget
-	// budgetElem is the call's element in budget.waiting, or nil if the call is not waiting.
+	// budgetElem is the call's element in the list budget.waiting. It is nil unless the call is waiting for memory.
 	budgetElem *list.Element
 	// charge is the number of bytes that the call's answer takes from the memory budget.
 	charge int32

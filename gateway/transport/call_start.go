@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// open creates the call for a new stream. startOpened starts it later.
+// open creates the call for a new stream. The call is started later, by startOpened.
 func (c *conn) open(stream uint32, complete bool) {
 	r := c.requestOf()
 	if r.malformed || complete && r.length > 0 {

@@ -6,8 +6,8 @@ import "time"
 const maxCorkDelay = 5 * time.Millisecond
 
 // Corker combines messages on several streams of a connection into one socket write, much like TCP_CORK. Each stream
-// must first opt in with UseCorks. Then call Cork on each stream, send the messages, and call Uncork on each stream.
-// The last Uncork does the write.
+// must first opt in with UseCorks. The sender then calls Cork on each stream, sends the messages, and calls Uncork on
+// each stream. The last Uncork does the write.
 //
 // All streams of a Server implement Corker.
 type Corker interface {

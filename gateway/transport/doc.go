@@ -107,9 +107,9 @@
 // Calls that are already running can overdraw the general budget, up to 256 MiB. Beyond that, the client gets an error
 // in place of a large answer.
 //
-// Streaming calls have no budget, because each queues only about one message. A stream is stalled if the client has
-// stopped reading it. If the stalled streams hold more than 64 MiB together, the server resets some of them. Each
-// stream counts as at most 8 MiB in this sum, so that a single huge message cannot cause a reset.
+// Streaming calls have no budget, because each of them buffers only about one message. A stream is stalled if the
+// client has stopped reading it. If the stalled streams hold more than 64 MiB together, the server resets some of them.
+// Each stream counts as at most 8 MiB in this sum, so that a single huge message cannot cause a reset.
 //
 // # Waits
 //

@@ -25,7 +25,8 @@ type pings struct {
 	strikes int
 }
 
-// allow records a ping from the client. It returns false if the client has been pinging too often.
+// allow is called for each ping from the client. It counts the early pings, and returns false if the client has been
+// pinging too often.
 func (p *pings) allow(now time.Time, sentSincePing bool, minInterval time.Duration) bool {
 	early := now.Sub(p.last) < minInterval
 	p.last = now

@@ -14,8 +14,8 @@ type headerBlock struct {
 	b      []byte
 }
 
-// read handles the client's input until the connection ends. It starts the calls from one socket read together. Any
-// answers that are ready at once are then sent in one write.
+// read handles the client's input until the connection ends. Calls that arrive in the same socket read are started
+// together. Any answers that are ready immediately are then sent in one write.
 func (c *conn) read(onReady func()) error {
 	if err := c.readPreface(); err != nil {
 		return err

@@ -37,9 +37,9 @@ type sender struct {
 	backlog backlog
 	// backlogBytes is the last measured size of the socket's send queue.
 	backlogBytes int64
-	// submitted counts the bytes that were handed to a writing goroutine.
+	// submitted is the number of bytes that were handed to a writing goroutine.
 	submitted int64
-	// flushed counts the bytes that were written.
+	// flushed is the number of bytes that were written.
 	flushed int64
 	// lastDataEnd is the offset in the connection's outgoing byte stream at which the last DATA frame ends.
 	lastDataEnd int64
@@ -152,7 +152,7 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 	return true
 }
 
-// pumpLocked sends the queued data of the calls that wait to send (c.line), round-robin, one frame at a time.
+// pumpLocked sends the queued data of the calls in c.line. The calls take turns, one frame at a time.
 func (c *conn) pumpLocked() {
 	for c.line.Len() > 0 && c.sendWindow > 0 && c.outputLen() < maxOutput {
 		s := c.line.Front().Value.(*Call)
@@ -173,8 +173,8 @@ func (c *conn) unscheduleSendLocked(s *Call) {
 	}
 }
 
-// sentLocked must be called after s has sent data. It wakes blocked senders if s's queue has room again. If s is
-// ending and its queue is empty, sentLocked finishes s.
+// sentLocked must run after a call has sent data. It wakes blocked senders if the call's queue has room again. It
+// finishes the call if the call is ending and its queue is empty.
 func (c *conn) sentLocked(s *Call) {
 	if s.drained != nil && s.queued < streamQueue {
 		s.drained.Broadcast()

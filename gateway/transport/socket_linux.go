@@ -112,8 +112,8 @@ func (b backlog) bytes() (n int64) {
 	return n
 }
 
-// send writes parts to the socket. If mayBlock is false, send stops when the socket is full, and returns the unwritten
-// data.
+// send writes the given buffers to the socket. If mayBlock is false, send stops when the socket is full, and returns
+// the unwritten data.
 func (s *socket) send(parts [][]byte, mayBlock bool) (left [][]byte, err error) {
 	s.parts, s.wait, s.writeErr = parts, mayBlock, nil
 	err = s.raw.Write(s.writeFunc)

@@ -155,8 +155,7 @@ type AsyncReceiver interface {
 	// OnArrival registers a callback that runs whenever TryRecvMsg may have a new result. The callback must not block.
 	// It may run on any goroutine, even after the handler has returned.
 	OnArrival(onArrival func())
-	// TryRecvMsg is like RecvMsg, but returns false instead of blocking. REQUIRES: the method is
-	// client-streaming.
+	// TryRecvMsg is like RecvMsg, but returns false instead of blocking. REQUIRES: the RPC is client-streaming.
 	TryRecvMsg(m any) (bool, error)
 }
 

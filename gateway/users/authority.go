@@ -50,7 +50,7 @@ type Authority struct {
 
 	// state caches the users and roles. It is nil if they must be read again. Hold stateMu to set this field.
 	state atomic.Pointer[auth.State]
-	// invalidations counts the calls of Invalidate. Hold stateMu to change this field.
+	// invalidations is the number of calls to Invalidate. Hold stateMu to change this field.
 	invalidations atomic.Uint64
 	// stateMu serializes Invalidate and maybeCache. Its holder must not read the store or take another lock.
 	stateMu sync.Mutex
@@ -96,8 +96,8 @@ func (a *Authority) Current() *auth.State {
 	}
 }
 
-// maybeCache caches st and returns true, unless Invalidate was called after the read of st began. The caller passes the
-// value that a.invalidations had before that read.
+// maybeCache caches st and returns true, unless Invalidate was called since the caller began to read the table. The
+// last argument is the value that a.invalidations had before that read.
 func (a *Authority) maybeCache(st *auth.State, invalidations uint64) bool {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
@@ -200,8 +200,8 @@ func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may R
 	}
 }
 
-// Change modifies users or roles if the caller is an administrator. fn returns the writes to make, and is called
-// again after a conflict with another change.
+// Change is the entry point for updates of users and roles. It fails unless the client is an administrator. fn returns
+// the writes to make. If they conflict with another change, fn is called again.
 func (a *Authority) Change(ctx context.Context, fn func(*auth.State) ([]auth.Write, error)) error {
 	for {
 		by, err := a.IdentifyLatest(ctx)

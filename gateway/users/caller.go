@@ -106,8 +106,8 @@ func (c Caller) Recheck(may Rule) error {
 	return may(c)
 }
 
-// PredatesUsers reports whether the caller was identified before this member knew of any users or roles, and some
-// might exist now. If so, the caller's permission must be checked again.
+// PredatesUsers reports whether the first users or roles might have appeared on this member since the caller was
+// identified. If so, the caller's permission must be checked again.
 func (a *Authority) PredatesUsers(by Caller) bool {
 	return by.State.Version() == 0 && mayBeNewer(a.Current(), by.State)
 }

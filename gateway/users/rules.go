@@ -28,7 +28,7 @@ func Authenticated(by Caller) error {
 // Admin is a Rule that permits only administrators.
 func Admin(by Caller) error { return by.State.CheckAdmin(by.Identity) }
 
-// CheckRange checks that the caller may read the keys in [key, end). If end is empty, it checks only key.
+// CheckRange checks that the caller may read the keys in [key, end). If end is empty, it checks a single key.
 func (c Caller) CheckRange(key, end []byte) error { return c.State.CheckRange(c.Identity, key, end) }
 
 // MayRead reports whether CheckRange returns nil.
@@ -131,8 +131,8 @@ func (c *requestCheck) op(op *pb.RequestOp) error {
 	return nil
 }
 
-// CheckLease checks that the caller may write every key that is currently attached to the leases. Revoking a lease
-// deletes its keys.
+// CheckLease checks that the caller may write every key that is currently attached to the leases. Write permission is
+// needed because revoking a lease deletes its keys.
 func (a *Authority) CheckLease(ctx context.Context, by Caller, ids ...int64) error {
 	if Admin(by) == nil {
 		return nil

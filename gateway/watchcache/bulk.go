@@ -52,12 +52,12 @@ type bulk struct {
 	// touched is set if the deleted keys overlapped a watched range. Hub.mu guards it.
 	touched bool
 
-	// mu guards the fields below. resources.startMu and the store's locks may be taken while it is held.
+	// mu guards the fields below. While mu is held, resources.startMu and the store's locks may be taken.
 	mu sync.Mutex
 	// view protects the bulk delete's events from compaction until they are loaded into memory.
 	view    *view
 	loading bool
-	// waiting holds the streams to wake when the bulk delete's events have finished loading (bulk.ready).
+	// waiting is the list of streams to wake once the events are loaded.
 	waiting []*Stream
 }
 

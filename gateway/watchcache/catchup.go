@@ -215,7 +215,7 @@ func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 	}
 	next := to + 1
 	var last int64
-	var events, bytes int // the chunk's size without the revision being read
+	var events, bytes int // the chunk's size before the events of the current revision
 	err := h.source.Changes(ctx, w.key, w.end, w.next, to, func(ev *mvccpb.Event) error {
 		rev := ev.Kv.ModRevision
 		if s.fullAt(rev, last) {

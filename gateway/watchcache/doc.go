@@ -71,8 +71,8 @@
 //     up to revision Hub.appended. It grows by whole revisions.
 //  3. A watcher joins a span only after catching up to revision Hub.appended, so it misses no event. It joins under
 //     Hub.mu, starts at the end of the span's log, and skips any events that it has already received.
-//  4. The hub first queues all watchers that have events up to revision R, and then sets Hub.fanned to R. So if a
-//     stream reads R from Hub.fanned and then finds a watcher idle, that watcher has received everything up to R.
+//  4. The hub first queues all watchers with undelivered events up to revision R, and then sets Hub.fanned to R. So
+//     if a stream reads R from Hub.fanned and then finds a watcher idle, that watcher has received everything up to R.
 //  5. Next reports revision R as progress only after it has delivered all events up to R. R is never lower than a
 //     revision that the stream has already sent to its client.
 //  6. Publish never waits for a client. It waits only for short look-ups in the window or in an event buffer, for

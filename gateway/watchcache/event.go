@@ -19,7 +19,7 @@ type Event struct {
 	revision int64
 	// wire is the encoded event without PrevKv. The key and value in kv point into it.
 	wire []byte
-	// bytes is the approximate memory of the event.
+	// bytes is the event's approximate size in memory.
 	bytes int
 	// single is set if the event was read for one watcher, and no other watcher uses it.
 	single bool

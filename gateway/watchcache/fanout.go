@@ -139,7 +139,7 @@ func (h *Hub) appendLocked() {
 		b := at.next()
 		if b != nil && at.seg.bulk != nil {
 			if len(h.touched) > 0 {
-				// Deliver the events collected so far before handling this bulk delete. Afterwards would be too late,
+				// Deliver the events collected so far before handling this bulk delete. They cannot be delivered later,
 				// because detachWatchersLocked stops live delivery to the watchers of the deleted keys.
 				break
 			}

@@ -29,8 +29,8 @@ type Source interface {
 	// Previous returns a key as it was just before revision rev, or nil if it did not exist. It may
 	// fail if rev-1 is compacted.
 	Previous(key []byte, rev int64) (*mvccpb.KeyValue, error)
-	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. It returns two functions:
-	// "each" calls fn for every change, as Changes does, and "done" releases the view.
+	// ChangesAt pins a view of one revision's changes, or fails if the revision is compacted. It returns two functions.
+	// The first iterates over the changes, like the Changes method. The second releases the view.
 	ChangesAt(revision int64) (each func(ctx context.Context, fn func(*mvccpb.Event) error) error, done func(), err error)
 }
 
@@ -44,8 +44,8 @@ type Config struct {
 	// PreloadRevisions limits the number of past revisions that Hub.Start reads into the window. The default is 10,000;
 	// a negative value disables preloading.
 	PreloadRevisions int64
-	// PreviousBytes limits the cache of recent values that is used to fill in PrevKv. The default is 16 MiB. The limit
-	// is lowered automatically for a small store (see recentLimit).
+	// PreviousBytes limits the size of the cache that supplies PrevKv. The default is 16 MiB. The limit is lowered
+	// automatically for a small store (see recentLimit).
 	PreviousBytes int
 	// Resources, if set, maps keys to Kubernetes resources, so that the hub can cache each one's events and objects.
 	Resources Resources
@@ -161,8 +161,8 @@ type Hub struct {
 	// appended is the revision up to which the hub has added events to the logs of the watched key ranges.
 	appended int64
 	index    index
-	// wakePending is set while the hub has yet to notify watchers of new events. Meanwhile, the revision that streams
-	// report as progress (Hub.fanned) must not advance.
+	// wakePending is set while the hub has yet to notify watchers of new events. Meanwhile, Hub.fanned must not
+	// advance, because progress notifications report that revision.
 	wakePending bool
 	// previousWanted counts the watchers that want PrevKv.
 	previousWanted int
@@ -254,7 +254,7 @@ func (h *Hub) maybeWake() {
 	}
 }
 
-// Start lets the hub serve watchers. revision is the store's revision, which may be above the last revision passed to
+// Start lets the hub serve watchers. The caller passes the store's revision, which may be above the last one passed to
 // Hub.Publish. Start must be called only once.
 func (h *Hub) Start(source Source, revision int64) {
 	h.bind(source, revision)

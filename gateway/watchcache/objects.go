@@ -41,7 +41,7 @@ type objects struct {
 	next int64
 	// oldest is the sequence number of the oldest event that has an entry in o.replaced.
 	oldest int64
-	// replaced holds the version that each recent event replaced, or nil for a new key.
+	// replaced has one entry for each recent event: the key's previous version, or nil if the key was new.
 	replaced []*mvccpb.KeyValue
 	// bytes is the memory used by the versions in o.tree and o.replaced.
 	bytes int64

@@ -81,7 +81,7 @@ type attachments struct {
 
 func (a *attachments) limit() int64 { return a.recent.limit(a.maxBytes) }
 
-// setPrevious attaches the previous version to e, unless it is already attached.
+// setPrevious attaches the previous version to e, unless e already has one.
 func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 
 // Resources maps keys to resources. route.Prefix implements it.
 type Resources interface {
-	// ResourcePath returns the prefix that identifies the resource of key, or nil if it has none.
+	// ResourcePath returns the prefix that identifies the key's resource, or nil if the key belongs to no resource.
 	ResourcePath(key []byte) []byte
 	// ResourceName returns the operator-facing name of the resource at path.
 	ResourceName(path string) string
@@ -29,11 +29,11 @@ const (
 	loadAfter = 2
 	// retryAfter is how many lists must miss the cache before a failed load is tried again.
 	retryAfter = 100
-	// objectsShare keeps large resources out of the cache. The size limit for loading a resource's objects is
-	// Config.MaxBytes/objectsShare. Once loaded, the objects may grow to twice that limit.
+	// objectsShare keeps large resources out of the cache. A resource's objects are loaded only if their total size is
+	// at most Config.MaxBytes/objectsShare. Once loaded, they may grow to twice that limit.
 	objectsShare = 8
-	// unusedAfter is measured in cache hits. A resource counts as unused if it has had none of the last unusedAfter
-	// hits. An unused resource's objects may be evicted to make room for another resource.
+	// unusedAfter is the number of consecutive cache hits on other resources that makes a resource count as unused. An
+	// unused resource's objects may be evicted to make room for another resource.
 	unusedAfter = 100
 )
 
@@ -64,8 +64,7 @@ type resources struct {
 	of       Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recentLimit
-	// events is the default capacity of an event buffer. The field resources.sizes overrides it for individual
-	// resources.
+	// events is the default capacity of an event buffer. An entry in the sizes map overrides it for one resource.
 	events int
 	sizes  map[string]int
 
@@ -187,8 +186,8 @@ func isEndOf(end, path []byte) bool {
 	return len(end) == len(path) && end[n] == path[n]+1 && bytes.Equal(end[:n], path[:n])
 }
 
-// addEvents adds each event to its resource's [eventBuffer]. Only window.publish calls it, before
-// it publishes the events.
+// addEvents adds each event to its resource's [eventBuffer]. The only caller is window.publish, which adds the events
+// before publishing them.
 func (rs *resources) addEvents(events []*Event) {
 	if rs.of == nil {
 		return

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 )
 
-// index finds the spans that contain a key. Hub.mu guards it.
+// An index finds the spans that contain a key. Hub.mu guards the index.
 type index struct {
 	exact  map[string]*span
 	ranges map[rangeKey]*span

@@ -50,7 +50,7 @@ type Stream struct {
 	announce func()
 
 	watchers []*Watcher
-	// behind counts the watchers that are catching up, and so are not attached to a span.
+	// behind is the number of watchers that are catching up. Such watchers are not attached to a span.
 	behind int
 	// work[workAt:] holds the watchers that Next has yet to serve in its current cycle over the watchers.
 	work   []*Watcher
@@ -346,7 +346,7 @@ func (s *Stream) beginCycle() bool {
 // read appends w's next events from the span's log to s.events, and returns the last one's revision.
 func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
-	// Note the revision up to which the hub has distributed events. Do this before reading sp.log, so that the log is
+	// Load the revision up to which the hub has distributed events. Do this before reading sp.log, so that the log is
 	// sure to include the events up to that revision (invariant 4 in doc.go).
 	fanned := s.hub.fanned.Load()
 	sp.mu.Lock()

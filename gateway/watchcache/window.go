@@ -186,8 +186,8 @@ func (w *window) isFullLocked(oldestEnd int64) bool {
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
 }
 
-// extend appends an empty segment to the window and returns it. If the window is full, extend drops the oldest
-// segments. seg must be the current last segment.
+// extend appends an empty segment to the window and returns that segment. It drops the oldest segments if the window is
+// full. seg must be the current last segment.
 func (w *window) extend(seg *segment, base int64) *segment {
 	next := &segment{base: base}
 	w.mu.Lock()

@@ -1,5 +1,5 @@
-// Command packages builds a release for linux on amd64 and arm64: an archive, a .deb, an .rpm, a container image, a
-// bill of materials, and their checksums. "make dist" runs it.
+// Command packages is the release tool. It builds a release for linux on amd64 and arm64: an archive, a .deb, an .rpm,
+// a container image, a bill of materials, and their checksums. "make dist" runs it.
 //
 // The pebbledash binary is linked statically, so that it runs on any distribution and in an otherwise empty image. The
 // command uses Go libraries to write the .deb, the .rpm and the image, so it does not need dpkg, rpm or a container

@@ -19,11 +19,11 @@ import (
 	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
-// nobody (65532) is the image's user and group ID. It is numeric, so that Kubernetes can verify runAsNonRoot.
+// nobody = 65532 is the image's user and group ID. It is numeric, so that Kubernetes can verify runAsNonRoot.
 const nobody = 65532
 
-// image writes an OCI archive for podman, docker and ctr. As in manifests/Containerfile, the image holds no program but
-// pebbledash, and does not run as root.
+// image creates an OCI archive for podman, docker and ctr. As in manifests/Containerfile, the image's only program is
+// pebbledash, and it does not run as root.
 func (r *release) image(p *program) error {
 	base, err := r.layer(func(t *tarWriter) {
 		t.folder("etc", 0o755, 0)

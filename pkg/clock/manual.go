@@ -96,7 +96,7 @@ func (m *Manual) WaitForTimers(n int) {
 func (m *Manual) fireLocked(a *alarm) {
 	select {
 	case a.c <- m.now:
-	default: // drop the tick for a slow receiver
+	default: // the receiver is slow, so drop the tick
 	}
 	m.removeLocked(a)
 	if a.period > 0 {

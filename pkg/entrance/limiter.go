@@ -181,7 +181,7 @@ func (s *Slot) releaseLocked() {
 	}
 }
 
-// Close refuses all further connections, and closes those whose protocol is not known yet.
+// Close refuses all further connections, and closes the open ones whose protocol is not known yet.
 func (l *Limiter) Close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,3 +1,3 @@
-// Package terminal escapes untrusted text, so that a terminal does not interpret its control sequences. Keys and values
-// are untrusted, and so are errors that quote them.
+// Package terminal escapes untrusted text, so that a terminal does not interpret control sequences in the text. Keys
+// and values are untrusted, and so are errors that quote them.
 package terminal

@@ -26,8 +26,7 @@ type Config struct {
 	// Horizon returns the retention cutoff for an etcd key. The key's audit events are dropped if they are older than
 	// the cutoff. A cutoff in the future drops them all.
 	Horizon func(key []byte) time.Time
-	// CatchUp is how long an audit event that this member has received stays available for other members to copy (see
-	// [Log.Outbox]).
+	// CatchUp is how long other members can copy an audit event after this member has received it (see [Log.Outbox]).
 	CatchUp time.Duration
 	// MaxBytes limits the size on disk. The oldest requests are deleted first.
 	MaxBytes int64
@@ -85,7 +84,7 @@ type Log struct {
 	closeMu sync.RWMutex // guards the field below; read-locked while db is in use
 	closed  bool
 
-	trimMu sync.Mutex // held during trim; may be taken while closeMu is held
+	trimMu sync.Mutex // held by Log.trim; may be taken while closeMu is held
 
 	mu          sync.Mutex // guards the fields below; no other lock is taken while it is held
 	queue       []row
@@ -163,7 +162,7 @@ func (l *Log) do(fn func() error) error {
 	return l.fuse.Do(fn)
 }
 
-// Add queues r without blocking. It ignores r if r predates the retained history of its key (see Config.Horizon).
+// Add enqueues r without blocking. It ignores r if r predates the retained history of its key (see Config.Horizon).
 func (l *Log) Add(r *Request) {
 	if time.UnixMilli(r.End).Before(l.cfg.Horizon([]byte(r.Key))) {
 		return

@@ -7,7 +7,7 @@ type Identity struct {
 	Revision uint64
 }
 
-// CheckRange returns an error unless the caller may read [key, end), or just key if end is empty.
+// CheckRange returns an error unless the caller may read [key, end). An empty end selects a single key.
 func (st *State) CheckRange(who Identity, key, end []byte) error {
 	return st.check(who, key, end, false)
 }
@@ -15,8 +15,7 @@ func (st *State) CheckRange(who Identity, key, end []byte) error {
 // CheckPut returns an error unless the caller may write a key.
 func (st *State) CheckPut(who Identity, key []byte) error { return st.check(who, key, nil, true) }
 
-// CheckDelete returns an error unless the caller may delete [key, end), or just key if end is
-// empty.
+// CheckDelete returns an error unless the caller may delete [key, end). An empty end selects a single key.
 func (st *State) CheckDelete(who Identity, key, end []byte) error {
 	return st.check(who, key, end, true)
 }

@@ -25,7 +25,8 @@
 //
 //  1. Every change of users, roles, permissions and passwords raises the auth revision by one. As in
 //     etcd, disabling authentication also raises the auth revision, but enabling it does not.
-//  2. An Identity is outdated once the auth revision rises. Its requests for keys then fail with ErrAuthOldRevision.
+//  2. An Identity is outdated once the auth revision rises. Requests that use that Identity to access keys then
+//     fail with ErrAuthOldRevision.
 //  3. With --auth-token=simple, a token becomes invalid when its user is deleted, the password changes, or
 //     authentication is disabled.
 //

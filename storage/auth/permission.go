@@ -83,7 +83,7 @@ func (s spans) merge() spans {
 // endsBefore reports whether s.end is strictly less than key. It returns false for an unbounded span.
 func (s span) endsBefore(key []byte) bool { return s.end != nil && bytes.Compare(s.end, key) < 0 }
 
-// contain reports whether s covers the range [key, end). If end is unboundedEnd, the range has no upper bound.
+// contain returns true if s covers the range [key, end). If end is unboundedEnd, the range has no upper bound.
 // Otherwise, if end is empty or end <= key, only the single key is checked.
 func (s spans) contain(key, end []byte) bool {
 	i := sort.Search(len(s), func(i int) bool { return bytes.Compare(s[i].begin, key) > 0 }) - 1

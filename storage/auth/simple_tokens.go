@@ -95,7 +95,7 @@ func (t *simpleTokens) Issue(st *State, user string) (string, error) {
 	return base64.RawURLEncoding.EncodeToString(append(b, sign(keys[0], st.secret, b)...)), nil
 }
 
-// version returns the format version for new tokens, which determines the key that signs them.
+// version returns the format version for new tokens. The version determines which key signs them.
 func (t *simpleTokens) version() byte {
 	if t.cluster.HaveTokenKeys() {
 		return versionOwn

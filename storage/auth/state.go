@@ -154,7 +154,8 @@ func (st *State) Role(name string) (*Role, error) {
 // Roles returns the roles' names, sorted.
 func (st *State) Roles() []string { return slices.Sorted(maps.Keys(st.roles)) }
 
-// permittedKeys returns the keys that a user may read and write. It computes them on first use.
+// permittedKeys returns the keys that a user may read, and the keys that the user may write. It computes both sets on
+// first use.
 func (st *State) permittedKeys(a *account) (read, write spans) {
 	a.once.Do(func() {
 		for _, name := range a.Roles {
@@ -191,5 +192,6 @@ func (st *State) DeniesAll() bool { return st.deniesAll }
 // IsSecret reports whether the named row of the auth table holds the secret that is used to sign tokens.
 func IsSecret(row string) bool { return row == secretKey }
 
-// NeedsSecret reports whether authentication is on without a signing secret, as after a restore.
+// NeedsSecret reports whether authentication is enabled but the signing secret is missing. This happens after a
+// restore.
 func (st *State) NeedsSecret() bool { return st.enabled && st.secret == "" }

@@ -174,8 +174,8 @@ type Hole struct {
 	To Point
 	// Next is the first [Segment] after the missing revisions.
 	Next Segment
-	// Bridged is true if the same [Line] has a backup from after the missing revisions. Restores to later points can
-	// start from that backup.
+	// Bridged is true if the same [Line] has a backup that was taken after the missing revisions. A restore to a later
+	// point can start from that backup.
 	Bridged bool
 }
 

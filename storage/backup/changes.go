@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A change set holds the changes between two revisions, ChangesHead.After and ChangesHead.To. Members write change
-// sets. The repository stores them compressed, as segments or as parts of incremental backups.
+// A change set holds the changes between two revisions, ChangesHead.After and ChangesHead.To. A member produces it. The
+// repository stores it compressed, as a segment or as part of an incremental backup.
 //
 // A change set is a sequence of records:
 //
@@ -48,7 +48,7 @@ const (
 
 // ChangesHead describes a change set.
 type ChangesHead struct {
-	// After and To are the bounds of the change set. It covers the revisions in (After.Revision, To.Revision].
+	// After is the exclusive start of the change set, and To is its inclusive end.
 	After Mark `json:"after"`
 	To    Mark `json:"to"`
 	// Time is a time at which To.Revision was the member's current revision. It comes from the member's clock.
@@ -61,7 +61,7 @@ type ChangesHead struct {
 	// The missing changes may include deletions. To make up for them, the change set lists which old key versions still
 	// exist. A restore deletes all other old versions.
 	Gap bool `json:"gap,omitempty"`
-	// AllLeases is set if State.Leases lists all leases, because the member does not know which ones changed.
+	// AllLeases is set if State.Leases lists all leases. This happens if the member does not know which ones changed.
 	AllLeases bool `json:"all_leases,omitempty"`
 	// TablesSum is the checksum of State.Tables.
 	TablesSum uint32 `json:"tables_sum"`

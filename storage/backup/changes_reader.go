@@ -83,8 +83,8 @@ func (r *ChangesReader) NextKept() (rev mvcc.Revision, ok bool, err error) {
 	return rev, r.err == nil, r.err
 }
 
-// Versions calls fn for every change, in revision order. It then verifies the change set's checksum. v is valid only
-// until fn returns.
+// Versions calls fn for every change, in revision order. It then verifies the change set's checksum. The version passed
+// to fn is valid only until fn returns.
 func (r *ChangesReader) Versions(fn func(v *mvcc.Version, leaseTTL int64) error) error {
 	var v mvcc.Version
 	for ; r.err == nil && r.kind == kindKept; r.advance() {

@@ -31,8 +31,8 @@ type Creation struct {
 	// generations maps the checksum of each file in the previous backup to its [File.Generation]. A stored file is
 	// named "<checksum>_<generation>", so both parts are needed to find and reuse the file.
 	generations map[Sum]string
-	// earliest is the lowest Point that the new backup needs in order to sort after the previous backup and all
-	// segments of its [Line]. Segments added since the new backup began are ignored.
+	// earliest is the lowest Point at which the new backup sorts after the previous backup, and after all segments of
+	// the previous backup's [Line]. Segments added since the new backup began are ignored.
 	earliest Point
 	// next is the manifest of the backup that is being created.
 	next Manifest
@@ -68,7 +68,7 @@ func (r *Repository) Create(ctx context.Context) (*Creation, error) {
 
 // pointAfter returns the lowest Point at which a new backup sorts after m and after all segments of m's line.
 func (r *Repository) pointAfter(ctx context.Context, m *Manifest) (Point, error) {
-	// At equal points, a new backup sorts after other backups, but before segments.
+	// If their Points are equal, a new backup sorts after another backup, but before a segment.
 	p := m.Point()
 	segments, err := r.Segments(ctx, m.Line)
 	for _, s := range segments {

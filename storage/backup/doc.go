@@ -16,8 +16,8 @@
 //   - An object is any file in a repository.
 //   - A manifest is the file that describes one backup and lists its files.
 //   - Pruning ([Repository.Prune]) deletes old backups, and the files that no manifest lists.
-//   - A generation is a backup ID that is appended to a file's name. It tells which backup was the newest when the file
-//     was uploaded, so that pruning can spare recent uploads ([File.Generation]).
+//   - A generation is a suffix of a file's name: the ID of the newest backup at the time of the file's upload.
+//     Pruning uses the generation to spare recent uploads ([File.Generation]).
 //
 // A restore to a moment starts from the newest backup before that moment, and applies the segments up to the moment.
 //
@@ -52,8 +52,8 @@
 //	files/<ab>/<abcd...>    a file of a checkpoint, named by its SHA-256 and, in a bucket, its generation
 //	files/increments/<name> an increment, compressed with zstd; in a bucket its name has a generation too
 //	changes/<line>/<name>   a segment, compressed with zstd: segment.go
-//	lock, create.lock, tmp/ in a directory: locks, and objects that are being written
-//	locks/                  in a bucket: locks
+//	lock, create.lock, tmp/ locks and unfinished objects, if the repository is a directory
+//	locks/                  locks, if the repository is a bucket
 //
 // If the repository has a [Key], everything in backups/, files/ and changes/ is encrypted. The layout is a file format,
 // and should not be changed.

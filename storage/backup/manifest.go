@@ -31,7 +31,7 @@ type Manifest struct {
 	Format int `json:"format"`
 	// ID is the backup's name. IDs sort in the order in which the backups were added.
 	ID string `json:"id"`
-	// Time is when the backup was added, by the clock of the process that wrote it to the repository.
+	// Time is when the backup was added to the repository, according to the clock of the process that added it.
 	Time time.Time `json:"time"`
 	// The next four fields describe the member that sent the backup.
 	ClusterID string `json:"cluster_id"`

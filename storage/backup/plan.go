@@ -127,10 +127,10 @@ func (l *Line) end() lineEnd {
 	return e
 }
 
-// isBehind reports whether e looks stale compared with the end of another [Line]. This happens if e's data came from a
-// lagging member.
+// isBehind reports whether e seems to hold older data than the other [Line], although e's line was backed up later.
+// This happens if e's data came from a lagging member.
 //
-// REQUIRES: e's line has a more recent backup than the other line.
+// REQUIRES: e's line comes after the other line in Catalog.Lines.
 func (e lineEnd) isBehind(other lineEnd) bool {
 	// A lower revision alone does not prove lag, because restoring a cluster can also lower its revision. So require a
 	// second sign: e's backup is flagged as possibly stale, or e has the earlier timestamp.

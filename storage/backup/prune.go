@@ -120,8 +120,8 @@ func (c *Catalog) checkPrunable(rule Retention, stored map[string]int64) error {
 		if errors.Is(err, ErrNeedsUpgrade) { // A newer release may still be adding segments to this backup.
 			return fmt.Errorf("%w; prune with the newer binary, or stop the backup jobs that use it and remove this backup's manifest", err)
 		}
-		// An unreadable backup may merely need another encryption key. Refuse to prune if the retention rule might keep
-		// this backup. Its age is unknown, so any age-based rule might keep it.
+		// An unreadable backup might be intact, but encrypted with a different key. Refuse to prune if the retention
+		// rule might keep this backup. Its age is unknown, so any age-based rule might keep it.
 		if err != nil && (rule != Retention{Last: rule.Last} || n < rule.Last || id > c.Backups[n-rule.Last].ID) {
 			return fmt.Errorf("%w; to discard this backup, remove its manifest and prune again", err)
 		}

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// Copy durably writes the checkpoint of a backup into an existing directory, and verifies the checksums. It calls
-// progress with the size of each read.
+// Copy writes the checkpoint of a backup into an existing directory, verifies the checksums, and syncs the files. The
+// progress callback receives the size of each read.
 func (r *Repository) Copy(ctx context.Context, m *Manifest, to engine.FS, dir string, progress func(n int64)) error {
 	buf := make([]byte, 256<<10)
 	for _, f := range m.Files {
@@ -97,7 +97,7 @@ type Restore struct {
 	leases   *leaseSet
 	// state holds the leases, users, roles and alarms of the last complete change set, or is nil.
 	state *State
-	// leasesSum is the checksum of the restored leases. It is needed, and set, only if the restore applies segments.
+	// leasesSum is the checksum of the restored leases. It is set only if the restore applies segments.
 	leasesSum uint32
 }
 

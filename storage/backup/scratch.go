@@ -63,7 +63,7 @@ func (r *Restored) advance(ctx context.Context, p *Plan) error {
 	return r.restore.adopt(ctx, 0)
 }
 
-// stores opens the store of each group, in the order of the route table.
+// stores returns a newly opened store for each group, in the order of the route table.
 func (r *Restored) stores() (stores []*mvcc.Store, err error) {
 	for _, g := range r.restore.groups {
 		s, err := mvcc.Open(r.restore.DB, g)

@@ -75,11 +75,11 @@ func (r *Repository) Segments(ctx context.Context, line string) (all []Segment, 
 	return all, nil
 }
 
-// Tip returns the [Mark] of the newest backed-up revision, or the zero Mark if there is none. It considers the
-// undamaged segments of the named [Line], and the backup m, which may be nil.
+// Tip returns the [Mark] of the newest backed-up revision, or the zero Mark if there is none. The revision comes from
+// the given backup, or from an undamaged segment of the named [Line]. The backup may be nil.
 //
-// Tip reads the segments that follow m, newest first, until one is intact. For each damaged segment on the way, it
-// returns an error that names the file.
+// Tip reads the segments that follow the backup, newest first, until one is intact. For each damaged segment on the
+// way, it returns an error that names the file.
 func (r *Repository) Tip(ctx context.Context, line string, m *Manifest) (tip Mark, damage []error, err error) {
 	if m != nil {
 		tip = m.Mark
@@ -124,9 +124,9 @@ func (r *Repository) AddSegment(ctx context.Context, line string, head ChangesHe
 // OrderedAfter returns a copy of h that sorts after the previous backup or segment. If necessary, it moves the copy's
 // Time forward to achieve this.
 func (h ChangesHead) OrderedAfter(previous Point) ChangesHead {
-	// A segment that changes only leases ends at the same revision as its predecessor, so their timestamps decide the
-	// order. Make sure that the new segment has the later timestamp. Otherwise a restore could take it for older data
-	// and skip it.
+	// If only leases have changed, a segment ends at the same revision as its predecessor. Their timestamps then decide
+	// the order. Make sure that the new segment has the later timestamp. Otherwise a restore could mistake it for older
+	// data and skip it.
 	if earliest := previous.Time.Add(time.Millisecond); h.To.Revision == previous.Revision && h.Time.Before(earliest) {
 		h.Time = earliest
 	}

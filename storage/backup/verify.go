@@ -29,7 +29,7 @@ type Verified struct {
 	Reached  int64
 	// Damage describes each problem that was found.
 	Damage []string
-	// Err is set if the check could not finish. The backup may be intact.
+	// Err is set if the check could not finish. It does not mean that the backup is damaged.
 	Err error
 }
 

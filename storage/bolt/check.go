@@ -69,7 +69,8 @@ func (c *checker) readMeta(size int64) (root uint64, err error) {
 	return root, nil
 }
 
-// take marks a page and its overflow pages as seen, and returns their content. The content may lack trailing padding.
+// take returns the content of a page and its overflow pages, and marks these pages as seen. The content may lack
+// trailing padding.
 func (c *checker) take(id uint64) ([]byte, error) {
 	if id < 2 || id >= c.pages {
 		return nil, fmt.Errorf("page %d is out of range", id)
@@ -174,7 +175,7 @@ func (c *checker) elements(name string, b []byte, depth int, inNameTree bool, pa
 	return nil
 }
 
-// bucket checks the bucket that is described by value. If the bucket is small, value contains its page inline.
+// bucket checks the bucket that the given value describes. A small bucket's page is stored inline in that value.
 func (c *checker) bucket(value []byte, depth int, allowed bool) error {
 	if len(value) < 16 || !allowed {
 		return fmt.Errorf("truncated or unexpected bucket (%d bytes)", len(value))

@@ -26,10 +26,10 @@
 // the caller supplies all rows (key-value pairs) twice: [Plan] counts the pages, and [Write] writes them. A tree is
 // built from the leaves up, with at most one page per level in memory.
 //
-// To avoid producing the rows twice, the caller may give Plan only their number and size ([Writer.Reserve]). Plan then
-// reserves pages for the worst case, so Write ends with leftover pages. bbolt requires every page to be in a tree or on
-// the free list, and the free list has already been written. So Write attaches the leftover pages to the last bucket's
-// root page, as overflow pages:
+// To avoid producing the rows twice, the caller may give Plan only the row count and the total size ([Writer.Reserve]).
+// Plan then reserves pages for the worst case, so Write ends with leftover pages. bbolt requires every page to be in a
+// tree or on the free list, and the free list has already been written. So Write attaches the leftover pages to the
+// last bucket's root page, as overflow pages:
 //
 //	meta pages | free list | buckets | last bucket's root page + leftover pages | bucket names
 //

@@ -254,7 +254,7 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
 	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
-		// Move the last element to the new page, so that e is not alone there. A branch needs at least two elements.
+		// A branch needs at least two elements, so also move the full page's last element to the new page.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]
 		first := b.elements[0].key
@@ -340,7 +340,7 @@ func (w *Writer) writeBranch(b *branch, endPage uint64) (page uint64) {
 }
 
 // begin allocates enough pages to hold the given size, and writes the first page's header to w.buf. If endPage is not
-// 0, begin allocates all pages up to, but not including, endPage.
+// 0, it allocates all pages up to, but not including, endPage.
 func (w *Writer) begin(kind uint16, count, size int, endPage uint64) (page uint64) {
 	page = w.next
 	w.next += uint64(roundUp(size) / PageSize)

@@ -55,8 +55,8 @@ func (f *scannedTable) ReadAt(p []byte, offset int64) (int, error) {
 func (f *scannedTable) Close() error {
 	err := cmp.Or(f.readErr, f.File.Close())
 	if err == nil && f.corrupt.Load() {
-		// Wrap ErrCorruption, because any other error would stop the database after some retries. Fuse.Open can close
-		// the database only while it is still running.
+		// Wrap ErrCorruption, because any other error would stop the database after some retries. Fuse.Open cannot
+		// close a database that has stopped.
 		return fmt.Errorf("engine: the database has a corrupt block: %w", pebble.ErrCorruption)
 	}
 	return err

@@ -21,8 +21,8 @@ func IsBroken(err error) bool {
 		err != nil && strings.Contains(err.Error(), "object size mismatch")
 }
 
-// RetryIfBroken calls open. If the database in dir seems damaged, it calls open once more, because a single bad read
-// can look like damage.
+// RetryIfBroken opens a database with the given function. It retries once if the database in dir seems damaged, because
+// a single bad read can look like damage.
 func RetryIfBroken[T any](log *slog.Logger, dir string, open func() (T, error)) (T, error) {
 	db, first := open()
 	if !IsBroken(first) || errors.Is(first, ErrStillOpen) {

@@ -16,7 +16,7 @@ type DB struct {
 	pebble *pebble.DB
 	// packed is set if the database is tuned for rarely read data, with stronger compression (see Config.Packed).
 	packed bool
-	// excises points to failStop.excises, if the database is writable.
+	// excises is a pointer to failStop.excises, if the database is writable.
 	excises *atomic.Int32
 
 	// replaceMu keeps Replace from running during NewFileIters or Checkpoint. No other lock is taken under it.

@@ -130,7 +130,8 @@ func Open(cfg Config) (*DB, error) {
 		if cfg.handleCorruption == nil || !pebble.IsCorruptionError(err) || !cfg.handleCorruption(err) {
 			stop.fail(err)
 			if stop.excises.Load() > 0 {
-				// During an excise, Pebble would mistake a corrupt block for the end of a table (see failStop).
+				// Never return during an excise: Pebble would mistake a corrupt block for the end of a table (see
+				// failStop).
 				select {}
 			}
 		}

@@ -37,7 +37,7 @@ type failStop struct {
 	openErr chan error
 	// opening is set while Open runs.
 	opening atomic.Bool
-	// mu keeps Open from finishing while a failure is reported. No other lock is taken under it.
+	// mu keeps Open from finishing while a failure is being reported. No other lock is taken under it.
 	mu sync.Mutex
 	// failed is set once a failure has been reported.
 	failed atomic.Bool
@@ -63,7 +63,7 @@ func (fs *failStop) fail(err error) {
 	}
 }
 
-// abort reports the failure err, and blocks all further file deletions. Use it only for errors that Pebble treats as
+// abort reports the failure err, and disables all further file deletions. Use it only for errors that Pebble treats as
 // fatal. For other errors use [failStop.fail], which lets Pebble free disk space by deleting half-written tables.
 func (fs *failStop) abort(err error) {
 	// Pebble's latest manifest update may have failed to reach the disk. A restart would then need files that Pebble

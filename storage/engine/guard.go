@@ -19,7 +19,7 @@ func (g *Guard) Fatal(err error) {
 	}
 }
 
-// Do calls fn on a new goroutine, and returns its error or the database's failure. Do is not safe for concurrent use.
+// Do calls fn on a new goroutine, and returns fn's error or the database's failure. Do is not safe for concurrent use.
 func (g *Guard) Do(fn func() error) error {
 	done := make(chan error, 1)
 	go func() {

@@ -13,8 +13,8 @@ import (
 //	sub revision is 0:  prefix | 0x00 | main revision (8 bytes) | 9
 //	otherwise:          prefix | 0x00 | main revision (8 bytes) | sub revision (4 bytes) | 13
 //
-// The last byte (0, 9 or 13) is the number of bytes after the 0x00. Keys sort by prefix, and then from the newest
-// revision to the oldest. The prefix must not be empty, because Pebble's tables cannot hold such a key.
+// If a key has a revision, its last byte (9 or 13) is the number of bytes after the 0x00. Keys sort by prefix, and then
+// from the newest revision to the oldest. The prefix must not be empty, because Pebble's tables cannot hold such a key.
 //
 // This is CockroachDB's key layout, with revisions in place of timestamps. So we can reuse the comparer, key schema and
 // bloom filters from Pebble's package cockroachkvs.

@@ -77,7 +77,7 @@ type (
 )
 
 // shortManifest reads a manifest, and returns an equivalent one that lists only the live files. This saves memory in
-// Open, where Pebble needs ten times the manifest's size.
+// Open: to load a manifest, Pebble allocates ten times the file's size.
 func shortManifest(in io.Reader) ([]byte, error) {
 	l := listing{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
 	records := record.NewReader(in, 0)

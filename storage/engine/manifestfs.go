@@ -11,8 +11,8 @@ import (
 const (
 	// manifestPrefix is the prefix of manifests' names.
 	manifestPrefix = "MANIFEST-"
-	// manifestBytes is a soft limit on the size of a manifest. It is low because Open reads the whole manifest, and
-	// each checkpoint copies it. With Pebble's default of 128 MiB, Open can take 1.2 GB of memory and 20 s.
+	// manifestBytes is a soft limit on the size of a manifest. The limit is low because the whole manifest is read by
+	// Open and copied by each checkpoint. With Pebble's default of 128 MiB, Open can take 1.2 GB of memory and 20 s.
 	manifestBytes = 1 << 20
 	// longManifest is the size at which a manifest counts as oversized. To save memory, Open strips the obsolete
 	// entries from such a manifest before Pebble reads it.

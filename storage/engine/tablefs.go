@@ -14,8 +14,8 @@ const tableSuffix = ".sst"
 // writeBufferBytes is the size of the write buffer for tables and blob files. A larger buffer gains nothing.
 const writeBufferBytes = 64 << 10
 
-// bufferedFS is a file system that buffers writes to tables and blob files. Without the buffer, Pebble makes two write
-// calls for each 8 KiB block, and uses four times as much kernel CPU.
+// bufferedFS is a file system that adds a write buffer to each table and blob file. Without the buffer, Pebble makes
+// two system calls for each 8 KiB block, and uses four times as much kernel CPU.
 //
 // Pass bufferedFS as a pointer. Pebble compares file systems with ==, which panics on a struct that holds an
 // uncomparable value.

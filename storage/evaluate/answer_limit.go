@@ -34,7 +34,7 @@ func MaxAnswer(ctx context.Context) int {
 // times, so the limit must be checked before the answer is complete.
 type answerSize int
 
-// grow adds bytes to the size. It returns ErrAnswerTooLong if the size exceeds the limit.
+// grow increases the size by the given number of bytes. It returns ErrAnswerTooLong if the size exceeds the limit.
 func (n *answerSize) grow(ctx context.Context, bytes int) error {
 	if *n += answerSize(bytes); int(*n) > MaxAnswer(ctx) {
 		return ErrAnswerTooLong

@@ -37,9 +37,9 @@ type keyCount struct {
 
 // recountLimit returns the maximum age of the count c. The age is the number of later changes in the whole group.
 //
-// A bulk delete counts its keys in advance, and evaluation updates the count with later changes. If their number
-// exceeds this limit, the keys are counted again. The limit rises with repeated attempts, so that steady writes do not
-// starve the delete.
+// A bulk delete counts its keys in advance, and evaluation updates the count with later changes. If the number of
+// changes exceeds this limit, the keys are counted again. The limit rises with repeated attempts, so that steady writes
+// do not starve the delete.
 func (c *keyCount) recountLimit() int {
 	const freeAttempts, maxDoublings = 4, 5
 	return maxRecounted << min(max(c.attempts-freeAttempts, 0), maxDoublings)
@@ -67,7 +67,7 @@ type Counts map[selectionID]*keyCount
 
 type countsKey struct{}
 
-// With returns a child of ctx that carries the key counts c. Pass that context when retrying the request.
+// With returns a child of ctx that carries c. Pass that context when retrying the request.
 func (c Counts) With(ctx context.Context) context.Context {
 	return context.WithValue(ctx, countsKey{}, c)
 }
@@ -121,7 +121,7 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits the scan for the keys to delete to about 17,000 rows: a scan checks its context once at the
+	// maxScanChecks limits a delete's scan for its keys to about 17,000 rows: a scan checks its context once at the
 	// start and once every 1024 rows. A delete that needs a longer scan becomes a bulk delete.
 	maxScanChecks = 1 + 16
 )
@@ -201,7 +201,7 @@ func (r *request) countFirst() error {
 }
 
 // areFew reports whether the spans hold few enough keys to delete one by one. The limit applies to the whole
-// transaction, so each of its other operations counts as one key.
+// transaction, so each operation other than these range deletes counts as one key.
 func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	left := r.s.limits.Listed - (len(r.ops) - len(spans))
 	for _, span := range spans {
@@ -234,9 +234,8 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 	return keys, nil
 }
 
-// lookUpCounts looks up how many keys match sel in each group. If a group's count is missing or too old, it goes into
-// the first result. Otherwise, if the count is not zero, a BulkDelete for the group goes into the second result, which
-// is in key order.
+// lookUpCounts looks up how many keys match sel in each group. The first result lists the groups whose count is missing
+// or too old. The second result holds, in key order, a BulkDelete for each other group that has matching keys.
 func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {
@@ -258,8 +257,8 @@ func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*m
 	return need, found, nil
 }
 
-// recount stores in c the current number of keys to delete. It takes an earlier count from the request's context, and
-// corrects it for the writes since then. It returns false if the earlier count is missing or too old.
+// recount updates c with the current number of keys to delete. It takes an earlier count from the request's context,
+// and corrects it for the writes since then. It returns false if the earlier count is missing or too old.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
 	if known := r.counts[c.name()]; known != nil {
 		c.Selected = known.Selected

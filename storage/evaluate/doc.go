@@ -37,7 +37,7 @@
 //
 //	evaluator.go      the Evaluator, which builds one group's entries
 //	multigroup.go     the MultiGroup, which builds effects for several groups
-//	stage.go          the steps that Evaluator and MultiGroup share: Do, and pauses for raft
+//	stage.go          the code that Evaluator and MultiGroup share: the Do method, and yielding to raft
 //	tableversion.go   the refusal of requests whose permissions may have changed
 //	request.go        one request's changes, from its provisional revision to its effects
 //

@@ -39,8 +39,8 @@ func New(store *mvcc.Store, group mvcc.GroupID, cfg Config) *Evaluator {
 	return e
 }
 
-// Reset discards everything in flight and returns to the applied state. REQUIRES: every entry in
-// flight has been applied or never will be.
+// Reset discards everything in flight and returns to the applied state. REQUIRES: every entry that e has built is
+// already applied, or never will be.
 func (e *Evaluator) Reset() {
 	e.reset()
 	e.effects, e.lastTime = nil, 0
@@ -167,8 +167,7 @@ func (e *Evaluator) advanceRevision(main int64) {
 // core implements [scope].
 func (e *Evaluator) core() *mvcc.Effects { return e.effects }
 
-// revoked implements [scope]. It has nothing to clear, because an Evaluator revokes only leases that no other group
-// uses.
+// revoked implements [scope]. It does nothing, because an Evaluator revokes only leases that no other group uses.
 func (e *Evaluator) revoked(int64) {}
 
 // mayHoldLeaseKeys implements [scope]. An Evaluator assumes that a group might hold keys of any lease.

@@ -8,11 +8,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// MultiGroup evaluates batches of requests that span several groups. It is not safe for concurrent use.
+// MultiGroup evaluates multi-group requests in batches. It is not safe for concurrent use.
 //
 // A MultiGroup reads only the applied state of the groups. So before each batch, the caller must pause core and every
-// group that the batch touches, and wait until their changes in flight are applied. The groups must stay paused until
-// the batch is applied.
+// group that the batch touches, and wait until these groups have no changes in flight. The groups must stay paused
+// until the batch is applied.
 type MultiGroup struct {
 	stage
 	router  Router

@@ -105,7 +105,7 @@ type Compare struct {
 // unchecked transaction must stop at this depth.
 const MaxTxnDepth = 128
 
-// Txn runs Success if every Compare holds, else Failure. The ops may be *Range,
+// Txn runs its Success branch if every Compare holds, and its Failure branch otherwise. A branch may contain *Range,
 // *Put, *DeleteRange and *Txn.
 type Txn struct {
 	Compare          []Compare
@@ -159,7 +159,7 @@ type Result struct {
 	More  bool
 	Count int64
 
-	// PrevKVs holds the previous versions if the op set PrevKV.
+	// PrevKVs holds the previous versions if the op's PrevKV is set.
 	PrevKVs []*mvccpb.KeyValue
 	// Deleted counts the keys that a DeleteRange deleted.
 	Deleted int64

@@ -67,7 +67,7 @@ func (o *overlay) remove(key string) {
 	delete(o.keys, key)
 }
 
-// detach removes key from the index o.keysByLease.
+// detach removes a key from the index o.keysByLease.
 func (o *overlay) detach(key string) {
 	if len(o.keysByLease) == 0 {
 		return
@@ -93,7 +93,7 @@ func (o *overlay) reset() {
 	o.bulk = nil
 }
 
-// keyValue returns v as a KeyValue that aliases key, or nil if v is a deletion.
+// keyValue returns v as a KeyValue, or nil if v is a deletion. It does not copy the key.
 func (v *version) keyValue(key []byte) *mvccpb.KeyValue {
 	if v.deleted {
 		return nil

@@ -13,7 +13,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A source is the view of the keys that a Range reads from.
+// A source is a view of the key space. A Range reads from it.
 type source interface {
 	get(key []byte) (*mvccpb.KeyValue, error)
 	// scan must check ctx before it opens the cursor. The cursor itself checks ctx only every thousand keys, and a
@@ -68,8 +68,8 @@ func Read(ctx context.Context, state Reader, currentRev int64, r *Range) (Result
 	return res, err
 }
 
-// MaxExcess bounds the error of Extent.Bytes: for each key, the estimate is at most this many bytes too high. Keys-only
-// ranges are an exception, because their estimate may include the values.
+// MaxExcess is the maximum number of bytes per key by which Extent.Bytes overestimates a result's size. The bound does
+// not hold for keys-only ranges, because Extent.Bytes may still count the values.
 const MaxExcess = 5
 
 // Extent is the size of a range's result.

@@ -277,7 +277,7 @@ func (r *request) currentRevision() int64 {
 	return r.head
 }
 
-// change makes v the new version of key. Later ops of the same request see it.
+// change gives a key the new version v. Later ops of the same request see this version.
 func (r *request) change(key []byte, v *version, leaseBefore int64) {
 	r.assumeRevision()
 	if !v.deleted {

@@ -98,7 +98,7 @@ func (r *request) put(p *Put, res *Result) error {
 	return nil
 }
 
-// previous returns the version of key that a put or a delete replaces, or nil.
+// previous returns the key's version before a put or a delete, or nil if the key does not exist.
 func (r *request) previous(key []byte) (*mvccpb.KeyValue, error) {
 	kv, err := r.s.w.get(key)
 	if err != nil {
@@ -166,7 +166,7 @@ func (r *request) listSome(ctx context.Context, d *DeleteRange, span mvcc.Span, 
 		if size += changeBytes(kv.Key, nil); size > r.s.limits.Bytes {
 			return nil, r.s.limits.TooLarge
 		}
-		// Like a put, a delete of only one key can return the previous value even if it exceeds the answer size limit.
+		// The limit on an answer's size does not apply to a single previous value, just as for a put.
 		if d.PrevKV && answer.grow(r.ctx, kvBytes(kv)) != nil && len(kvs) > 1 {
 			return nil, ErrAnswerTooLong
 		}
@@ -271,8 +271,8 @@ func (r *request) loosen(g *Range) *Range {
 	return &loose
 }
 
-// finish applies the Range's filters and limit to its result. The filters compare revisions, so finish must run after
-// the request's own writes have received their final revision.
+// finish filters the Range's result, and then enforces the Range's limit. The filters compare revisions, so finish must
+// run after the request's own writes have received their final revision.
 func (f *deferredFilter) finish() {
 	res := f.res
 	res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !matchesFilters(f.op, kv) })

@@ -18,7 +18,8 @@ type scope interface {
 	mayRevoke(lease int64) error
 	// change adds c to the effects of the log entry being built. Calls must be in revision order.
 	change(c *change)
-	// grow reserves the given number of bytes in the buffer of encoded effects. It may do nothing.
+	// grow reserves the given number of bytes in the buffer of encoded effects. An implementation is free to do
+	// nothing.
 	grow(bytes int)
 	// advanceRevision raises the store's revision to rev without changing a key.
 	advanceRevision(rev int64)
@@ -191,7 +192,7 @@ func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	return res, nil
 }
 
-// noteRevisions records that the log entry being built contains revisions from first to last, inclusive.
+// noteRevisions records that the log entry being built contains revisions in the range [first, last].
 func (s *stage) noteRevisions(in *entry, first, last int64) {
 	if first <= s.newest {
 		panic(fmt.Sprintf("evaluate: revision %d is out of order: the previous revision is %d", first, s.newest))

@@ -24,7 +24,7 @@ type workingState struct {
 	own     map[string]*version
 	// changed is the list of keys that the request itself has changed.
 	changed keyRuns
-	// bulk are the request's own BulkDeletes.
+	// bulk holds the request's own BulkDeletes.
 	bulk []*mvcc.BulkDelete
 	// tombstone is a shared deletion marker. It stands in for keys that a bulk delete has removed.
 	tombstone *version
@@ -130,7 +130,7 @@ type mergedCursor struct {
 	baseKey  []byte
 	baseOK   bool
 	baseRead bool
-	// current is the unapplied version at the cursor, or nil if the current key comes from base.
+	// current is the unapplied version at the cursor, or nil if the current key comes from the store.
 	current    *version
 	currentKey []byte
 	err        error

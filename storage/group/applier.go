@@ -248,7 +248,7 @@ func (a *applier) isLong(data []byte) bool {
 }
 
 // add adds a raft entry to the batch. A sequencer's entry takes effect only if it has the group's current epoch and the
-// next number in sequence (docs/protocol.md, 2).
+// next number in sequence (docs/protocol.md, section 2).
 func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) error {
 	index, term := re.GetIndex(), re.GetTerm()
 	if re.GetType() != raftpb.EntryNormal {

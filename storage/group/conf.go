@@ -136,7 +136,7 @@ func (a *applier) configure(batch *mvcc.Batch, e *raftpb.Entry) error {
 	return batch.SetConfState(stored)
 }
 
-// nextConf returns the result of applying a change to conf, by raft's rules.
+// nextConf applies cc to conf by raft's rules, and returns the new configuration.
 func nextConf(conf *raftpb.ConfState, cc *raftpb.ConfChange) (*raftpb.ConfState, error) {
 	c := confchange.Changer{Tracker: tracker.MakeProgressTracker(1, 0)}
 	var err error

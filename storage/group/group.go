@@ -92,7 +92,7 @@ type Transport interface {
 	SendSnapshot(group mvcc.GroupID, m *raftpb.Message)
 }
 
-// Core lets a group confirm that this member is still the sequencer. The core *Group implements it.
+// Core lets a group confirm that this member is still the sequencer. It is implemented by the core group's *Group.
 type Core interface {
 	// ConfirmLeadership asks a quorum to confirm that this member is still the sequencer. It calls the callback with
 	// nil on success, or with an error on failure. It always uses a fresh round of heartbeats, never a round that is
@@ -132,7 +132,8 @@ type Config struct {
 	Traced bool
 	// Formats, if set, returns the current format level. The default level is NewestFormats.
 	Formats func() Formats
-	// Behind, if set, reports whether this member lags in another group. If so, this replica delays campaigning.
+	// Behind, if set, reports whether this member lags in another group. While the member lags, this replica delays
+	// campaigning.
 	Behind func() bool
 	// Fatal is called on an unrecoverable error.
 	Fatal func(error)
@@ -417,7 +418,7 @@ func (g *Group) handle(box *inputs) {
 	box.reset()
 }
 
-// written is called when the log writer has finished the append m.
+// written is called when the log writer has written m to the log.
 func (g *Group) written(m *raftpb.Message) {
 	g.writing--
 	g.stored(m)

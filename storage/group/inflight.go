@@ -19,7 +19,7 @@ type inflightEntry struct {
 	piece uint64
 	cut   bool
 	data  []byte
-	// waiting holds the requests to answer once the entry is applied.
+	// waiting lists the requests that are answered when the entry has been applied.
 	waiting []*Proposal
 	// evaluated is set if the group's evaluator built this entry. The evaluator must then be notified once the entry is
 	// applied.

@@ -39,8 +39,8 @@ func (g *Group) ReportMemberDown(member uint64, campaign bool) {
 		// If this replica is the leader, make raft send only one message at a time to the member.
 		g.rn.ReportUnreachable(member)
 		if g.rn.BasicStatus().LeadTransferee == member {
-			// We were transferring leadership to the member that is down. Raft drops proposals meanwhile, so cancel the
-			// transfer by naming ourselves as the target.
+			// We were transferring leadership to the member that is down. Raft drops proposals during a transfer, so
+			// cancel the transfer by naming ourselves as the target.
 			g.rn.TransferLeader(g.cfg.Replica)
 		}
 		if s := g.rn.BasicStatus(); s.Lead != member && s.Lead != raft.None {
@@ -67,8 +67,8 @@ type Progress struct {
 	Active bool
 }
 
-// Progress calls fn with the progress of every replica. The map is empty unless this replica is the leader. The call
-// runs on the group's loop.
+// Progress calls fn on the group's loop, with a map of every replica's progress. The map is empty unless this replica
+// is the leader.
 func (g *Group) Progress(fn func(map[uint64]Progress)) error {
 	return g.inbox.call(func() {
 		out := map[uint64]Progress{}

@@ -42,7 +42,7 @@ type Log struct {
 	// written is the index of the last entry passed to Logs.Write, durable or not. Once the group is open, only the log
 	// writer uses this field.
 	written uint64
-	// appended counts the bytes of the entries passed to Logs.Write.
+	// appended is the total size of the entries passed to Logs.Write, in bytes.
 	appended atomic.Int64
 	// truncations counts the truncations of the log.
 	truncations atomic.Int64
@@ -181,8 +181,8 @@ func (l *Log) knownCommitted(index uint64) (uint64, error) {
 	return index, err
 }
 
-// change converts a raft message to a raftlog.Change. It returns false if there is nothing to write. Once the group is
-// open, only the log writer calls this method.
+// change returns the raftlog.Change that stores the raft message m. ok is false if there is nothing to write. Once the
+// group is open, only the log writer calls this method.
 func (l *Log) change(m *raftpb.Message) (c raftlog.Change, ok bool) {
 	c.Group, c.Before, c.Entries = l.group, l.written, m.GetEntries()
 	if m.Term != nil {
@@ -218,7 +218,7 @@ func encodeHardState(hs *raftpb.HardState) []byte {
 	return row
 }
 
-// stable adds the contents of m to the in-memory log. They must already be durable.
+// stable updates the in-memory log after the contents of m have become durable.
 func (l *Log) stable(m *raftpb.Message) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -267,7 +267,7 @@ func (l *Log) cut(index uint64) {
 	l.last = index - 1
 }
 
-// note updates l.terms, l.bytes and l.sizes for a newly appended entry with the given term and size.
+// note records the term and size of a newly appended entry in l.terms, l.bytes and l.sizes.
 func (l *Log) note(term uint64, bytes int) {
 	if l.terms[len(l.terms)-1].term != term {
 		l.terms = append(l.terms, termRun{l.last, term})

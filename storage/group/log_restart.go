@@ -88,8 +88,8 @@ func (l *Log) restartLocked(index, term uint64) {
 	l.restarting = false
 }
 
-// setSnapshotSource sets the callback that describes the current snapshot for Log.Snapshot. It must be called before
-// raft reads the log.
+// setSnapshotSource sets the callback that describes the current snapshot for Log.Snapshot. The callback must be set
+// before raft reads the log.
 //
 // The callback runs on the group's loop and must not block. Its results must not be modified.
 func (l *Log) setSnapshotSource(source func() (index, term uint64, conf *raftpb.ConfState)) {

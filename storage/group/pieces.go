@@ -22,7 +22,8 @@ const (
 	// maxFedBytes limits the total size of the pieces that are proposed to raft but not yet applied. It keeps one huge
 	// entry from delaying the writes of other groups.
 	maxFedBytes = 4 << 20
-	// maxChangeBytes limits one request's changes. Several copies of them stay in memory until they are applied.
+	// maxChangeBytes limits the size of one request's changes. Several copies of the changes stay in memory until they
+	// are applied.
 	maxChangeBytes = 1 << 30
 	// maxWholeBytes limits the size of one request's changes while the format level is too low for splitting entries.
 	// The whole entry must then fit in one network message.

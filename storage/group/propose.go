@@ -29,8 +29,8 @@ func (g *Group) Submit(epoch uint64, kind Kind, id uint64, effects, otherEffects
 	})
 }
 
-// SpreadCommitIndex makes a majority of the voters durably store a commit index that is at least this replica's applied
-// index. The group's loop then calls onApplied, unless the epoch has ended.
+// SpreadCommitIndex ensures that a majority of the voters have a commit index on disk that is at least this replica's
+// applied index. The group's loop then calls onApplied, unless the epoch has ended.
 //
 // SpreadCommitIndex does nothing if [Group.Begin] has not been called in this epoch.
 func (g *Group) SpreadCommitIndex(onApplied func()) {
@@ -107,7 +107,8 @@ func (g *Group) proposeAgain() {
 	g.proposePending()
 }
 
-// quietTicks is the number of ticks without progress after which entries forwarded to the leader are presumed lost.
+// quietTicks is a timeout for entries that were forwarded to the leader. They are presumed lost after this many ticks
+// without progress.
 const quietTicks = 3
 
 // Limits on the entries in flight per group.
@@ -173,7 +174,7 @@ func (g *Group) evaluate() {
 // largeRequest is the request size, in bytes, at which preallocating a buffer for the request stops paying off.
 const largeRequest = 32 << 10
 
-// evaluateEntry evaluates queued requests into one entry and proposes it.
+// evaluateEntry evaluates queued requests, collects their effects in one entry, and proposes that entry.
 func (g *Group) evaluateEntry() {
 	number := g.seq.number + 1
 	size := 0
@@ -266,8 +267,8 @@ func (g *Group) answerUnchanged(ps []*Proposal) {
 	g.unconfirmed[u] = struct{}{}
 	// Confirm that this member is still the sequencer, because otherwise the answers could be stale.
 	//
-	// NB: it is not enough to wait for our entries to commit. They can commit after another member has become the
-	// sequencer.
+	// NB: it is not enough to wait for our entries to commit. They might commit even though another member has become
+	// the sequencer.
 	g.cfg.Core.ConfirmLeadership(func(err error) {
 		g.post(func() {
 			delete(g.unconfirmed, u)

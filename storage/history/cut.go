@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// The history groups versions into ten-minute periods, called slots. It normally frees space by deleting a whole slot,
-// which is cheap. But after a burst of writes, one slot can hold much of the history. Such a slot is deleted only in
-// part, which is called a "cut". A cut picks a revision, and deletes the versions that had been replaced by then.
+// The history is divided into ten-minute periods, called slots. It normally frees space by deleting a whole slot, which
+// is cheap. But after a burst of writes, one slot can hold much of the history. Such a slot is deleted only in part,
+// which is called a "cut". A cut picks a revision, and deletes the versions that had been replaced by then.
 
 // isLarge reports whether a ten-minute slot takes up more than a quarter of the size limit. Deleting such a slot all at
 // once would lose too much history.

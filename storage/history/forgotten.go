@@ -80,7 +80,7 @@ func (st *Store) updateForgotten() error {
 }
 
 // noteMissing records that the history might be incomplete before the given time. Call it before deleting versions from
-// the ten-minute period s. It also drops that period's size statistics for revisions up to rev.
+// the given slot, a period of ten minutes. noteMissing also drops the slot's size statistics for revisions up to rev.
 //
 // Only the classes of keys (see [class]) for which match returns true are affected.
 //

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// OpenReadOnly opens the history of a stopped member read-only. It returns fs.ErrNotExist if there is none.
+// OpenReadOnly opens a stopped member's history for reading. It returns fs.ErrNotExist if there is no history.
 func OpenReadOnly(cfg Config) (*Store, error) {
 	cfg.setDefaults()
 	if _, err := cfg.FS.Stat(cfg.Dir); err != nil {

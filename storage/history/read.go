@@ -20,8 +20,8 @@ var ErrNextSlot = errors.New("history: the caller asked to skip to the next ten-
 // Read calls fn for each version that was overwritten or deleted during [from, to]. It reads only the keys in the given
 // span. fn must not retain its argument, and may see a version twice.
 //
-// Versions are stored in ten-minute periods. If a period overlaps [from, to], Read reads the whole period. Versions
-// arrive ordered by period, then by key, then newest first.
+// The history groups versions into ten-minute periods. If a period overlaps [from, to], fn sees the whole period.
+// Versions arrive ordered by period, then by key, then newest first.
 //
 // NB: after ErrFailed is returned, another goroutine may still call fn.
 func (st *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, fn func(*mvcc.Version) error) error {

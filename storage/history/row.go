@@ -33,7 +33,7 @@ func splitRow(key, row []byte) (at slot, v mvcc.Version, err error) {
 	return slot(binary.BigEndian.Uint32(prefix[1:])), v, nil
 }
 
-// each is an iterator: it calls fn for every row of a table.
+// each calls fn for every row of a table.
 func each(db *engine.DB, table byte, fn func(key, row []byte) error) (err error) {
 	it, err := db.NewIter(&engine.IterOptions{LowerBound: engine.AppendPrefix([]byte{table}), UpperBound: engine.AppendPrefix([]byte{table + 1})})
 	if err != nil {

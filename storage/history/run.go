@@ -31,7 +31,7 @@ type runWriter struct {
 	resource []byte
 	// resourceUsage points to the usage counters of runWriter.resource.
 	resourceUsage *Usage
-	// unchecked counts the bytes written since the last check of the disk space.
+	// unchecked is the number of bytes written since the last check of the disk space.
 	unchecked int
 	key       []byte // scratch
 }
@@ -64,8 +64,8 @@ func (w *runWriter) next() (err error) {
 // checkEvery is the number of bytes written between two checks of the free disk space.
 const checkEvery = 32 << 20
 
-// add writes a version. Versions must be added in order: by time slot, then by key, then from newest to oldest
-// revision.
+// add appends a version to the run. Versions must be added in order: by time slot, then by key, then from newest to
+// oldest revision.
 func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) error {
 	if w.unchecked += len(key) + len(record); w.unchecked >= checkEvery {
 		w.unchecked = 0
@@ -97,14 +97,14 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 	return w.table.Set(w.key, record)
 }
 
-// drop deletes r's sstables without ingesting them.
+// drop removes the files of r's sstables without ingesting them.
 func (st *Store) drop(r *run) {
 	for _, path := range r.paths {
 		_ = st.cfg.FS.Remove(path) // If this fails, the next Open removes the file.
 	}
 }
 
-// add ingests r's sstables into the database. Then it records that the history is complete for the given interval of
+// add makes the database ingest r's sstables. Then it records that the history is complete for the given interval of
 // group g's revisions.
 func (st *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	st.writeMu.Lock()

@@ -69,7 +69,7 @@ type Store struct {
 	// grown is set if versions were added since the size was last checked.
 	grown atomic.Bool
 
-	trimMu sync.Mutex // held by Trim; writeMu and mu may be taken while it is held
+	trimMu sync.Mutex // held by Trim, which may then take writeMu and mu
 	// writeMu serialises writes. Its holder may take mu, but no other lock.
 	writeMu sync.Mutex
 	mu      sync.Mutex // guards the fields below; no other lock is taken while it is held
@@ -92,7 +92,7 @@ type Store struct {
 	tables atomic.Int64
 }
 
-// ErrFailed means that the history's database has failed. It stays unusable until the member restarts.
+// ErrFailed means that the history's database has failed. The database stays unusable until the member restarts.
 var ErrFailed = errors.New("the history is unavailable until the member restarts, because its database has failed")
 
 // DamagedSuffix is appended to the name of a damaged history's directory when [Open] moves it aside.
@@ -168,8 +168,8 @@ func (st *Store) Err() error { return st.fuse.Err() }
 
 // do calls fn, which uses the database.
 //
-// NB: if the database fails, do returns at once, and fn may still be running. So fn must not access the caller's named
-// results, or any variable that the caller uses after an error.
+// NB: if the database fails, Store.do returns at once, and fn may still be running. So fn must not access the caller's
+// named results, or any variable that the caller uses after an error.
 func (st *Store) do(fn func() error) error { return st.fuse.Do(fn) }
 
 // Close closes the history.

@@ -88,7 +88,7 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 // resource's index in st.classes.all.
 //
 // shorten sets firstKept[class] to the oldest ten-minute period to keep. If that period can be kept only in part,
-// shorten returns a [cut] that deletes the rest.
+// shorten returns a [cut] that deletes the period's oldest versions.
 func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {

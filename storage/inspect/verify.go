@@ -16,7 +16,7 @@ import (
 type Damage struct {
 	// Group names the damaged group. It is empty if the damage is not specific to a group.
 	Group string
-	// What is a description of the damage.
+	// What, the description of the damage, is part of the error message.
 	What string
 }
 
@@ -35,8 +35,8 @@ type Verified struct {
 	Unfinished bool
 }
 
-// Verify checks all logs and the state. It calls report for each problem, and onGroup with each group's result. It
-// returns an error only if the process lacks permission to read a file, or if ctx is done.
+// Verify checks all logs and the state. It passes each problem to the report callback, and each group's result to
+// onGroup. It returns an error only if the process lacks permission to read a file, or if ctx is done.
 func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(Verified)) error {
 	if err := d.dir.CheckReadable(); err != nil {
 		return err

@@ -193,7 +193,7 @@ func (s *Space) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte
 	return keys, nil
 }
 
-// Changes calls fn for every change to a key in span during the revisions [from, to], in order. The events have no
+// Changes calls fn for each change to the span's keys, in order. It covers the revisions [from, to]. The events have no
 // PrevKv. Changes returns fn's first error, or mvcc.ErrCompacted if from < s.Compacted().
 func (s *Space) Changes(
 	ctx context.Context, span mvcc.Span, from, to int64, fn func(*mvccpb.Event) error,

@@ -78,7 +78,7 @@ type Lessor struct {
 	base    time.Time // all times are durations since base
 	cfg     Config
 	metrics metrics
-	// wake interrupts Wait when work becomes due before Wait's timer would fire. It has a buffer of one.
+	// wake is signaled to interrupt Wait if new work is due earlier than Wait's timer. The channel has a buffer of one.
 	wake chan struct{}
 
 	// mu guards the fields below and every lease. While mu is held, only the clock's lock may be taken.
@@ -89,7 +89,7 @@ type Lessor struct {
 	leases map[int64]*lease
 	// queues holds the scheduled expiries and checkpoints. The queues are empty unless this member is the primary.
 	queues [numQueues]queue
-	// revoking counts the leases that [Lessor.Expired] has returned and that are not revoked yet.
+	// revoking is the number of leases that [Lessor.Expired] has returned and that are not revoked yet.
 	revoking int
 	// waiting holds, by lease ID, the channels on which Renew waits for a revocation or checkpoint.
 	waiting map[int64]chan struct{}
@@ -195,8 +195,8 @@ func (le *Lessor) Revoked(id int64) {
 	delete(le.leases, id)
 }
 
-// Checkpointed records how many seconds a lease has left, according to a checkpoint in the log. A value of 0 clears the
-// checkpoint. The lease's current expiry time does not change.
+// Checkpointed applies a checkpoint from the log. The last argument is the number of seconds that the lease has left. A
+// value of 0 clears the checkpoint. The lease's current expiry time does not change.
 func (le *Lessor) Checkpointed(id, remaining int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()

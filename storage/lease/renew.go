@@ -28,7 +28,7 @@ func (le *Lessor) Renew(ctx context.Context, id int64) (ttl int64, reset bool, e
 	}
 }
 
-// renew is one attempt of Renew. If it returns a channel, the caller must wait on it and retry.
+// renew makes one attempt to renew a lease. If it returns a channel, the caller must wait on it and retry.
 func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, err error) {
 	le.mu.Lock()
 	defer le.mu.Unlock()

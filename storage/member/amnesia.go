@@ -51,7 +51,7 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 }
 
 // confirm asks a peer whether this member has run before. A member that has run before but has an empty raft log has
-// lost its data, so confirm stops it. If confirm returns an error, the caller must try again.
+// lost its data, and is stopped. The caller must try again after an error.
 func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil

@@ -21,7 +21,7 @@ const (
 
 var errNoAuditLog = errors.New("member: this member keeps no audit log")
 
-// OpenAuditLog opens the audit log, and shares it with the other members. It must be called at most once. The caller
+// OpenAuditLog opens the audit log, and shares it with the other members. Call OpenAuditLog at most once. The caller
 // must close the log before closing the member.
 func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) {
 	h := m.history.usable()

@@ -27,7 +27,7 @@ func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
 	}
 	db, remove, err := be.copyState()
 	if err != nil {
-		// Scan anyway. Copying can fail on a full disk, when an operator needs the scan most.
+		// Scan anyway. Copying can fail on a full disk, and that is when an operator needs the scan most.
 		be.cfg.Logger.Warn("cannot make a temporary copy of the database; scanning the live database instead", "error", err)
 		defer be.cache.LimitGrowth()()
 		return fn(be.state)
@@ -63,7 +63,7 @@ func (be *backend) copyState() (db *engine.DB, remove func() error, err error) {
 	if dir == "" {
 		return nil, nil, err
 	}
-	// If the removal fails, the next start removes the files.
+	// If RemoveAll fails, the member deletes the files when it restarts.
 	remove = func() error { return be.cfg.FS.RemoveAll(dir) }
 	if err == nil {
 		db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: dir, FS: be.cfg.FS, CacheBytes: copyCacheBytes, Fatal: be.fail})
@@ -80,7 +80,7 @@ func (be *backend) linkState() (dir string, err error) {
 	if err := be.flushState(); err != nil {
 		return "", err
 	}
-	// If the member was removed, flushState does nothing and returns nil, so check for that here.
+	// Check whether the member was removed. In that case flushState has done nothing, although it returned nil.
 	if err := be.err(); err != nil {
 		return "", err
 	}

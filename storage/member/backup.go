@@ -46,7 +46,7 @@ type CheckpointFile struct {
 	Size int64
 }
 
-// A Checkpoint is the state of all groups in immutable files. It must be closed, and is not safe for
+// A Checkpoint is a set of immutable files that hold the state of all groups. It must be closed, and is not safe for
 // concurrent use.
 type Checkpoint struct {
 	backups *backups

@@ -40,7 +40,7 @@ type lineage struct {
 // with a Mark whose Sum is unset.
 //
 // journalPos is the position in the journal of lease changes at which the next backup will continue. The caller must
-// read this position before choosing rev, or that backup would miss the lease changes made in between.
+// read this position before choosing rev. Otherwise the next backup would miss the lease changes made in between.
 //
 // REQUIRES: rev is closed, and the caller keeps the databases open with [env.hold].
 func (bk *backups) mark(ctx context.Context, rev int64, journalPos leaseCursor) (backup.Mark, error) {
@@ -129,8 +129,8 @@ func (m *Member) CheckMark(ctx context.Context, mark backup.Mark) error {
 // acknowledged before the call. If some changes are compacted and allowGap is set, WriteChanges writes the versions
 // that remain, and sets [backup.ChangesHead.Gap].
 //
-// Without allowGap, compacted changes cause mvcc.ErrCompacted. A mark that does not match this cluster causes
-// ErrDiverged. With either error, nothing is written.
+// WriteChanges returns mvcc.ErrCompacted if some changes are compacted and allowGap is false. It returns ErrDiverged if
+// the mark does not match this cluster. In both cases, nothing is written.
 func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap bool, out io.Writer) error {
 	for {
 		leases := m.backups.leases.journal.cursor()
@@ -203,7 +203,7 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	return w.Finish()
 }
 
-// moments returns the timestamps recorded in the revision range [from, to], sorted by revision.
+// moments returns the recorded times of the revisions in [from, to], sorted by revision.
 func (bk *backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 	for _, s := range bk.backend.stores() {
 		some, err := s.Moments(from, math.MaxInt)

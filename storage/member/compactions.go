@@ -24,7 +24,7 @@ type compactions struct {
 	decided atomic.Int64
 	// next is a copy of pending.First() that can be read without mu.
 	next atomic.Int64
-	// effective is notified each time a compaction takes effect.
+	// effective is a notifier that fires each time a compaction takes effect.
 	effective notifier
 	// scrubDue wakes the [scrubber], which deletes compacted versions.
 	scrubDue chan struct{}

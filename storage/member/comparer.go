@@ -34,7 +34,7 @@ type Comparison struct {
 	Different []uint64
 	// Compared is the list of members whose checksums were compared. It includes this member.
 	Compared []uint64
-	// Missing is the list of all other members, such as those that did not answer in time.
+	// Missing is the list of members that were not compared, for example because they did not answer in time.
 	Missing []uint64
 }
 
@@ -154,8 +154,8 @@ func (cp *comparer) compareAt(
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
-	// Collect answers until enough members agree with us. Members with a different compacted revision count as agreeing
-	// for now, because the caller checks them separately.
+	// Collect answers until enough members agree with us. If a member has a different compacted revision, assume for
+	// now that it agrees. The caller checks such members separately.
 	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < minAgreeing; {
 		select {
 		case <-limit.C():

@@ -95,8 +95,8 @@ type Config struct {
 	Formats group.Formats
 	// Events receives the watch events of all groups, in revision order. May be nil.
 	Events revline.Sink
-	// Through wraps the Reader that serves client reads, so that the caller can add a cache. The wrapper must give the
-	// same results as the original Reader. May be nil.
+	// Through, if set, wraps the Reader that serves client reads, so that the caller can add a cache. The wrapper must
+	// give the same results as the original Reader.
 	Through func(evaluate.Reader) evaluate.Reader
 	// RecordsChanged is called after a table of cluster data, such as users or alarms, has changed. It runs while the
 	// log is being applied, so it must not wait for a request to this member. May be nil.

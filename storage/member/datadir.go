@@ -91,7 +91,7 @@ type DataDir struct {
 	clusterFormats group.Formats
 	// version is the content of VERSION. It is nil in a new directory.
 	version *versionFile
-	// others lists any unrelated files that were in the directory before its initialization.
+	// others holds the names of any unrelated files that were in the directory before its initialization.
 	others []string
 }
 
@@ -257,7 +257,7 @@ func (d *DataDir) LogFiles() (dir string, there bool, err error) {
 	return dir, err == nil && len(rows) == 0, err
 }
 
-// StateDir returns the directory of the state. It exists once the data directory has been initialized.
+// StateDir returns the directory of the state. That directory exists once the data directory has been initialized.
 func (d *DataDir) StateDir() string { return d.path(stateName) }
 
 // HistoryDir returns the directory of the history. The directory might not exist.
@@ -350,7 +350,7 @@ func cantSync(err error) bool {
 		errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EROFS)
 }
 
-// create initializes the directory, and writes VERSION last.
+// create sets up a new data directory. It writes VERSION last.
 func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
 	// Check that the file decodes back to v.

@@ -69,8 +69,8 @@ func (d *DataDir) inspect() (*versionFile, error) {
 		if err := errors.Join(err, serr); err != nil {
 			return nil, fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
-		// Older formats keep the raft logs in a Pebble database in log/. An empty log/ counts as such a database only
-		// if state/ is empty as well, as it is for a new member.
+		// Older formats keep the raft logs in a Pebble database in log/. An empty log/ counts as a database only if
+		// state/ is also empty, which is the case for a new member.
 		hasPebbleLog := slices.Contains(names, logName) && (len(rows) > 0 || len(state) == 0)
 		lost := ""
 		switch {

@@ -19,7 +19,7 @@
 //
 //	member.go                Member, and newMember, which wires the parts together
 //	config.go                Config and its defaults
-//	env.go                   env: the workers, failure and timeouts that all parts share
+//	env.go                   env: the workers, failure state and timeouts that all parts share
 //	open.go                  Open, and the steps that start the groups and the workers
 //	closing.go               Close, and the cleanup after a failed Open
 //	observer.go              passes the events of the groups, the revision line and the sequencer to the parts
@@ -136,7 +136,7 @@
 //  1. A data directory belongs to one member of one cluster forever. Only the process that holds its lock
 //     may use it.
 //  2. A log is truncated only up to the last entry that the state has on disk. A periodic check flushes the state
-//     once Config.SnapshotCount entries are waiting to be truncated. For slow followers, the log keeps
+//     when Config.SnapshotCount entries are waiting to be truncated. For slow followers, the log keeps
 //     Config.CatchUpEntries extra entries, unless they take too much disk space.
 //  3. A read is answered at one revision. On this member, the groups that the read touches have applied
 //     everything up to that revision. A linearizable read sees every write that was acknowledged before the

@@ -71,8 +71,8 @@ func (e *env) err() error {
 	return nil
 }
 
-// hold keeps the databases open until release is called. It returns false if the member has stopped. A goroutine not
-// started by env.run must call hold before reading, because Pebble panics after Close.
+// hold keeps the databases open until release is called. It returns false if the member has stopped. Pebble panics
+// after Close, so a goroutine must call hold before it reads, unless env.run started that goroutine.
 func (e *env) hold() bool {
 	e.startMu.RLock()
 	defer e.startMu.RUnlock()
@@ -131,7 +131,7 @@ func (e *env) cause(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// await waits until the channel is closed or limit has elapsed. It returns an error if ctx ends first.
+// await waits until the channel is closed or the time limit is reached. It returns an error if ctx ends first.
 func (e *env) await(ctx context.Context, news <-chan struct{}, limit time.Duration) error {
 	return e.awaitEither(ctx, news, nil, limit)
 }

@@ -101,7 +101,7 @@ func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 	return ho.transferCoreLeadership(transferCtx, to)
 }
 
-// transferCoreLeadership makes another voter the leader of core, and waits until it leads. It returns ErrUnhealthy if
+// transferCoreLeadership makes another voter the leader of core, and waits for the transfer. It returns ErrUnhealthy if
 // the voter cannot take over, and group.ErrTimeout if a different member becomes the leader.
 func (ho *handover) transferCoreLeadership(ctx context.Context, to uint64) error {
 	for {

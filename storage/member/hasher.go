@@ -147,7 +147,7 @@ func (hs *hasher) hashLive(ctx context.Context, rev int64) (HashResult, error) {
 // sharedHashes computes a checksum only once for concurrent callers. This helps when the whole cluster restarts,
 // because all members then ask each other for the same checksum.
 type sharedHashes struct {
-	mu      sync.Mutex // guards the map below, and the callers field of its values
+	mu      sync.Mutex // guards the map below, and sharedHash.callers
 	running map[hashSpan]*sharedHash
 }
 
@@ -161,8 +161,8 @@ type sharedHash struct {
 	cancel  context.CancelFunc
 }
 
-// do runs compute and returns its result. Concurrent calls for the same span share one run, which is cancelled once no
-// caller is waiting.
+// do returns the result of calling compute(). Concurrent calls for the same span share one run, which is cancelled once
+// no caller is waiting.
 func (s *sharedHashes) do(ctx context.Context, span hashSpan, compute func(context.Context) (HashResult, error)) (HashResult, error) {
 	s.mu.Lock()
 	h := s.running[span]

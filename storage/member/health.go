@@ -16,7 +16,7 @@ const (
 	maxLag = 5000
 	// minFreeBytes is the free disk space needed to write the log and flush the state.
 	minFreeBytes = 64 << 20
-	// stallTimeouts is the number of election timeouts for which pending work may stall before a health check fails.
+	// stallTimeouts is how long pending work may stall before a health check fails. The unit is election timeouts.
 	stallTimeouts = 3
 )
 
@@ -28,7 +28,7 @@ type health struct {
 	// applying and committing are slices with one counter per group. The counters measure how long the group has been
 	// stuck applying or committing log entries.
 	applying, committing []stallCounter
-	// closing counts the ticks for which the closed revision has been stalled.
+	// closing is a counter that measures how long the closed revision has been stuck.
 	closing stallCounter
 }
 
@@ -49,7 +49,8 @@ func (m *Member) Alive(key []byte) error {
 	return err
 }
 
-// Checks returns the health checks for each group, the closed revision and the disk. The list never changes.
+// Checks returns the health checks: one per group, one for the closed revision, and one for the disk. The list never
+// changes.
 func (m *Member) Checks() []Check { return m.health.checks() }
 
 func (hl *health) checks() []Check {

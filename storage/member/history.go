@@ -14,7 +14,7 @@ import (
 
 // HistoryConfig specifies which versions are kept after a compaction frees them.
 type HistoryConfig struct {
-	// Limits applies to all resources that have no limits of their own.
+	// Limits is the default for all resources.
 	history.Limits
 	// Resources overrides the limits for individual resources. Its keys are paths below Prefix, such as "pods".
 	Resources map[string]history.Limits
@@ -75,7 +75,7 @@ func (kh *keyHistory) makeRoom(ctx context.Context) {
 	}
 }
 
-// usable returns the history store, or nil if there is none or it has failed.
+// usable returns the history store. It returns nil if the store is absent or has failed.
 func (kh *keyHistory) usable() *history.Store {
 	if kh.store == nil || kh.store.Err() != nil {
 		return nil
@@ -83,7 +83,7 @@ func (kh *keyHistory) usable() *history.Store {
 	return kh.store
 }
 
-// usableFor is like usable, but also returns nil if the history is off for every key in span.
+// usableFor is like [keyHistory.usable], but also returns nil if the history is off for every key in span.
 func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
 	if a := kh.usable(); a != nil && a.KeepsAny(span) {
 		return a
@@ -91,9 +91,9 @@ func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
 	return nil
 }
 
-// EachReplacedSize reports to fn the size of the old versions in the history. Each call of fn covers one resource and
-// the versions that were replaced in one ten-minute period. The same resource and period can occur in several calls, so
-// fn should add up the sizes.
+// EachReplacedSize calls fn with the sizes of the old versions in the history. Each call covers the versions of one
+// resource that were replaced in one ten-minute period. The same resource and period can occur in several calls, so fn
+// should add up the sizes.
 //
 // The result is false if the member has no usable history.
 //

@@ -34,7 +34,7 @@ func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 }
 
 // completeFrom returns the revision after which this member has every change of group g, and that revision's time, if
-// known. afterGap is true if the history has a gap before that revision, and covers older revisions before the gap.
+// known. afterGap is true if the history also covers older revisions, but a gap separates them from rev.
 //
 // historyStore may be nil.
 func completeFrom(

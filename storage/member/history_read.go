@@ -36,7 +36,7 @@ type VersionsRequest struct {
 	// Changed selects only the keys that have changed after VersionsRequest.From. The values of other keys are not
 	// read.
 	Changed bool
-	// Few makes [Member.Versions] read in small batches. Set it if you expect to stop after a few results.
+	// If Few is set, [Member.Versions] reads in small batches. Set it if you expect to stop after a few results.
 	Few bool
 	// Visible reports whether the caller may see a key; nil allows all keys. It may be called several times for a key,
 	// and must not retain the key. NB: another goroutine may still call Visible after [Member.Versions] has returned
@@ -53,10 +53,10 @@ type VersionsHead struct {
 	Since int64
 	// SinceTime is the approximate time of revision [VersionsHead.Since]. It is zero if the time is unknown.
 	SinceTime time.Time
-	// Partly is true if the history is not kept for some of the requested keys. The versions of those keys reach back
-	// only to the last compaction.
+	// Partly reports whether the history is disabled for some of the requested keys. The versions of those keys reach
+	// back only to the last compaction.
 	Partly bool
-	// NotKept names the resources whose history is off. It is set only if From is below the compacted revision.
+	// NotKept names the resources whose history is disabled. It is set only if From is below the compacted revision.
 	NotKept []string
 }
 
@@ -101,9 +101,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	}
 	h := VersionsHead{Revision: head, To: head}
 	spans := []mvcc.Span{mvcc.SpanOf(r.Key, r.End)}
-	// The begin callback tells the client how far back the history reaches. If a requested version expires after that
-	// call but before we read the version, the request fails. For a single key, avoid this failure by reading the first
-	// page before the call. That page usually holds all of the key's versions.
+	// The header tells the client how far back the history reaches. Once the header is sent, the request fails if a
+	// requested version expires before we read it. For a single key, avoid this failure by reading the first page
+	// before sending the header. That page usually holds all of the key's versions.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
 	whole := spans[0]

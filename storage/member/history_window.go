@@ -115,8 +115,9 @@ func (w *window) insert(c PastVersion) error {
 	return nil
 }
 
-// shrink sorts the collected versions and cuts them down to one page. It drops a version that is a duplicate or was
-// already superseded at revision w.head.From. It keeps the first w.limit bytes, and leaves the rest for the next page.
+// shrink sorts the collected versions and cuts them down to one page. It drops duplicates, and versions that were
+// already superseded at revision w.head.From. It then keeps the first w.limit bytes, and leaves the rest for the next
+// page.
 func (w *window) shrink() {
 	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
 	kept := w.all[:0]

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// OpenForInspection opens the data directory of a stopped member read-only, and locks it so that the member cannot
-// start. It returns ErrLocked if the member is running.
+// OpenForInspection opens the data directory of a stopped member in read-only mode. It locks the directory, so that the
+// member cannot start. It returns ErrLocked if the member is running.
 func OpenForInspection(cfg DataDirConfig) (*DataDir, error) {
 	if cfg.FS == nil {
 		cfg.FS = engine.OSFS()

@@ -31,10 +31,10 @@ type joinResponse struct {
 type joinRequest byte
 
 const (
-	// knownMembers asks for the members that the callee knows.
+	// knownMembers asks for the receiver's own member list.
 	knownMembers joinRequest = iota
-	// currentMembers asks for the sequencer's member list. The callee's own list may be too old to include the joining
-	// member.
+	// currentMembers asks for the sequencer's member list. The receiver's own list may be too old to include the
+	// joining member.
 	currentMembers
 )
 

@@ -23,7 +23,7 @@ const (
 // laggards tracks the followers that are catching up from a snapshot. It covers one raft group.
 type laggards struct {
 	mu sync.Mutex // guards the map and each laggard's fields; no other lock is taken while it is held
-	// all is keyed by member ID.
+	// all maps a member ID to its laggard.
 	all map[uint64]*laggard
 }
 
@@ -50,8 +50,8 @@ const (
 	laggardFailed
 )
 
-// begin records that the snapshot message m is being sent to a follower. The leader then keeps the log entries after
-// the snapshot, so that the follower can catch up.
+// begin is called when the leader starts to send the snapshot message m to a follower. The leader then keeps the log
+// entries after the snapshot, so that the follower can catch up.
 func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -71,8 +71,8 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	return l
 }
 
-// end records the outcome of sending a snapshot to l. It returns the number of consecutive failures so far. shouldLog
-// is true for a new error, and for a success after a failure.
+// end is called with the outcome of sending a snapshot to l. It returns the number of consecutive failures so far.
+// shouldLog is true for a new error, and for a success after a failure.
 func (ls *laggards) end(l *laggard, err error) (failures int, shouldLog bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -88,7 +88,7 @@ func (ls *laggards) end(l *laggard, err error) (failures int, shouldLog bool) {
 	return l.failures, shouldLog
 }
 
-// isKept reports whether l's snapshot is still being sent, and the log entries after it are still kept.
+// isKept reports whether the leader is still sending l's snapshot and keeping the log entries after it.
 func (ls *laggards) isKept(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()

@@ -167,7 +167,7 @@ func (lk *leaseKeeper) expire(ctx context.Context) {
 	}
 }
 
-// checkpoint writes the remaining time of leases to the log.
+// checkpoint saves each given lease's remaining time in the log.
 func (lk *leaseKeeper) checkpoint(ctx context.Context, due []lease.Remaining) error {
 	op := &evaluate.LeaseCheckpoint{}
 	for _, d := range due {
@@ -203,7 +203,7 @@ func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (id
 }
 
 // revokeExpired revokes a batch of expired leases concurrently, so that the revocations share a log entry. Each
-// gets its own revision.
+// revocation gets its own revision.
 func (lk *leaseKeeper) revokeExpired(ctx context.Context, expired func(context.Context) []int64) {
 	// Check each lease again at evaluation. By then a client may have reused the ID, or a new epoch may have extended
 	// the lease.

@@ -53,8 +53,8 @@ func (be *backend) openLogs() (logStore, error) {
 	}
 	if !there {
 		rows, err := be.openLogRows()
-		// If the format level is below LogFileFormats, leave the logs in the database. An older binary may still
-		// open this directory.
+		// If the format level is below LogFileFormats, leave the logs in the database. An older binary must still be
+		// able to open this directory.
 		if err != nil || be.dir.Formats() < group.LogFileFormats {
 			return rows, err
 		}

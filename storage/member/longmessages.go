@@ -31,7 +31,8 @@ type longMessage struct {
 	to    uint64
 }
 
-// sendLong sends msg, which is encoded in payload, unless a long message to the same replica is still being sent.
+// sendLong sends a long message, unless another one is still being sent to the same replica. The payload is the encoded
+// form of msg.
 func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload []byte) {
 	this := longMessage{g, msg.GetTo()}
 	if _, busy := rt.longMessages.LoadOrStore(this, true); busy {

@@ -48,8 +48,8 @@ type membership struct {
 	members []Info
 	// removed holds the IDs of all former members.
 	removed map[uint64]bool
-	// refused holds the former members that must not connect. It omits those whose votes a group may still need (see
-	// stillNeeded).
+	// refused holds the former members that must not connect. A former member is not refused while a group may still
+	// need its vote (see stillNeeded).
 	refused map[uint64]bool
 }
 

@@ -84,7 +84,8 @@ func (m *metrics) Observe(seconds float64) {
 	}
 }
 
-// promotion counts an attempt to promote a learner. A failure is labelled with one of a fixed set of errors.
+// promotion records the outcome of an attempt to promote a learner. A failure is labelled with one of a fixed set of
+// errors.
 func (m *metrics) promotion(err error) {
 	if err == nil {
 		m.promoted.Inc()

@@ -27,7 +27,7 @@ func (m *Member) loadMirroring() error {
 }
 
 // mirrorBase returns the revision at which the history of a migrated cluster starts, or 0 if there was no migration.
-// Older versions may be missing, because the source cluster had compacted them.
+// Versions of keys before that revision may be missing, because the source cluster had compacted them.
 func (rs *records) mirrorBase() (base int64, err error) {
 	_, rows, err := rs.read(MirrorTable)
 	for _, row := range rows {

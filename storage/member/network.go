@@ -39,7 +39,7 @@ func (nw *network) serve(ctx context.Context) {
 }
 
 // callMember calls a method on another member.
-// REQUIRES: peers is not nil.
+// REQUIRES: nw.peers is not nil.
 func (nw *network) callMember(ctx context.Context, id uint64, method byte, payload []byte) ([]byte, error) {
 	reply, err := nw.peers.Call(ctx, id, method, payload)
 	if err != nil && (ctx.Err() != nil || nw.stopCtx.Err() != nil) {
@@ -99,7 +99,8 @@ func (nw *network) expectAll() {
 	}
 }
 
-// isSilent reports whether a member has sent no raft message for about an election timeout. It may still be connected.
+// isSilent reports whether a member has sent no raft message for about an election timeout. A silent member might
+// still be connected.
 func (nw *network) isSilent(id uint64) bool {
 	return nw.silentTicks(id) > max(nw.cfg.ElectionTicks-2, 0)
 }

@@ -10,8 +10,8 @@ import (
 	"path/filepath"
 )
 
-// MakePrivate makes the member's files in dir accessible only to their owner. Earlier releases left the permissions to
-// the umask.
+// MakePrivate makes the member's files in dir accessible only to their owner. In earlier releases, the permissions
+// depended on the umask.
 //
 // MakePrivate does not change dir itself or the operator's files. It continues after an error, and returns the first
 // error.

@@ -7,8 +7,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/revline"
 )
 
-// promises sends and receives the sequencer's announcements that a revision is closed (docs/protocol.md, section 4).
-// Each announcement contains log indexes, so the receiver also learns how far it lags behind the sequencer.
+// promises is the component that sends and receives the sequencer's announcements that a revision is closed
+// (docs/protocol.md, section 4). Each announcement contains log indexes, so the receiver also learns how far it lags
+// behind the sequencer.
 type promises struct {
 	*env
 	backend *backend
@@ -38,7 +39,7 @@ func (ps *promises) send() {
 	}
 }
 
-// note records p as the newest promise, unless a promise from a later epoch has already arrived.
+// note makes p the newest promise, unless a promise from a later epoch has already arrived.
 func (ps *promises) note(p *revline.Promise) {
 	for {
 		old := ps.newest.Load()

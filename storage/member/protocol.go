@@ -14,7 +14,7 @@ import (
 const (
 	// methodDo asks the sequencer to run a write request, and to return the result.
 	methodDo byte = iota + 1
-	// methodPoint asks the sequencer which revision and log indexes a linearizable read must wait for.
+	// methodPoint asks the sequencer for the revision and the log indexes that a linearizable read must wait for.
 	methodPoint
 	// methodRenew asks the sequencer to renew a lease.
 	methodRenew
@@ -67,7 +67,7 @@ func isForSequencer(method byte) bool {
 	return false
 }
 
-// remoteErrors maps codes to the errors that members send each other. Any other error is sent as code 0 with its
+// remoteErrors holds the errors that members exchange, by code. An error that is not listed is sent as code 0 with its
 // message. The codes are part of the protocol between members.
 var remoteErrors = map[byte]error{
 	1: group.ErrNotSequencer, 2: group.ErrLeaderChanged, 3: group.ErrNoLeader, 4: group.ErrTimeout,

@@ -25,8 +25,8 @@ const (
 	// minPause and maxPause bound the exponential backoff after a failed snapshot.
 	minPause = 500 * time.Millisecond
 	maxPause = 5 * time.Second
-	// maxCostlyPause limits the backoff after a snapshot that took a long time to fail. That backoff lasts as long as
-	// the failed attempt did, and so can exceed maxPause.
+	// maxCostlyPause limits the backoff after a slow attempt to send a snapshot. That backoff equals the duration of
+	// the failed attempt, and so can exceed maxPause.
 	maxCostlyPause = time.Minute
 )
 
@@ -46,8 +46,8 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		return
 	}
 	r := rt.backend.replicas[g-mvcc.CoreGroup]
-	// Protect the log entries after the snapshot from truncation, because the receiver will need them. Do this now,
-	// because the log could be truncated before the goroutine runs.
+	// The receiver will need the log entries that follow the snapshot. Protect them now, because the log could be
+	// truncated before the goroutine runs.
 	l := r.laggards.begin(msg)
 	rt.run(func(ctx context.Context) {
 		began := rt.cfg.Clock.Now()

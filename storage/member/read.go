@@ -28,9 +28,9 @@ type readPath struct {
 // Read runs op, which must be an *evaluate.Range or a read-only *evaluate.Txn. The read is linearizable unless
 // serializable is set.
 //
-// checkedVersion is the version of the auth data with which the caller checked permissions, or zero if it did not
-// check. Read fails with evaluate.ErrRecordsChanged if that version is outdated. A serializable read compares it only
-// with this member's copy of the auth data.
+// checkedVersion is the version of the auth data with which the caller checked permissions. It is zero if the caller
+// checked none. Read fails with evaluate.ErrRecordsChanged if that version is outdated. A serializable read compares
+// the version only with this member's copy of the auth data.
 func (m *Member) Read(
 	ctx context.Context, op evaluate.Op, serializable bool, checkedVersion evaluate.TableVersion,
 ) (evaluate.Result, error) {
@@ -65,7 +65,7 @@ func (rp *readPath) atHead(
 		res, err := fn(head)
 		trace.Mark(tracing.Read)
 		// On ErrCompacted, retry the read if the chosen revision might have been compacted. That is possible if the
-		// compacted revision was already higher, or if it changed during this attempt.
+		// compacted revision was already above the chosen one, or changed during this attempt.
 		if !errors.Is(err, mvcc.ErrCompacted) || compacted <= head && rp.backend.space.Compacted() == compacted {
 			return res, err
 		}
@@ -164,13 +164,13 @@ func (rp *readPath) awaitPoint(ctx context.Context, groups mvcc.GroupSet) (p rev
 	return p, err
 }
 
-// ReadIndex waits until every write acknowledged before the call is applied here, and returns a revision
-// that includes them.
+// ReadIndex waits until this member has applied all writes that were acknowledged before the call. It returns a
+// revision that includes these writes.
 func (m *Member) ReadIndex(ctx context.Context) (int64, error) { return m.reads.readIndex(ctx) }
 
 func (rp *readPath) readIndex(ctx context.Context) (int64, error) {
 	return rp.revision(ctx, rp.backend.groups, false)
 }
 
-// CanReadLocally reports whether linearizable reads need no other member at the moment.
+// CanReadLocally reports whether this member can currently serve linearizable reads without contacting other members.
 func (m *Member) CanReadLocally() bool { return m.seq.isLocal.Load() && m.backend.core.IsSoleVoter() }

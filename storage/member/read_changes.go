@@ -25,8 +25,8 @@ func (m *Member) Changes(
 }
 
 // ChangesAt gives access to the changes made at revision rev, or returns mvcc.ErrCompacted. It returns two functions.
-// forEach passes each change to a callback, in order, and may be called only once. The caller must call release when it
-// is done.
+// The first passes each change to a callback, in order, and may be called only once. The second frees the resources,
+// and must always be called at the end.
 //
 // REQUIRES: rev is at or below the closed revision.
 func (m *Member) ChangesAt(rev int64) (forEach func(context.Context, func(*mvccpb.Event) error) error, release func(), err error) {

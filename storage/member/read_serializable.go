@@ -63,8 +63,8 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	return rp.backend.line.Closed(), nil
 }
 
-// unlessStuck runs waitFn, but gives up with errStuck if this member stops catching up. Once per tick, it cancels
-// waitFn, calls isStuck, and restarts waitFn.
+// unlessStuck runs waitFn, but gives up with errStuck if this member stops catching up. Once per tick, waitFn is
+// canceled, and is restarted unless isStuck returns true.
 func (rp *readPath) unlessStuck(ctx context.Context, waitFn func(context.Context) error) error {
 	for !rp.isStuck() {
 		tick, cancel := context.WithTimeout(ctx, rp.cfg.TickInterval)
@@ -83,8 +83,8 @@ func (rp *readPath) isStuck() bool {
 	if still == 0 {
 		return false
 	}
-	// A member other than the sequencer stops waiting after one election timeout without progress. Every member stops
-	// waiting if no quorum is reachable.
+	// Stop waiting after one election timeout without progress, unless this member is the sequencer. Always stop if no
+	// quorum is reachable.
 	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true
 	}

@@ -63,8 +63,8 @@ type memberChange struct {
 	Again bool `json:"again,omitempty"`
 }
 
-// MemberAdd adds a member with these peer URLs, which must come from ParseURLs. It returns the new member
-// and all members.
+// MemberAdd adds a member with these peer URLs, which must come from ParseURLs. It returns the new member and the
+// updated member list.
 func (m *Member) MemberAdd(ctx context.Context, peerURLs []string, learner bool) (Info, []Info, error) {
 	kind := group.AddVoter
 	if learner {
@@ -272,8 +272,8 @@ func (rc *reconfig) makeChange(ctx context.Context, change memberChange) error {
 	if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas()); err != nil {
 		return err
 	}
-	// Remove the member from core last, because removing it from core deletes its address. The other groups need the
-	// address for as long as the member belongs to them (see section 8 of docs/protocol.md).
+	// Remove the member from the other groups first, because removing it from core deletes its address. The other
+	// groups need the address for as long as the member belongs to them (see section 8 of docs/protocol.md).
 	if change.Kind == group.RemoveReplica {
 		if err := rc.reconcileReplicas(ctx, rc.backend.core.Replicas().Without(change.Info.ID)); err != nil {
 			return err

@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// records is a cache of the tables of records in this member's replica of core (see storage/mvcc/records.go).
+// records is a cache of record tables (see storage/mvcc/records.go). It reads them from this member's replica of core.
 type records struct {
 	*env
 	backend *backend

@@ -33,8 +33,9 @@ func (ms *membership) load() error {
 	// We are about to refuse connections from a removed member, and that member will then shut down. Flush the removal
 	// to disk first. Otherwise we could forget the removal in a crash, and wait forever for that member's vote.
 	//
-	// NB: do not flush before every group has applied the removal. The flush erases the member's address from disk.
-	// After a restart, a group that still needed the member's vote would be unable to reach the member.
+	// NB: do not flush before every group has applied the removal. The removal deletes the member's address, and a
+	// flush makes that deletion durable. After a restart, a group that still needed the member's vote would be unable
+	// to reach the member.
 	if hasNewRefusal {
 		if err := ms.backend.flushState(); err != nil {
 			return err
@@ -77,8 +78,8 @@ func (ms *membership) stillNeeded(removed map[uint64]bool) (map[uint64]bool, err
 		}
 		for id := range removed {
 			// Until some voter has the removal on disk, a power loss could make all voters forget the removal. The
-			// group could then need the removed member's vote again. If we are a voter, the flush in ms.load prevents
-			// this. If we are not a voter, we must assume that the vote is still needed.
+			// group could then need the removed member's vote again. If we are a voter, ms.load flushes the removal to
+			// our own disk. If we are not a voter, we must assume that the vote is still needed.
 			if replicas.Has(id) || !slices.Contains(replicas.Voters, ms.id.MemberID) {
 				all[id] = true
 			}

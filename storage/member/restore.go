@@ -257,8 +257,8 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	if err != nil {
 		return err
 	}
-	// File.Versions and File.Leases wrap their callbacks' errors in snapshot.ErrDamaged. A disk failure cannot be
-	// mislabeled in this way: Pebble writes in the background, and reports failed writes through Fatal (see
+	// File.Versions and File.Leases wrap their callbacks' errors in snapshot.ErrDamaged. Even so, a disk failure is
+	// never reported as a damaged file: Pebble writes in the background, and reports failed writes through Fatal (see
 	// restoreState).
 	last, err := cfg.File.Versions(ctx, func(v *mvcc.Version) error {
 		res.Versions++

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/sequencer"
 )
 
-// sequencerLink runs calls at the sequencer, which may be this member or another. While there is no sequencer,
-// calls wait.
+// sequencerLink sends RPCs to the sequencer, which may be this member or another. An RPC waits while there is no
+// sequencer.
 type sequencerLink struct {
 	*env
 	backend *backend
@@ -65,7 +65,7 @@ func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) 
 	return reply, err
 }
 
-// callOnce is like call, but does not retry.
+// callOnce is like sequencerLink.call, but does not retry.
 func (sl *sequencerLink) callOnce(ctx context.Context, method byte, payload []byte) ([]byte, error) {
 	if sl.isLocal.Load() {
 		return sl.serve(ctx, method, payload)

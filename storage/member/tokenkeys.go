@@ -116,7 +116,7 @@ func (k *tokenKeys) loop(ctx context.Context) {
 		}
 		k.renew(k.now())
 		for _, id := range k.network.connectedMembers() {
-			// After an error the next tick tries again.
+			// Ignore errors, because the next tick tries again.
 			_ = k.fetch(ctx, id)
 			_ = k.clocks.fetchOffset(ctx, id)
 		}
@@ -145,5 +145,5 @@ func (k *tokenKeys) fetch(ctx context.Context, id uint64) error {
 	return nil
 }
 
-// serve returns this member's token-signing keys, concatenated. It answers another member's tokenKeys.fetch.
+// serve returns this member's token-signing keys, concatenated. Other members request them with tokenKeys.fetch.
 func (k *tokenKeys) serve() []byte { return bytes.Join(k.ownKeys(k.now()), nil) }

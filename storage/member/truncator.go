@@ -17,8 +17,8 @@ type truncator struct {
 }
 
 // These constants determine how often the truncator checks whether a raft log is too long. The interval is
-// Config.SnapshotCount times checkIntervalPerEntry, within the two bounds. Frequent checks would be costly, because
-// each check may flush the state.
+// Config.SnapshotCount * checkIntervalPerEntry, clamped to the minimum and maximum below. Frequent checks would be
+// costly, because each check may flush the state.
 const (
 	checkIntervalPerEntry = time.Millisecond
 	minLogCheckInterval   = 100 * time.Millisecond
@@ -71,7 +71,8 @@ func (tr *truncator) isLogLong() bool {
 	return false
 }
 
-// truncate drops the log entries that are durable in the state, except those kept for lagging replicas.
+// truncate drops the log entries whose effects are durable in the state. It keeps some of these entries for lagging
+// replicas.
 func (tr *truncator) truncate() error {
 	for _, r := range tr.backend.replicas {
 		durable, err := r.store.DurableApplied()
@@ -100,8 +101,8 @@ func (tr *truncator) truncatableUpTo(rep *replica, maxIndex uint64) uint64 {
 	return min(tr.cfg.catchUpTruncateIndex(rep.log, maxIndex), rep.laggards.maxTruncateIndex())
 }
 
-// catchUpTruncateIndex returns the index up to which the log may be truncated so that a slightly lagging replica can
-// still catch up. The result is at most maxIndex.
+// catchUpTruncateIndex returns the index up to which the log may be truncated. It leaves enough entries for a slightly
+// lagging replica to catch up. The result is at most maxIndex.
 func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 	first, _ := log.FirstIndex()
 	from := min(max(maxIndex-min(maxIndex, c.CatchUpEntries), first-1), maxIndex)
@@ -110,7 +111,7 @@ func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 	}))
 }
 
-// bytesFor returns the disk space needed to keep the entries after index.
+// bytesFor returns the disk space needed to keep the entries after the given index.
 func bytesFor(log *group.Log, index uint64) int64 {
 	// Use the size of the entries or the size of the log files that hold them, whichever is larger. The file size is 0
 	// if the log is stored in Pebble.

@@ -126,7 +126,7 @@ func (ad *adopter) group(s *Store) error {
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
 		if rev, _ := splitRevsKey(revs); rev.Main <= s.applied.Revision {
-			// The byte count covers only the versions up to the applied revision. Subtract the dropped version if it
+			// applied.Written counts only the versions up to the applied revision. Subtract the dropped version if it
 			// was counted.
 			applied.Written -= freed
 		}
@@ -148,7 +148,7 @@ func (ad *adopter) group(s *Store) error {
 				return err
 			}
 		}
-		// The byte count includes all of d's tombstones, written or not. The loop over the revision index has already
+		// applied.Written includes all of d's tombstones, written or not. The loop over the revision index has already
 		// subtracted the written tombstones, so subtract only the unwritten ones.
 		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
 		applied.Written -= left.versionBytes()
@@ -180,7 +180,7 @@ func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	})
 }
 
-// drop deletes one version of key, and returns the version's size. revs identifies the version's row in the revision
+// drop deletes one version of a key, and returns the version's size. revs identifies the version's row in the revision
 // index.
 func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	g := s.group

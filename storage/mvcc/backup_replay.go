@@ -13,7 +13,8 @@ import (
 //
 // The caller must run [Adopt] twice: first on the full backup, and again on the result after [Replay.Finish].
 type Replay struct {
-	// rows writes the replayed versions in batches. It also counts their bytes, to keep each group's size up to date.
+	// rows is the batching writer for the replayed versions. It also counts their bytes, to keep each group's size up
+	// to date.
 	rows      *Restore
 	revision  int64
 	compacted int64
@@ -47,8 +48,8 @@ func (r *Replay) Moment(m Moment) error {
 	return nil
 }
 
-// Retain deletes all versions except those that the caller lists. Each call of nextKept must return the revision of the
-// next version to keep, in ascending order.
+// Retain deletes all versions except those that the caller lists. Successive calls of nextKept must return the
+// revisions of the versions to keep, in ascending order.
 func (r *Replay) Retain(ctx context.Context, nextKept func() (Revision, bool, error)) error {
 	stores, err := r.stores()
 	if err != nil {

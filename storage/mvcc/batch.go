@@ -31,7 +31,7 @@ type Batch struct {
 	// time is the timestamp to store with the next revision, in Unix milliseconds. 0 means that there is none.
 	time int64
 
-	// indexed counts the batch's events (in Batch.out) that already have a row in the revision index.
+	// indexed is the number of events in Batch.out that already have a row in the revision index.
 	indexed int
 
 	// lastLeaseChange maps a lease ID to the lease's last grant or revocation in out.Leases[:leasesSeen].
@@ -50,7 +50,7 @@ type Batch struct {
 	// putBytes is the total size of the keys and values that were put.
 	putBytes int64
 
-	// freeEvents holds preallocated events, which saves one allocation per change.
+	// freeEvents holds events that were allocated together, to avoid one allocation per change.
 	freeEvents []eventWithKV
 
 	*scratch
@@ -438,7 +438,7 @@ func (b *Batch) Commit() (Outcome, error) {
 			s.Compact(b.out.Compacted)
 		}
 	}
-	// Store the revision last, so that a reader that sees it also sees all its effects.
+	// Store the revision last. If a reader sees the new revision, it then sees all of the batch's effects too.
 	s.revision.Store(b.next.Revision)
 	b.out.Revision = b.next.Revision
 	b.eventsHint = min(len(b.out.Events), maxEventsHint)

@@ -45,10 +45,10 @@ func (d *bulkDelete) rest() Span {
 	return span
 }
 
-// bulkKeysIn returns an iterator over the keys of the bulk delete d within span. It uses the read view of the given
+// bulkKeysIn returns an iterator over the keys that d deletes in the given span. It uses the read view of the given
 // Pebble iterator.
 //
-// REQUIRES: the argument pending lists every bulk delete before d whose tombstones are incomplete in that read view.
+// REQUIRES: the pending list has every earlier bulk delete whose tombstones are incomplete in that read view.
 func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDelete, span Span, pending bulkDeletes) (*bulkKeys, error) {
 	k := &bulkKeys{store: s, d: d, earlier: pending.before(d.Rev.Main)}
 	lower, upper := s.group.dataBounds(span)
@@ -115,7 +115,7 @@ func (k *bulkKeys) nextAttached() (ok bool) {
 	return true
 }
 
-// newestVersion returns the metadata of key as of the given main revision, and reports whether the key exists at that
+// newestVersion returns a key's metadata as of the given main revision, and reports whether the key exists at that
 // revision. It ignores pending bulk deletes, and uses *seek as a scratch buffer.
 func newestVersion(s *Store, data *engine.Iterator, seek *[]byte, key []byte, main int64) (h Head, live bool, err error) {
 	*seek = s.group.dataSeek((*seek)[:0], key, main)
@@ -169,8 +169,9 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
 		// NB: hold s.commitMu from the start of this scan until writeTombstones has advanced d.at. Batch.Commit keeps
-		// the lease's obsolete index rows beyond d.at, because it expects a later scan to delete them. Without the
-		// lock, Commit could keep a row that this scan has already passed. That row would never be deleted.
+		// those of the lease's obsolete index rows that sort after d.at, because it expects a later scan to delete
+		// them. Without the lock, Commit could keep a row that this scan has already passed. That row would never be
+		// deleted.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
@@ -228,7 +229,7 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 	return found, len(found) < n, keys.err
 }
 
-// writeTombstones writes the tombstones for keys, updates the lease index, and records d's progress.
+// writeTombstones writes the tombstones for the given keys, updates the lease index, and records d's progress.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
 func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey, isLastBatch bool) (err error) {
@@ -310,7 +311,8 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied int64) (bool, error) {
 	// Check every version, back to the newest fully applied one. The newest version alone is not enough, because it can
 	// come from a partly written log entry. Suppose that this entry revokes the lease and then puts the key without a
-	// lease. The key must stay in the lease index, or the revocation would miss it (see TestTombstonesAmidLongEntry).
+	// lease. The newest version then has no lease, but the revocation still needs the lease index to find the key (see
+	// TestTombstonesAmidLongEntry).
 	for ok := data.SeekPrefixGE(seekKey); ok; ok = data.Next() {
 		_, rev, err := splitDataKey(data.Key())
 		if err != nil || rev.Main < minRev {

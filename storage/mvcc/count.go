@@ -17,8 +17,8 @@ type countKey struct {
 	start, end string
 }
 
-// Counts caches the key counts of spans at fixed revisions, and evicts the oldest first. The zero
-// value is ready to use, and its methods may be called concurrently.
+// Counts is a cache of the key counts of spans at fixed revisions. It evicts the oldest count first. The zero value is
+// ready to use, and its methods may be called concurrently.
 type Counts struct {
 	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held
 	counts map[countKey]int64
@@ -34,7 +34,7 @@ func spanCountKey(span Span, rev int64) countKey {
 	return k
 }
 
-// Known returns the cached number of keys in span at rev, if there is one.
+// Known returns a span's cached key count at revision rev, if there is one.
 func (c *Counts) Known(span Span, rev int64) (int64, bool) {
 	k := spanCountKey(span, rev)
 	c.mu.Lock()
@@ -43,7 +43,7 @@ func (c *Counts) Known(span Span, rev int64) (int64, bool) {
 	return n, ok
 }
 
-// Note caches the number of keys in span at rev. REQUIRES: all changes up to rev are applied.
+// Note stores a span's key count at revision rev. REQUIRES: all changes up to rev are applied.
 func (c *Counts) Note(span Span, rev, n int64) {
 	if len(span.Key)+len(span.End) > maxCountKeyBytes {
 		return
@@ -67,7 +67,7 @@ func (c *Counts) Note(span Span, rev, n int64) {
 	c.next = (c.next + 1) % countsSize
 }
 
-// KnownCount returns the cached number of keys in span at rev, if there is one.
+// KnownCount returns a span's cached key count at revision rev, if there is one.
 func (s *Store) KnownCount(span Span, rev int64) (int64, bool) {
 	// Report a miss for a compacted revision, so that the caller scans and gets ErrCompacted.
 	if s.checkCompacted(rev) != nil {
@@ -76,5 +76,5 @@ func (s *Store) KnownCount(span Span, rev int64) (int64, bool) {
 	return s.counts.Known(span, rev)
 }
 
-// NoteCount caches the number of keys in span at rev. REQUIRES: rev is visible to readers.
+// NoteCount caches a span's key count at revision rev. REQUIRES: rev is visible to readers.
 func (s *Store) NoteCount(span Span, rev, n int64) { s.counts.Note(span, rev, n) }

@@ -2,8 +2,8 @@
 // compaction (see step [7] in gateway/doc.go).
 //
 // It applies committed effects, serves reads at any revision that is not compacted, and deletes compacted
-// versions in the background, which is called scrubbing. storage/evaluate decides whether a request changes the
-// state, and at which revision. storage/keyspace joins the states of all groups.
+// versions in the background. This deletion is called scrubbing. storage/evaluate decides whether a request changes
+// the state, and at which revision. storage/keyspace joins the states of all groups.
 //
 // # Files
 //
@@ -30,7 +30,7 @@
 //	get.go              reads of one key at a revision
 //	scan.go             reads of a range of keys at a revision
 //	count.go            cached key counts for paged lists
-//	changes.go          events in revision order, and checks whether a change was applied
+//	changes.go          events in revision order, and the check that a change was applied
 //	walk.go             the iterator over the revision indexes of one or more stores
 //	versions.go         Version, and reads of all stored versions of a key or span
 //	hash.go             etcd's HashKV

@@ -26,7 +26,7 @@ func (s *Store) HeadAt(key []byte, rev int64) (h Head, ok bool, err error) {
 	return h, ok, err
 }
 
-// Latest is like Get for the newest applied version.
+// Latest is like Get, but returns the newest applied version.
 func (s *Store) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.Get(key, maxRevision) }
 
 // point is a lookup of one key at rev. If the key existed then, its version is passed to fn. The value is valid only

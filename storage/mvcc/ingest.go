@@ -292,8 +292,8 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	// its own progress.
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
-	// The snapshot lacks the old versions that its sender deleted after a compaction. Put that compaction into effect
-	// here, so that reads of these versions are refused.
+	// The snapshot lacks the old versions that its sender deleted after a compaction. Compact this store to the same
+	// revision, so that reads of these versions are refused.
 	s.Compact(in.scrubbed)
 	s.scrubbing.Store(in.scrubbed)
 	// Register the snapshot's bulk deletes before its rows become visible. Otherwise readers would see deleted keys.

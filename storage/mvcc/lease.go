@@ -88,7 +88,7 @@ func (s *Store) AllLeases() (all []Lease, err error) {
 	return all, err
 }
 
-// Joins calls fn(id, g) for each lease and each group that is allowed to attach keys to that lease.
+// Joins calls fn(id, g) for each pair of a lease and a group, where the group is allowed to attach keys to the lease.
 func (s *Store) Joins(fn func(id int64, g GroupID)) error {
 	lower, upper := s.group.bounds(tableJoin)
 	return s.each(lower, upper, func(key, _ []byte) error {

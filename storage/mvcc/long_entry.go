@@ -2,8 +2,8 @@ package mvcc
 
 import "errors"
 
-// A "long" entry is a log entry that is too large for one Pebble batch, so it is written in several. The last batch
-// marks the entry as applied, and writes the data that has no revision, such as records. While the entry is partly
+// A "long" entry is a log entry that is too large for one Pebble batch, so it is written in several batches. The last
+// one marks the entry as applied, and writes the data that has no revision, such as records. While the entry is partly
 // written:
 //
 //  1. Reads at a revision do not see the new rows, because the store's revision has not advanced yet. LeaseKeys and

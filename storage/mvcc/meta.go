@@ -128,8 +128,8 @@ func viewRevision(it *engine.Iterator, key []byte) (int64, error) {
 // ConfState returns the raft configuration that Batch.SetConfState last stored, or nil if there is none.
 func (s *Store) ConfState() ([]byte, error) { return s.readMeta(metaConfState) }
 
-// Decision returns the ID of core's last decision, or 0 if there is none. others holds the decision's encoded effects
-// on the other groups.
+// Decision returns the ID of core's last decision, or 0 if there is none. It also returns the decision's encoded
+// effects on the other groups.
 func (s *Store) Decision() (id uint64, others []byte, err error) {
 	row, err := s.readMeta(metaDecision)
 	if err != nil || row == nil {

@@ -26,7 +26,7 @@ func (s *Store) scrubFrom() int64 {
 
 // cutLong makes r stop just before the given revision, which has too many changes to scrub in one go.
 func (r *scrubRound) cutLong(main int64) {
-	// If the long revision is the first that r has to scrub, give up and let [Store.scrubLong] take over.
+	// If this is the round's first unscrubbed revision, give up and let [Store.scrubLong] take over.
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
 		return
@@ -95,7 +95,7 @@ func (r *scrubRound) preparePart(startKey []byte, limit int) (next []byte, err e
 	return next, err
 }
 
-// listPart reads changes until their number reaches the given limit. It returns the index key at which to continue, or
+// listPart reads changes until it has as many as the limit allows. It returns the index key at which to continue, or
 // nil at the end.
 func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err error) {
 	for ok := it.First(); ok; ok = it.Next() {
@@ -150,8 +150,8 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		r.changes = r.changes[1:]
 	}
 	if !isLast || len(r.changes) > 0 {
-		// Mark r.to as scrubbed now, although work remains. This batch deletes versions that a read below r.to would
-		// need. The mark makes the store refuse such reads, even after a restart.
+		// Mark the revision as scrubbed now, although work remains. This batch deletes versions that reads of earlier
+		// revisions would need. The mark makes the store refuse such reads, even after a restart.
 		s.partlyScrubbed.Store(true)
 		return true, s.commitScrub(&step, r.to)
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// A very large log entry arrives in several pieces (docs/protocol.md, 2). The store saves each piece in Pebble until
-// the entry is complete. So the pieces survive a log truncation, and are included in raft snapshots.
+// A very large log entry arrives in several pieces (docs/protocol.md, section 2). The store keeps the pieces in Pebble
+// until the entry is complete. So the pieces survive a log truncation, and are included in raft snapshots.
 
 // Stage stores the next piece of a large entry. The caller must not modify piece afterwards.
 func (b *Batch) Stage(piece []byte) error {

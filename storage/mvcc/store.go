@@ -27,7 +27,8 @@ type Store struct {
 	// partlyScrubbed is set while the revision in Store.scrubbed is only partly scrubbed (see scrublong.go).
 	partlyScrubbed atomic.Bool
 	// resumed is set when Scrub makes progress, and cleared by Open and by a raft snapshot. While it is false, Scrub
-	// repeats the last scrubbed revision, which may be only partly done (see scrublong.go). Guarded by scrubMu.
+	// starts again at the last scrubbed revision, because that revision may be only partly scrubbed (see scrublong.go).
+	// Guarded by scrubMu.
 	resumed bool
 	// roundChanges estimates how many changes fit in [Keeper.MaxRoundBytes]. 0 means no limit.
 	roundChanges int
@@ -66,8 +67,8 @@ type Store struct {
 	// staged holds the pieces of an incomplete entry. The applying goroutine owns it.
 	staged      [][]byte
 	stagedBytes atomic.Int64
-	// unfinished is the highest revision written so far from a very large, partly written log entry, or 0 if there is
-	// no such entry. The applying goroutine owns this field.
+	// unfinished is nonzero while a very large log entry is only partly applied. It is the highest revision of that
+	// entry that has been written to the state. The applying goroutine owns this field.
 	unfinished int64
 	// longBytes is the size above which a log entry's effects are written in several batches. See SetLongBytes.
 	longBytes int
@@ -150,8 +151,8 @@ func (s *Store) DeferCompactions() (decided int64) {
 // call it.
 func (s *Store) DecidedCompaction() int64 { return s.decided }
 
-// Compact makes a compaction at rev take effect: reads below rev are refused, and Scrub may delete the freed
-// versions. It does nothing if a later compaction is in effect.
+// Compact puts a compaction at rev into effect: reads below rev are refused, and Scrub may delete the freed versions.
+// Compact does nothing if a later compaction is in effect.
 // REQUIRES: the store has applied all its changes up to rev.
 func (s *Store) Compact(rev int64) {
 	for {

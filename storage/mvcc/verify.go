@@ -234,7 +234,7 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 	switch {
 	case newer.rev.Main <= v.compacted:
-		// Skip the check in compacted revisions. A migration from another cluster can leave out versions there.
+		// Allow gaps at or below the compacted revision, where a migration from another cluster can leave out versions.
 	case newer.tombstone && older.tombstone:
 		at("is deleted twice")
 	case newer.tombstone:
@@ -248,7 +248,7 @@ func (v *verifier) checkPredecessor(older version) {
 	}
 }
 
-// has reports whether a row exists. It passes an existing row to fn, unless fn is nil.
+// has reports whether a row exists. If the row exists and fn is not nil, fn is called with the row.
 func (v *verifier) has(key []byte, fn func(row []byte)) (bool, error) {
 	row, closer, err := v.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {

@@ -128,8 +128,8 @@ func (s *Store) Skim(ctx context.Context, span Span, fn func(key []byte) (from [
 	})
 }
 
-// eachRow starts at the first version in span, and calls the step function until that function returns false. Each call
-// must advance the iterator.
+// eachRow starts at the first version in span, and calls the step function until that function returns false. The step
+// function must advance the iterator.
 func (s *Store) eachRow(
 	ctx context.Context, rows iterOpener, span Span, step func(*engine.Iterator) (more bool, err error),
 ) (err error) {

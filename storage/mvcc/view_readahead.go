@@ -90,7 +90,7 @@ func (bt *batcher) refill() error {
 	return nil
 }
 
-// fetch reads the given rows into b, and reports whether they fit.
+// fetch reads the given rows into b, and reports whether they fit in one batch.
 func (bt *batcher) fetch(b *rowBatch, rows []batchRow) (fits bool, err error) {
 	b.rows, b.data = append(b.rows[:0], rows...), b.data[:0]
 	key := func(i int) []byte { return bt.keys[rows[i].key:rows[i].rec] }

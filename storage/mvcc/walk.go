@@ -21,7 +21,7 @@ type walk struct {
 	key []byte
 	err error
 
-	// steps counts the visited revisions, to decide when to check ctx.
+	// steps is the number of visited revisions. It determines when ctx is checked.
 	steps   int
 	seekBuf []byte
 }
@@ -37,7 +37,7 @@ type storeWalk struct {
 	sortKey []byte
 	// number is the index of this storeWalk in walk.stores.
 	number int
-	// The field bulk lists the store's bulk deletes that were unfinished when the walk began.
+	// bulk is the list of the store's bulk deletes that were unfinished when the walk began.
 	bulk bulkDeletes
 	// keys is set if this storeWalk reads an unfinished [BulkDelete] instead of the revision index. It yields the
 	// deleted keys that have no tombstone yet.
@@ -137,7 +137,7 @@ func (w *walk) next() bool {
 	return w.err == nil
 }
 
-// move repositions the iterator of s by calling seek, and updates s.sortKey.
+// move calls seek to reposition the iterator of s, and updates s.sortKey.
 func (w *walk) move(s *storeWalk, seek func(*engine.Iterator) bool) {
 	if s.keys != nil {
 		w.moveBulk(s)
@@ -201,7 +201,7 @@ func (w *walk) record() ([]byte, error) {
 	return recordAt(data, data.SeekPrefixGE(w.seekBuf), w.seekBuf, w.key, w.rev)
 }
 
-// live reports whether the current change is a put that is still the newest version of its key at mainRev.
+// live returns true if the current change is a put that is still the newest version of its key at mainRev.
 func (w *walk) live(mainRev int64) (bool, error) {
 	if w.cur.keys != nil {
 		return false, nil
@@ -244,7 +244,8 @@ func (w *walk) close() {
 	}
 }
 
-// cloneForData returns an iterator over [tableData] that sees the same state of the database as the given iterator.
+// cloneForData returns an iterator over [tableData]. The new iterator sees the same state of the database as the given
+// one.
 func (s *Store) cloneForData(it *engine.Iterator) (*engine.Iterator, error) {
 	lower, upper := s.group.bounds(tableData)
 	data, err := it.Clone(engine.CloneOptions{

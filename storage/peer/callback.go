@@ -38,8 +38,8 @@ func (c *callback) close() {
 // watch does nothing, because gRPC's keepalive already detects when an accepted connection is dead.
 func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 
-// askForCallback asks the peer to dial this member, and waits at most the dial timeout. The returned stream has
-// completed its handshake, and ends with ctx.
+// askForCallback asks the peer to dial this member, and waits for the connection until the dial timeout expires. The
+// returned stream has completed its handshake. It is closed when ctx is done.
 func (p *peer) askForCallback(ctx context.Context, method string) (*callback, error) {
 	in := p.t.inbound(p.id)
 	if in == nil || !in.callsBack || in.out.push(record{kind: recordCallBack}, false) != nil {

@@ -35,7 +35,7 @@ func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 // callTable tracks the calls that await a reply on one connection. Each call occupies a slot, and slots are reused. A
 // call's ID includes how often its slot has been used, so a late reply is never mistaken for the reply to a newer call.
 type callTable struct {
-	// max limits the concurrent calls. It must not exceed 1 << slotBits.
+	// max is the maximum number of concurrent calls. It must not exceed 1 << slotBits.
 	max int
 
 	// mu guards the fields below. No other lock is taken while it is held.

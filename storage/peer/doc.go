@@ -41,7 +41,7 @@
 //	inbound.go     the serving end of a connection: dispatching records, limiting calls, and queuing replies
 //	incoming.go    one incoming call, and its context
 //	workers.go     the goroutine pool for incoming calls
-//	call_batch.go  batched calls and replies (CallAsync, Answers), which need no goroutine each
+//	call_batch.go  batched calls and replies (CallAsync, Answers), without a goroutine per call
 //	ask.go         anonymous calls by URL, as from a joining member
 //	snapshot.go    sending and receiving of snapshots
 //
@@ -53,8 +53,8 @@
 //  1. Send and Notify never block. A member that is stopped, slow or gone does not delay messages
 //     to others. Messages that do not fit are dropped and counted.
 //  2. Messages on one connection arrive in the order in which they were sent, at most once. A
-//     member reads only one incoming connection per sender at a time. A new connection replaces the
-//     old one once the old one's reader has finished.
+//     member reads only one incoming connection per sender at a time. A new connection takes over
+//     when the previous connection's reader has finished.
 //  3. If a call fails with ErrNotSent or ErrBusy, the receiver never handles it. If a call fails
 //     with ErrUnknown, the receiver may have handled it, or may handle it later.
 //  4. A Handler gets a context with each call. That context ends when the caller gives up or becomes

@@ -82,7 +82,7 @@ func notSent(err error) error {
 	return fmt.Errorf("%w: %w", ErrNotSent, err)
 }
 
-// answered delivers an answer to its call, unless the caller has given up.
+// answered passes a received answer to the waiting caller. It does nothing if the caller has given up.
 func (s *outbound) answered(r *record) {
 	c := s.calls.remove(r.id)
 	if c == nil {

@@ -17,7 +17,7 @@ type outbox struct {
 	// timer wakes the writer goroutine when a non-urgent message has waited for lazyDelay. No other goroutine receives
 	// from it.
 	timer clock.Timer
-	// wake wakes the idle writer goroutine. It has a buffer of one.
+	// wake wakes the idle writer goroutine. The channel has a buffer of one.
 	wake chan struct{}
 
 	// These counters hold the queue's size in bytes and in messages. They are written under mu.
@@ -205,7 +205,7 @@ func (o *outbox) wait() bool {
 	}
 }
 
-// take dequeues as many items as fit in one gRPC message, and appends them to batch. It may append nothing.
+// take dequeues as many items as fit in one gRPC message, and appends them to batch. It might find no items.
 func (o *outbox) take(batch []record) []record {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -71,7 +71,7 @@ const (
 	dropLong        = "too long"
 )
 
-// drop records dropped raft messages in the metrics and in the log.
+// drop is called when n raft messages are dropped. It updates the metrics, and logs a warning.
 func (p *peer) drop(why string, n int) {
 	p.dropped.Add(float64(n))
 	p.t.metrics.dropped.WithLabelValues(formatID(p.id), why).Add(float64(n))
@@ -319,7 +319,7 @@ func (p *peer) begin(s *outbound) {
 	p.session.Store(s)
 }
 
-// end is called when the peer's connection s has ended. It clears p.session, and fails the pending calls on s.
+// end is called when a connection to the peer has ended. It clears p.session, and fails the connection's pending calls.
 func (p *peer) end(s *outbound, cause error) {
 	p.mu.Lock()
 	p.session.Store(nil)

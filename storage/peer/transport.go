@@ -56,8 +56,8 @@ type Handler interface {
 	Refused(by uint64, err error)
 }
 
-// Config configures a Transport. Handler, ClusterID and MemberID are required. Other zero values
-// select the defaults.
+// Config configures a Transport. Handler, ClusterID and MemberID are required. In the other fields, a zero value
+// selects the default.
 type Config struct {
 	ClusterID, MemberID uint64
 	Handler             Handler
@@ -70,7 +70,7 @@ type Config struct {
 	// never runs concurrently for the same member. Each request must be completed exactly once, with Answers.Add or
 	// Incoming.Serve.
 	HandleBatch func(from uint64, calls []*Incoming)
-	// Answered receives the outcomes of CallAsync. It must not block.
+	// Answered is called with the outcomes of CallAsync. It must not block.
 	Answered func(calls []*AsyncCall)
 	// TLSOnly is set if all Listeners use TLS. When a peer asks this member to dial it back (see callback.go), TLSOnly
 	// restricts the dial to the peer's TLS URLs.

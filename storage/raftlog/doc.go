@@ -14,11 +14,11 @@
 // A segment's file is named NUMBER-ID.log. NUMBER counts up by one, ID is random, and each has 16 hexadecimal digits.
 //
 // A segment is a sequence of records. The rest of the file is unused, and may hold old data. Each write adds one
-// record, unless the write is unsynced and only truncates logs. Such a truncation is saved with the next record. The
+// record. The exception is an unsynced write that contains only truncations: these are saved with the next record. The
 // layout below gives each field's size in bytes, in parentheses. All numbers are big-endian.
 //
 //	record   ID (8), items, 'z', checksum (4)
-//	item     kind (1), group (2), and by kind:
+//	item     kind (1), group (2), and then fields that depend on the kind:
 //	  'f'    number (8): the number of the oldest segment that is still needed. The group field is 0
 //	  's'    index (8), term (8), last index (8), last term (8), length (2), hard state:
 //	         a summary of a group's log, whose entries are those in (index, last index].

@@ -32,7 +32,7 @@ type Change struct {
 	Entries []*raftpb.Entry
 	// HardState is raft's hard state as protobuf, or nil if it is unchanged.
 	HardState []byte
-	// Before records the last index that the log had prior to this change.
+	// Before is the last index that the log had prior to this change.
 	Before uint64
 }
 

@@ -40,7 +40,7 @@ func (l *groupLog) lastTerm() uint64 {
 	return l.Begins.Term
 }
 
-// has reports whether the log has the entry.
+// has returns true if the log contains the entry at index.
 func (l *groupLog) has(index uint64) bool { return index > l.Begins.Index && index <= l.last() }
 
 func (l *groupLog) at(index uint64) place { return l.entries[index-l.Begins.Index-1] }

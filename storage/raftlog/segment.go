@@ -101,7 +101,7 @@ func (f *Files) writeStates() {
 }
 
 // fill preallocates space by appending zeros to the file when the next record does not fit. Later records overwrite the
-// zeros and leave the file's size unchanged, which makes their syncs twice as fast.
+// zeros and leave the file's size unchanged, so syncing these records is twice as fast.
 func (f *Files) fill(s *segment, bytes int64) error {
 	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
 	// Skip preallocation if the record fits, or if the file has reached SegmentBytes. Also skip it for a large record:

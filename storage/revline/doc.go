@@ -3,8 +3,8 @@
 // On the sequencer, it assigns a revision to each write, and tracks that revision as "outstanding" until the write is
 // applied. On every member, it computes the closed revision, and publishes the events of all groups in revision order.
 //
-// The package is [6] in the diagram of a write in gateway/doc.go. docs/protocol.md has the protocol, its
-// terms and its safety argument.
+// The diagram of a write in gateway/doc.go labels this package [6]. docs/protocol.md has the protocol, its terms and
+// its safety argument.
 //
 // The package only keeps track of things in memory. storage/sequencer tells it when an epoch begins or ends, and
 // storage/group tells it which entries have been applied.

@@ -48,7 +48,7 @@ type Config struct {
 
 const defaultMaxHeldBytes = 64 << 20
 
-// Line tracks, on one member, the sequence of revisions that all raft groups share.
+// Line is one member's view of the sequence of revisions that all raft groups share.
 type Line struct {
 	cfg Config
 	// These three revisions can be read without a lock. They are written under mu. If Config.Sink is set, the published
@@ -127,7 +127,7 @@ func (l *Line) Present() int64 { return l.present.Load() }
 // Closed returns the closed revision: this member has applied every change up to that revision, in all groups.
 func (l *Line) Closed() int64 { return l.closed.Load() }
 
-// Published returns the revision up to which Config.Sink has received all events. It is at most Closed.
+// Published returns the revision up to which Config.Sink has received all events. It never exceeds the closed revision.
 func (l *Line) Published() int64 { return l.published.Load() }
 
 // Epoch returns the epoch in which this member is the sequencer, or 0 if it is not.
@@ -220,8 +220,9 @@ func (l *Line) Next(g mvcc.GroupID) int64 {
 	return l.lastRevision
 }
 
-// SetMultiGroupScope declares which groups the multi-group requests in flight may change. The set must be complete,
-// because a read waits for those requests only if it touches a group in the set. Each call replaces the previous set.
+// SetMultiGroupScope declares the set of groups that can be changed by the multi-group requests in flight. The set must
+// be complete, because a read waits for those requests only if it touches a group in the set. Each call replaces the
+// previous set.
 func (l *Line) SetMultiGroupScope(groups mvcc.GroupSet) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -323,8 +324,8 @@ func (l *Line) update(fn func()) {
 	l.settleAndUnlock(0, &mvcc.Outcome{})
 }
 
-// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. outcome holds the
-// changes, if any, that l.groups[groupIndex] has just applied.
+// settleAndUnlock recomputes the closed revision, releases mu, publishes events and wakes waiters. The outcome argument
+// holds the changes, if any, that l.groups[groupIndex] has just applied.
 func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {

@@ -78,7 +78,7 @@ func (m *merge) addAndTake(group int, out *mvcc.Outcome, closed int64) (all []pu
 	return all, m.enforceLimit()
 }
 
-// add queues a group's newly applied events. It does not enforce m.maxBytes.
+// add puts a group's newly applied events in the group's queue. It does not enforce m.maxBytes.
 func (m *merge) add(group int, out *mvcc.Outcome) {
 	for _, d := range out.Bulk {
 		if d.Rev.Main > m.missingRev {
@@ -170,8 +170,8 @@ func (m *merge) takeBulk(closed int64) (all []publication) {
 	return all
 }
 
-// take dequeues and returns the events up to closedRev. A non-zero missingRev means that the events up to that revision
-// are unavailable. The caller must report this gap before it publishes the returned events.
+// take removes the events up to closedRev from the queues, and returns them. A non-zero missingRev means that the
+// events up to that revision are unavailable. The caller must report this gap before it publishes the returned events.
 func (m *merge) take(closedRev int64) (events []*mvccpb.Event, missingRev int64) {
 	if m.missingRev > 0 {
 		missingRev = min(m.missingRev, closedRev)

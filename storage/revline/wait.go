@@ -15,7 +15,7 @@ var ErrEpochEnded = errors.New("revline: the sequencer's epoch ended while the r
 type Point struct {
 	// Revision is the revision to read at.
 	Revision int64
-	// Indexes holds a log index for each group, in the order of Config.Groups. A group must apply its log up to its
+	// Indexes holds a log index for each group, in the order of Config.Groups. Each group must apply its log up to that
 	// index before serving the read.
 	Indexes []uint64
 	// Compacted is the compacted revision at the sequencer.
@@ -55,13 +55,13 @@ func (l *Line) abandon(w *waiter) {
 		return
 	}
 	w.ended = true
-	// Removing waiters requires a scan of the whole list, so put it off until half of them are abandoned.
+	// Removal requires a scan of the whole list, so delay the scan until half of the waiters are abandoned.
 	if l.abandoned++; 2*l.abandoned >= len(l.waiters) {
 		l.waiters, l.abandoned = slices.DeleteFunc(l.waiters, func(w *waiter) bool { return w.ended }), 0
 	}
 }
 
-// when(isReady, fn) arranges for fn to run as soon as isReady returns true, which may be immediately.
+// when(isReady, fn) schedules fn to run once isReady returns true. If isReady is already true, fn runs immediately.
 func (l *Line) when(isReady func(w *waiter) bool, fn func(error)) *waiter {
 	w := &waiter{ready: isReady, fn: fn}
 	l.mu.Lock()

@@ -33,8 +33,8 @@ type Table struct {
 	groups []Group
 	text   string
 
-	// owners[i] owns the keys in [borders[i], borders[i+1]). Invariant: borders starts with the
-	// empty key and increases, and adjacent owners differ.
+	// owners[i] owns the keys in [borders[i], borders[i+1]). Invariant: borders[0] is the empty key, the borders are
+	// in ascending order, and adjacent owners differ.
 	borders [][]byte
 	owners  []mvcc.GroupID
 }
@@ -42,7 +42,7 @@ type Table struct {
 // routed is a group, together with the keys that it owns.
 type routed struct {
 	Group
-	// names lists the group's keys and key prefixes. A name that ends in a slash is a prefix.
+	// names holds the group's keys and key prefixes. A name that ends in a slash is a prefix.
 	names []string
 }
 

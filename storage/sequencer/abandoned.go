@@ -102,7 +102,7 @@ type survey struct {
 	// decidedBy maps a revision to the ID of the committed multi-group change that created it, if the ID is known.
 	decidedBy map[int64]uint64
 	// lastCompleted identifies the newest decision that has a completion in any group. It is an index in core's log.
-	// The completion may be applied or only logged.
+	// A completion counts even if it is logged but not yet applied.
 	lastCompleted uint64
 	// coreCommitted is an index up to which core's log is known to be committed.
 	coreCommitted uint64

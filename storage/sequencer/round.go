@@ -202,7 +202,7 @@ type outcome struct {
 
 // evaluate evaluates a batch of calls (a [round]).
 //
-// REQUIRES: the caller has set s.evaluating, which gives it exclusive use of s.cfg.MultiGroup.
+// REQUIRES: the caller has set s.evaluating, and so has exclusive use of s.cfg.MultiGroup.
 func (s *Sequencer) evaluate(rd *round, calls []*call) {
 	s.cfg.MultiGroup.Begin()
 	var done []outcome

@@ -22,9 +22,9 @@ type Config struct {
 	// MultiGroup evaluates the requests that concern several groups.
 	MultiGroup *evaluate.MultiGroup
 	Logger     *slog.Logger
-	// Begun is an optional callback for the start of an epoch. It must not block or call the Sequencer.
+	// Begun is an optional callback for the start of an epoch. It must not block, and must not call the Sequencer.
 	Begun func(epoch uint64)
-	// Ended is an optional callback for the end of an epoch. It must not block or call the Sequencer.
+	// Ended is an optional callback for the end of an epoch. It must not block, and must not call the Sequencer.
 	Ended func()
 	// Fatal is called on an unrecoverable error.
 	Fatal func(error)

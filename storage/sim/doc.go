@@ -5,8 +5,8 @@
 //	gap.go       models the gaps that failures leave in the revisions
 //	hash.go      the model's HashKV
 //	generate.go  random requests on a few keys, aimed at edge cases
-//	history.go   one caller: compares every response of a Target with the model's, and keeps a Tally
-//	recorder.go  concurrent callers: records each Call
+//	history.go   compares every response of a Target with the model's, and keeps a Tally (one caller only)
+//	recorder.go  records each Call that concurrent callers make
 //	replay.go    orders the recorded calls, then compares them with the model
 //	bounds.go    the lowest and the highest revision at which a recorded call could have run
 //	same.go      compares a store's whole content with the model

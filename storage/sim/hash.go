@@ -22,7 +22,8 @@ func (m *Model) IsHashKV(revision int64, hash uint32) bool {
 	}
 	before := []int64{m.compacted}
 	// At exactly the compacted revision, etcd may return a hash that it cached while compacting. That hash depends on
-	// the last compaction that etcd had finished before then. etcd can skip compactions, so try every one.
+	// the revision of the previous finished compaction. etcd can skip compactions, so try the revisions of all
+	// compactions.
 	if revision == m.compacted {
 		before = m.compactions
 	}

@@ -19,8 +19,8 @@ type Target interface {
 	Do(op evaluate.Op) (evaluate.Result, error)
 	// RangeStream streams the keys of r and assembles them into one result; see Collect.
 	RangeStream(r *evaluate.Range) (evaluate.Result, error)
-	// The following methods behave like those of Model, but Changes omits PrevKv, and Compacted returns 0 if there was
-	// no compaction.
+	// The following methods behave like those of Model, with two exceptions. The Changes method omits PrevKv. The
+	// Compacted method returns 0 if there was no compaction.
 	Changes(key, end []byte, from, to int64) ([]*mvccpb.Event, error)
 	Previous(key []byte, revision int64) (*mvccpb.KeyValue, error)
 	HashKV(revision int64) (uint32, error)
@@ -202,7 +202,7 @@ func (h *History) pages() error {
 		r = &next
 		switch h.rng.IntN(20) {
 		case 0:
-			// Compact between two pages of the list. The compaction may remove the revision that the list is reading.
+			// Run a compaction between two pages. It may remove the revision at which the pages are read.
 			if err := h.stepTo(h.Generator.Compact(h.Model)); err != nil {
 				return err
 			}
@@ -214,7 +214,7 @@ func (h *History) pages() error {
 	}
 }
 
-// changes compares the target's events with the model's, for a random span and range of revisions.
+// changes compares the target's events with the model's, for a random span of keys and a random range of revisions.
 func (h *History) changes() error {
 	key, end := h.Generator.Span()
 	from, to := h.Generator.Revision(h.Model), h.Generator.Revision(h.Model)

@@ -179,7 +179,7 @@ type step struct {
 }
 
 func (m *Model) run(t *evaluate.Txn) (evaluate.Result, error) {
-	// Evaluate the conditions and validate the operations against the state before the txn, even in nested txns.
+	// Before any write, evaluate the conditions and validate the operations, including those of nested txns.
 	s := m.decide(t)
 	if err := m.check(s); err != nil {
 		return evaluate.Result{}, err

@@ -16,7 +16,7 @@ type Call struct {
 	Result evaluate.Result
 	// Err is an error that etcd's API defines (see Semantic), or nil.
 	Err error
-	// Unknown is set if the call failed, but might have taken effect. Its worker makes no further calls.
+	// Unknown is set if the call failed, but might have taken effect. The worker then makes no further calls.
 	Unknown bool
 	// Begin and End are the Recorder's logical times before and after the call.
 	Begin, End int64
@@ -39,7 +39,7 @@ type Recorder struct {
 // NewRecorder returns a Recorder for workers 0 to n-1.
 func NewRecorder(n int) *Recorder { return &Recorder{calls: make([][]*Call, n)} }
 
-// Now advances the logical clock and returns its time.
+// Now returns the next value of the logical clock. Each call advances the clock.
 func (r *Recorder) Now() int64 { return r.clock.Add(1) }
 
 // Do calls fn(op) and records the call.

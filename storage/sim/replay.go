@@ -48,7 +48,7 @@ type Replay struct {
 	unansweredCompact *Call
 }
 
-// compaction records the revision of a compaction, and when the next compaction superseded it.
+// compaction is a compacted revision, with the time at which the next compaction superseded it.
 type compaction struct {
 	revision int64
 	// supersededAt is the logical time at which the next compaction was acknowledged.
@@ -237,7 +237,7 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no recorded call produces these events of revision %d:\n%s", revision, want)
 }
 
-// place replays the calls that ran at the model's current revision without creating a new revision, such as reads. It
+// place replays the calls that ran at the model's current revision and created no new revision, such as reads. It
 // removes these calls from the front of each queue.
 func (r *Replay) place() error {
 	for w := range r.queues {

@@ -122,7 +122,7 @@ func (wr *Writer) noteLease(id int64) {
 	wr.leases = slices.Insert(wr.leases, at, Lease{ID: id, TTL: revokedTTL})
 }
 
-// fill writes all buckets. It calls writeKeys for the rows of the key bucket.
+// fill writes all buckets. It calls writeKeys for the rows of the bucket "key".
 func (wr *Writer) fill(w *bolt.Writer, writeKeys func() error) error {
 	for _, bucket := range []string{bucketAlarm, bucketAuth, bucketAuthRoles, bucketAuthUsers} {
 		if err := fillRows(w, bucket, wr.src.Tables[bucket]); err != nil {

@@ -64,7 +64,7 @@ func (h Histogram) Plus(other Histogram) Histogram {
 // Count returns the number of values.
 func (h Histogram) Count() float64 { return h.Buckets[math.Inf(1)] }
 
-// Quantile estimates the quantile q like Prometheus' histogram_quantile. It returns NaN if h is empty.
+// Quantile estimates the quantile q, as PromQL's histogram_quantile does. It returns NaN if h is empty.
 func (h Histogram) Quantile(q float64) float64 {
 	rank := q * h.Count()
 	if h.Count() <= 0 {

@@ -9,7 +9,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// startCheckup starts the [checkup.Monitor], which detects problems in the cluster. It runs until the member stops.
+// startCheckup starts the [checkup.Monitor], which detects problems in the cluster. The monitor runs until the member
+// stops.
+//
 // REQUIRES: the member is open.
 func (s *memberServer) startCheckup(version string) {
 	env := s.env

@@ -221,7 +221,7 @@ func commandList(cmd *cobra.Command) string {
 	return list
 }
 
-// addSections adds o's flags to the given flag set. It returns o's flags, grouped by their section in --help.
+// addSections adds o's flags to the given flag set. It also returns them, grouped by their section in --help.
 func addSections(flags *pflag.FlagSet, o *options.Options) cliflag.NamedFlagSets {
 	sections := o.Flags()
 	for _, name := range sections.Order {

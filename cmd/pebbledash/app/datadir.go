@@ -76,7 +76,7 @@ func withRemedy(err error, dir string) error {
 	return err
 }
 
-// isBelow reports whether path is dir or is inside it.
+// isBelow reports whether path equals dir or is inside it.
 func isBelow(dir, path string) bool {
 	// Rel fails if one path is absolute and the other is relative.
 	if filepath.IsAbs(dir) != filepath.IsAbs(path) {

@@ -156,8 +156,8 @@ func writeFound(out io.Writer, all []*searchpb.Object, format string) error {
 	return table.flush()
 }
 
-// summarize prints notes about unreadable values and omitted matches. It fails if nothing matched or the search timed
-// out.
+// summarize prints a note if some values were unreadable, and another if some matches are not shown. It fails if
+// nothing matched or the search timed out.
 func summarize(notes io.Writer, found *searchpb.FindResponse) error {
 	if found.Unreadable > 0 {
 		fmt.Fprintf(notes, "note: encrypted or damaged values that could not be searched: %d\n", found.Unreadable)

@@ -14,7 +14,7 @@ import (
 const (
 	// minHeadroom is the smallest headroom. It is kept low, so that a member with little data uses little memory.
 	minHeadroom = 24 << 20
-	// Between two collections, the heap is allowed to grow by at least 1/minShare of its live size.
+	// The headroom is also at least 1/minShare of the live heap.
 	minShare = 8
 	// The maximum headroom is the size of the live heap plus extraHeadroom.
 	extraHeadroom = 128 << 20

@@ -62,8 +62,8 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 	return nil
 }
 
-// checkObjects searches the history for each object that the command line names, and writes a note for each missing
-// object. If the command line names only missing objects, checkObjects returns an error instead.
+// checkObjects searches the history for each object given on the command line, and writes a note for each missing one.
+// If all targets are missing objects, checkObjects returns an error instead.
 func (hr *historyReader) checkObjects(notes io.Writer, targets []target) error {
 	var missing []string
 	var lastHint string

@@ -60,7 +60,7 @@ func (f *historyFlags) usesAPIServer() bool {
 }
 
 // targets converts a command's arguments into the key ranges to read. An argument is an etcd key, or a name as in
-// kubectl, such as "pods" or "pods/web". Without arguments, targets selects everything in the namespaces that
+// kubectl, such as "pods" or "pods/web". If there are no arguments, the ranges cover everything in the namespaces that
 // --namespace or --all-namespaces specify.
 func (f *historyFlags) targets(args []string) (all []target, err error) {
 	if f.prefix, err = route.ParsePrefix(f.etcdPrefix); err != nil {

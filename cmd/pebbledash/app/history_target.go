@@ -28,7 +28,8 @@ type target struct {
 	// shallow limits the range to direct children: keys with no further slash after the prefix.
 	shallow bool
 
-	// These fields select the versions to read through kube-apiserver. An empty field matches any value.
+	// These fields select the objects when the history is read through kube-apiserver. An empty field matches any
+	// value.
 	resource, object, kubeNamespace string
 }
 

@@ -50,7 +50,8 @@ func newDataDirCommand(
 	return cmd
 }
 
-// noteUnapplied prints a note if raft log entries may be unapplied, or if a change to several groups is incomplete.
+// noteUnapplied prints a note if the state might lag behind the raft log, or if a change to several groups is
+// incomplete.
 func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 	incomplete, stateErr := dir.Incomplete()
 	if len(incomplete) > 0 {

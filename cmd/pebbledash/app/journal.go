@@ -37,7 +37,8 @@ type journalWriter struct {
 	line bytes.Buffer
 }
 
-// newJournalHandler returns a handler that writes to the systemd journal, or to fallback if the journal fails later.
+// newJournalHandler returns a handler that writes to the systemd journal. If the journal fails later, the handler uses
+// the fallback writer.
 func newJournalHandler(cfg options.LogConfig, queue *logQueue, fallback io.Writer) (*journalHandler, error) {
 	if !journal.Enabled() {
 		return nil, errors.New("cannot use --log-outputs=systemd/journal: the systemd journal is not available")

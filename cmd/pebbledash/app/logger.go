@@ -95,7 +95,7 @@ func (cs closers) Close() error {
 	return errors.Join(errs...)
 }
 
-// newJSONLogHandler returns a handler that writes JSON lines with etcd's keys:
+// newJSONLogHandler returns a handler that writes JSON lines with the same field names as etcd's log:
 //
 //	{"ts":"2026-01-02T15:04:05.678901Z","level":"info","caller":"member/member.go:42","msg":"..."}
 func newJSONLogHandler(w io.Writer, level slog.Level) slog.Handler {

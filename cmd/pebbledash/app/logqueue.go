@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// maxLogWait limits how long callers wait for the log output in each second, summed over all callers.
+	// maxLogWait limits the time per second that callers spend waiting for the log output, summed over all callers.
 	maxLogWait = 100 * time.Millisecond
 	// maxLogCloseWait is how long the shutdown waits for queued log lines.
 	maxLogCloseWait = 5 * time.Second
@@ -48,14 +48,14 @@ type logWrite struct {
 	done chan struct{}
 }
 
-// newLogger returns a logger for h, which must write through the queue.
+// newLogger returns a logger for h. The handler must write through the queue.
 func (q *logQueue) newLogger(h slog.Handler) *slog.Logger {
 	q.logger = slog.New(h)
 	return q.logger
 }
 
-// add queues the write of one line. If the queue was empty, add waits briefly for the write to finish, so that a crash
-// rarely loses a line.
+// add appends the write of one line to the queue. If the queue was empty, add waits briefly for the write to finish, so
+// that a crash rarely loses a line.
 func (q *logQueue) add(size int, write func()) {
 	if q.queuedBytes() >= maxQueuedLogBytes {
 		q.dropped.Add(1)

@@ -99,7 +99,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	}
 	s.startGCPacer()
 	s.startCodePageRelease()
-	tuneGOMAXPROCS(env.Logger) // Call this after admission.New, so that large lists do not get the extra threads.
+	tuneGOMAXPROCS(env.Logger) // Call this after admission.New, or it would double the CPU slots for wide lists.
 	applyMemoryLimit(c, env.Logger)
 	s.hub = newHub(env, prefix)
 	ver, _ := Version()

@@ -30,7 +30,7 @@ const (
 	// A progress bar is between minBarWidth and maxBarWidth columns wide.
 	minBarWidth = 10
 	maxBarWidth = 30
-	// barTextWidth is the number of columns reserved for the text, so that changing numbers do not resize the bar.
+	// barTextWidth is the number of columns reserved for the text, so that the bar's width stays constant.
 	barTextWidth = 52
 	// A terminal is redrawn every barInterval. Other outputs get a new line every lineInterval.
 	barInterval  = 100 * time.Millisecond
@@ -174,7 +174,7 @@ func newObjectBar(out io.Writer) objectBar {
 	return b
 }
 
-// set shows the progress of a stage. total is 0 if it is unknown.
+// set shows the progress of a stage. Pass 0 if the total is unknown.
 func (b objectBar) set(stage string, done, total int) {
 	switch now := time.Now(); {
 	case !b.due(now) && (b.drawn || !b.terminal):

@@ -33,7 +33,7 @@ func (f *restoreFlags) add(fs *pflag.FlagSet) {
 	fs.BoolVar(&f.markCompacted, "mark-compacted", false, "Compact the history at the new revision. Must be set together with --bump-revision.")
 }
 
-// config returns the configuration that the flags describe. The caller sets the data to restore from.
+// config returns the configuration that the flags describe. The caller must still set its File or Files.
 func (f *restoreFlags) config() (member.RestoreConfig, error) {
 	if (f.bump > 0) != f.markCompacted {
 		return member.RestoreConfig{}, usageError{errors.New("--bump-revision and --mark-compacted must be set together")}

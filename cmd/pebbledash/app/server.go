@@ -76,15 +76,15 @@ func Run(ctx context.Context, cfg *options.CompletedConfig) error {
 	return r.run(ctx, cfg)
 }
 
-// runner holds the dependencies of Run that tests replace.
+// runner holds Run's dependencies, so that a test can replace them.
 type runner struct {
 	// open opens the server. It returns early if the context is canceled.
 	open           func(context.Context, *Env) (server, error)
 	clock          clock.Clock
 	stdout, stderr io.Writer
-	// logClock is the clock that the [logQueue] uses to limit waits for a blocked log output.
+	// logClock is the clock of the [logQueue]. It measures how long callers wait while a log output is blocked.
 	logClock clock.Clock
-	// routeKlog, if not nil, redirects the logs of libraries to the given logger.
+	// routeKlog, if not nil, makes libraries write to the logger that is passed to it.
 	routeKlog    func(*slog.Logger)
 	notifySocket string
 	// resolver looks up the members of a cluster in DNS. If it is nil, the system's resolver is used.

@@ -48,7 +48,7 @@ func addSkipExisting(cmd *cobra.Command) {
 			if dir, err = filepath.EvalSymlinks(dir); err != nil {
 				return fmt.Errorf("--data-dir is a broken symbolic link: %w", err)
 			}
-			// Do not remove the link's target, or an interrupted restore would leave a broken link, and every retry
+			// Do not remove the link's target. An interrupted restore would then leave a broken link, and every retry
 			// would fail.
 			err = replaceEmptyDir(dir)
 		} else {
@@ -72,7 +72,7 @@ func addSkipExisting(cmd *cobra.Command) {
 			_ = os.Remove(staging)
 			return err
 		}
-		if err := syscall.Rename(staging, dir); err != nil { // Unlike os.Rename, it replaces an empty directory.
+		if err := syscall.Rename(staging, dir); err != nil { // os.Rename would not replace an empty directory.
 			return fmt.Errorf("rename %s %s: %w", staging, dir, err)
 		}
 		if err := engine.SyncDir(engine.OSFS(), filepath.Dir(dir)); err != nil {

@@ -49,7 +49,7 @@ func (t *tableWriter) row(cells ...any) {
 	}
 }
 
-// section ends the current table with an empty line. The rows that follow get their own column widths.
+// section writes an empty line to end the current table. The rows that follow get their own column widths.
 func (t *tableWriter) section() {
 	if t.err == nil {
 		t.err = t.Flush()

@@ -110,8 +110,8 @@ func RunBucket(tb testing.TB) *Bucket {
 	return b
 }
 
-// Eventually retries a function until it returns nil. Use Eventually when another process's state can be observed only
-// by polling.
+// Eventually is a polling helper: it calls the given function until the result is nil. Use it when there is no other
+// way to observe another process's state.
 func Eventually(tb testing.TB, what string, try func(context.Context) error) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), patience)

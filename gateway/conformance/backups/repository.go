@@ -129,8 +129,8 @@ func (r Repository) WaitFor(tb testing.TB, revision int64) (spans []Span) {
 // WholeHistory is the flag that makes a member keep the history of all resources. CompareMoments needs it.
 const WholeHistory = "--history-retention=24h,events#24h,leases#24h,masterleases#24h,peerserverleases#24h"
 
-// CompareMoments restores n random moments within spans, alternately by revision and by time. It compares the restored
-// keys with the source cluster's history.
+// CompareMoments picks n random moments from the given spans, and restores them alternately by revision and by time. It
+// compares the restored keys with the source cluster's history.
 func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans []Span, n int) {
 	tb.Helper()
 	random := rand.New(rand.NewPCG(seeds.First(), 1))

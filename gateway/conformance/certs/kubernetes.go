@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// Kubernetes is a set of credentials for a control plane on 127.0.0.1: ca.crt, server.crt and server.key,
+// Kubernetes holds the credentials for a control plane on 127.0.0.1: ca.crt, server.crt and server.key,
 // service-account.key, and tokens.csv with a token for each user.
 type Kubernetes struct {
 	*Authority

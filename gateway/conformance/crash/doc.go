@@ -41,8 +41,8 @@
 //     any that a client had seen before the request was sent.
 //  5. A watcher gets every event of its keys exactly once, in order, in whole revisions. It
 //     gets no event at or below the revision of an earlier progress notification.
-//  6. Old revisions read the same before and after a kill, and compacted revisions stay compacted. The tests check this
-//     with ranges, a watch and HashKV.
+//  6. A kill does not change the contents of old revisions, and compacted revisions stay compacted. The tests check
+//     this with ranges, a watch and HashKV.
 //  7. A granted lease exists until it is revoked or its TTL has passed.
 //     All its keys are then deleted in one revision.
 //  8. After the server has logged "ready", it returns no errors until the kill.

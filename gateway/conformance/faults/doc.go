@@ -40,8 +40,8 @@
 //
 // The checker treats the store as one object, which consists of a revision and all keys at that revision. Each change
 // creates the next revision, and every response carries its revision. So the order of all answered requests is known.
-// Each written value contains the id of its request. At the end, a watch from the first revision therefore shows at
-// which revisions the unanswered requests took effect. The history is strictly serializable if
+// Each written value contains the id of its request. So a final watch of the whole history reveals the revision at
+// which each unanswered request took effect, if it did. The history is strictly serializable if
 //
 //  1. each revision results from applying one whole request to the previous revision, and the
 //     request's response agrees with that result;

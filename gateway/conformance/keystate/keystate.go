@@ -61,7 +61,7 @@ func Brief(value string) string {
 	return fmt.Sprintf("%s...(%d bytes)", id, len(value))
 }
 
-// Everything is a special key. A range that has it as both start and end selects all keys.
+// Everything ("\x00") selects all keys when it is both the start and the end of a range.
 const Everything = "\x00"
 
 // Covers reports whether k is in [rangeStart, rangeEnd). As in etcd, an empty rangeEnd selects only rangeStart.

@@ -1,11 +1,11 @@
-// Package sequence sends the same sequence of random requests to etcd and to Pebbledash over gRPC,
-// and compares every response and every event. It has only tests.
+// Package sequence sends the same sequence of random requests to etcd and to Pebbledash over gRPC, and compares every
+// response and every event. The package contains only tests.
 //
 //	main_test.go     the servers to compare, the number of requests, and the seed
 //	plan_test.go     generates the requests
 //	step_test.go     one request, and how it is sent
 //	answer_test.go   removes the deliberate differences from responses
-//	system_test.go   a system under test, which is etcd or Pebbledash with one or three members
+//	system_test.go   a system under test (etcd or Pebbledash), with one or three members
 //	watch_test.go    a system's watch streams, and their responses
 //	runner_test.go   sends the requests, and reports the first difference
 //	lost_test.go     a compaction that cancels a new watch (exception 11 below)
@@ -40,7 +40,7 @@
 //  5. RangeStream with a sort target and no order is not sent, because etcd sorts each chunk separately.
 //  6. If HashKV asks for exactly the compacted revision, etcd returns the hash from before the compaction.
 //     The test skips such requests.
-//  7. The seconds that a lease has left may differ, and so may the order of leases and of a lease's keys.
+//  7. A lease's remaining TTL may differ, and so may the order of leases and of a lease's keys.
 //     No lease expires during the test.
 //  8. Pebbledash refuses a request that puts a key in one nested transaction and deletes it in a later one. etcd
 //     accepts it. The test does not send such requests.

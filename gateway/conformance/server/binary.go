@@ -48,7 +48,7 @@ func (b *Binary) Close() error {
 	return os.RemoveAll(b.built)
 }
 
-// Resolve finds the program under test. The caller must close the Binary. The first match wins:
+// Resolve finds the program under test. The caller must close the Binary. Resolve tries these programs in order:
 //  1. etcd from benchmarks/peers/build.sh, if PEBBLEDASH_CONFORMANCE_TARGET=etcd
 //  2. the path in PEBBLEDASH_BINARY
 //  3. this module's bin/pebbledash

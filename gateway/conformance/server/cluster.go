@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/ports"
 )
 
-// FreeURLs returns n different http URLs with free loopback ports. pkg/ports reserves them for this process.
+// FreeURLs returns n different http URLs with free loopback ports. pkg/ports reserves the ports for this process.
 func FreeURLs(n int) ([]string, error) {
 	urls, err := ports.Free(n)
 	for i := range urls {

@@ -26,7 +26,7 @@ func startProcess(path string, args, env []string, logPath string, line func([]b
 	}
 	cmd := exec.Command(path, args...)
 	cmd.Env = env
-	cmd.Stdout, cmd.Stderr = log, log // With the same writer both streams share one pipe, which keeps their order.
+	cmd.Stdout, cmd.Stderr = log, log // One writer gives both streams the same pipe, which keeps their order.
 	cmd.SysProcAttr = dieWithParent()
 	p := &process{cmd: cmd, log: log, exited: make(chan struct{})}
 	started := make(chan error)
@@ -37,7 +37,7 @@ func startProcess(path string, args, env []string, logPath string, line func([]b
 	return p, nil
 }
 
-// run starts the process and waits for it to exit. It sends the result of the start to startErr.
+// run starts the process and waits for it to exit. It sends the result of cmd.Start to startErr.
 func (p *process) run(startErr chan<- error) {
 	runtime.LockOSThread() // Keep this thread alive, because the child is set up to die with it (Pdeathsig).
 	defer runtime.UnlockOSThread()

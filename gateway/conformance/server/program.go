@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// RunProgram starts a program that is not a member, appends its output to logPath, and kills it when the test
-// ends. The returned channel is closed when the program has exited.
+// RunProgram starts a program other than a cluster member. It appends the program's output to logPath, and kills the
+// program when the test ends. The returned channel is closed when the program has exited.
 func RunProgram(tb testing.TB, cmd *exec.Cmd, logPath string) <-chan struct{} {
 	tb.Helper()
 	log, err := os.OpenFile(logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)

@@ -106,7 +106,7 @@ func (l *lock) write(ctx context.Context) error {
 // LocksExpire implements backup.Store.
 func (*Bucket) LocksExpire() bool { return true }
 
-// listLocks returns when each lock was last written, by the bucket's clock.
+// listLocks returns the time of each lock's last write, according to the bucket's clock.
 func (b *Bucket) listLocks(ctx context.Context) (map[string]time.Time, error) {
 	written := map[string]time.Time{}
 	return written, b.list(ctx, locksName, func(name string, o minio.ObjectInfo) error {

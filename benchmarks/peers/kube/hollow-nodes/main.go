@@ -29,8 +29,8 @@ import (
 	"k8s.io/kubernetes/cmd/kubemark/app"
 )
 
-// defaultRegistry is Kubernetes' global metrics registry. It must be replaced, or the second kubelet would panic when
-// it registers the same metrics.
+// defaultRegistry is Kubernetes' global metrics registry. It must be replaced, because all kubelets in this process
+// register the same metrics, and the original registry panics on duplicates.
 //
 //go:linkname defaultRegistry k8s.io/component-base/metrics/legacyregistry.defaultRegistry
 var defaultRegistry metrics.KubeRegistry

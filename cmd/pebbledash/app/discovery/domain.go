@@ -88,9 +88,9 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 		if err == nil {
 			continue
 		}
-		// Of the two lookups (etcd-server and etcd-server-ssl), one found records and this one failed. The resolver
-		// tries each domain in its search list, so the error may come from an irrelevant domain. Repeat the failed
-		// lookup in exactly the domain where the records were found.
+		// This lookup failed, but the lookup of the other service returned records. The resolver tries each domain in
+		// its search list, so the error may come from an irrelevant domain. Repeat the failed lookup in exactly the
+		// domain where the records were found.
 		_, records[i], err = resolver.LookupSRV(ctx, names[i], "tcp", domain)
 		if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
 			return records, fmt.Errorf("--discovery-srv=%s: an SRV lookup failed "+

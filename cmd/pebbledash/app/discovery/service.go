@@ -161,13 +161,14 @@ func (s *service) members(ctx context.Context, clusterSize int) ([]string, int64
 	return members, answer.Header.Revision, nil
 }
 
-// wait blocks until a member registers after the given revision, or the watch fails. It waits for maxWatch at most.
+// wait watches the member list until a member registers after the given revision. It returns earlier if the watch
+// fails, or if maxWatch has elapsed.
 func (s *service) wait(ctx context.Context, revision int64) error {
 	watching, cancel := context.WithCancel(ctx)
 	defer cancel()
 	timer := s.cfg.Clock.NewTimer(maxWatch)
 	defer timer.Stop()
-	// Watch blocks if the server does not answer, so run it in a goroutine.
+	// The call to Watch hangs if the server does not answer, so run it in a goroutine.
 	go func() {
 		defer cancel()
 		for answer := range s.client.Watch(watching, s.prefix()+"members/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {

@@ -29,8 +29,8 @@ type CompletedConfig struct {
 	// set.
 	PeerTLS     serving.TLSConfig
 	PeerAutoTLS bool
-	// InitialCluster lists all members as "name=url,name=url", sorted by name. If discovery is used, it is empty
-	// until the members are found.
+	// InitialCluster lists all members as "name=url,name=url", sorted by name. The list is empty while discovery is
+	// still looking for the members.
 	InitialCluster string
 	// PresumedCluster is set if no flag names the members. InitialCluster then contains only this member.
 	PresumedCluster bool
@@ -72,10 +72,9 @@ type CompletedConfig struct {
 	AuditWebhookAllowedCN []string
 	Console               bool
 	EnablePprof           bool
-	// ExtensiveMetrics adds histograms of the time that calls take.
+	// ExtensiveMetrics adds histograms of call latencies.
 	ExtensiveMetrics bool
-	// TLS secures connections from clients. With AutoTLS, the paths of the certificate and key are filled in at
-	// startup.
+	// TLS secures client connections. With AutoTLS, the paths of the certificate and key are filled in at startup.
 	TLS     serving.TLSConfig
 	AutoTLS bool
 	// SelfSignedYears is the lifetime of self-signed certificates.
@@ -193,7 +192,7 @@ type TracingConfig struct {
 // LogConfig configures the level, format and outputs of the log.
 type LogConfig struct {
 	Level slog.Level
-	// JSON selects JSON instead of human-readable lines.
+	// JSON is set if the log is written as JSON objects instead of human-readable lines.
 	JSON bool
 	// Outputs lists the log's destinations, and is never empty. Each is "stderr", "stdout", a file path or
 	// LogOutputJournal. The journal cannot be combined with other outputs.

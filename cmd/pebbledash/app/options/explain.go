@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Explain rewrites a parse error from fs into a more helpful message.
+// Explain makes an error from fs.Parse more helpful.
 func Explain(fs *pflag.FlagSet, err error) error {
 	var unknown *pflag.NotExistError
 	var invalid *pflag.InvalidValueError
@@ -23,7 +23,7 @@ func Explain(fs *pflag.FlagSet, err error) error {
 			}
 		})
 		given := unknown.GetSpecifiedName()
-		// etcd accepts -name for --name. So an unknown flag with a single dash may be meant as a long flag.
+		// etcd accepts -name for --name. So the user might have meant a long flag, even with a single dash.
 		if short := unknown.GetSpecifiedShortnames(); short != "" {
 			given, _, _ = strings.Cut(short, "=")
 		}

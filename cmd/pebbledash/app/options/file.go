@@ -31,7 +31,7 @@ type section struct {
 	ignoredKeys map[string]string
 	// sections are the nested sections, by key.
 	sections map[string]section
-	// If onlyListed is set, a YAML key is ignored unless it is in the flags map above.
+	// If onlyListed is set, a YAML key is ignored unless it is listed in section.flags.
 	onlyListed bool
 }
 

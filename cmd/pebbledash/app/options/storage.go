@@ -94,7 +94,7 @@ func (o *StorageOptions) Validate() []error {
 	return errs
 }
 
-// retention parses --auto-compaction-retention. Two zero results mean that all revisions are kept.
+// retention parses --auto-compaction-retention. If both results are zero, all revisions are kept.
 func (o *StorageOptions) retention() (period time.Duration, revisions int64, err error) {
 	if n, err := strconv.ParseInt(cmp.Or(o.CompactionRetention, "0"), 10, 64); err == nil && n >= 0 {
 		switch {

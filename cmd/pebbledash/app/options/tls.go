@@ -166,8 +166,8 @@ func (o *sideOptions) validate() []error {
 	return errs
 }
 
-// flag turns a name such as "crl-file" into "client-crl-file" if o holds the client options. If o holds the peer
-// options, the name is returned unchanged, because the caller prepends "peer-".
+// flag returns the name of a flag for o's side. For clients, it turns a name such as "crl-file" into "client-crl-file".
+// For peers, it returns the name unchanged, because the caller prepends "peer-".
 func (o *sideOptions) flag(name string) string {
 	if o.prefix == "" {
 		return "client-" + name

@@ -90,8 +90,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		}
 		makers := users.makers(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
-		// An optional claim (s.onDemand) becomes required if the plan restores the claim's namespace, or a workload
-		// that uses the claim. Skip a claim that stays optional.
+		// An optional claim (s.onDemand) becomes required if the plan restores either the claim's namespace or a
+		// workload that uses the claim. Skip a claim that stays optional.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
 			continue
 		}

@@ -17,8 +17,8 @@ import (
 
 var errChanged = errors.New("the object, or one that it depends on, has changed since the plan was made; try again")
 
-// Do carries out the plan's writes, one resource type at a time, and calls report with each outcome. If a step fails,
-// Do skips the steps that depend on it and continues with the rest.
+// Do carries out the plan's writes, one resource type at a time, and passes each outcome to the report function. If a
+// step fails, Do skips the steps that depend on it and continues with the rest.
 func (p *Plan) Do(ctx context.Context, report func(*Step, error)) error {
 	steps := p.writeSteps()
 	slices.SortFunc(steps, func(a, b *Step) int { return objects.CompareApplyOrder(a.After, b.After) })

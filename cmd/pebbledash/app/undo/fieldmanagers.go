@@ -76,7 +76,7 @@ func (o owner) hasToolAnnotation() bool {
 	})
 }
 
-// The at method returns the field managers that own all or part of a direct subfield or list item.
+// at returns the field managers that own all or part of a direct subfield or list item.
 func (all owners) at(element fieldpath.PathElement) (found owners) {
 	for _, o := range all {
 		if o.subfields == nil {

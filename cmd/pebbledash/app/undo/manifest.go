@@ -61,7 +61,8 @@ func dropControllerAnnotations(m *unstructured.Unstructured, by owners) {
 	m.SetAnnotations(annotations)
 }
 
-// withChanges applies the differences between oldManifest and newManifest to a copy of live, and returns the copy.
+// withChanges applies the differences between oldManifest and newManifest to a copy of the live object, and returns the
+// copy.
 func withChanges(live, oldManifest, newManifest *unstructured.Unstructured) *unstructured.Unstructured {
 	obj := live.DeepCopy()
 	overlay(obj.Object, oldManifest.Object, newManifest.DeepCopy().Object)
@@ -86,7 +87,7 @@ func kindOf(obj *unstructured.Unstructured) string {
 	return obj.GroupVersionKind().GroupKind().String()
 }
 
-// nested returns the field of obj at path. It returns nil if obj is nil or has no such field.
+// nested returns the field of obj at the given path. It returns nil if obj is nil or has no such field.
 func nested(obj *unstructured.Unstructured, path ...string) any {
 	if obj == nil {
 		return nil
@@ -100,7 +101,7 @@ func text(obj *unstructured.Unstructured, path ...string) string {
 	return s
 }
 
-// itemsAt returns the maps in the list at path, and skips other items. The maps share memory with obj.
+// itemsAt returns the maps in the list at the given path, and skips other items. The maps share memory with obj.
 func itemsAt(obj *unstructured.Unstructured, path ...string) (items []*unstructured.Unstructured) {
 	list, _ := nested(obj, path...).([]any)
 	for _, item := range list {
@@ -116,7 +117,8 @@ func replicasOf(obj *unstructured.Unstructured) int64 {
 	return n
 }
 
-// copyField copies the field at path from one object to the other. It does nothing if the source lacks the field.
+// copyField copies a field from one object to the other. The path selects the field. copyField does nothing if the
+// source lacks the field.
 func copyField(to, from *unstructured.Unstructured, path ...string) {
 	if v := nested(from, path...); v != nil {
 		_ = unstructured.SetNestedField(to.Object, v, path...) // Cannot fail: both objects have the same kind, so the fields along path are maps.

@@ -70,7 +70,7 @@ func NewPlan(cfg Config) *Plan {
 	}
 }
 
-// Count returns the number of steps with one of the actions.
+// Count returns the number of steps that have one of the given actions.
 func (p *Plan) Count(actions ...Action) (n int) {
 	for _, s := range p.Steps {
 		if slices.Contains(actions, s.Action) {

@@ -141,7 +141,7 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 	})
 }
 
-// awaitsDefinition reports whether s depends on a step that writes the CustomResourceDefinition for s's object.
+// awaitsDefinition reports whether the step must wait until its object's CustomResourceDefinition is written.
 func (s *Step) awaitsDefinition() bool {
 	return slices.ContainsFunc(s.needs, func(need *Step) bool { return need.Resource == definitions })
 }

@@ -112,7 +112,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	return unstructured.SetNestedField(claim.After.Object, name, "spec", "volumeName")
 }
 
-// check uses the history to verify that the named PersistentVolume still holds the claim's data. It returns the
+// check uses the history to verify that the given PersistentVolume still holds the claim's data. It returns the
 // volume's newest version. liveVolume is the volume as it is in the cluster now, or nil if it was deleted.
 func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.Unstructured, named bool) (*unstructured.Unstructured, error) {
 	v := cmp.Or(past.byName[name], &pastVolume{})
