@@ -354,7 +354,8 @@ func (ws *watchStream) cancelCompacted(w *watch, revision int64) error {
 	})
 }
 
-// end terminates a watch from the server's side. The watch's ID stays reserved until the client sends a cancel request.
+// end terminates a watch from the server's side. The watch's ID stays reserved until the client sends a cancel request,
+// or until the stream has too many reserved IDs (maxEndedIDs).
 func (ws *watchStream) end(w *watch) {
 	ws.forget(w)
 	if len(ws.endedIDs) >= maxEndedIDs {

@@ -37,7 +37,8 @@ func (s Summary) String() string {
 	return fmt.Sprintf("%s (%s-%s)", Format(s.Median), Format(s.Low), Format(s.High))
 }
 
-// Format formats x with three significant digits. It never drops digits before the decimal point.
+// Format formats x with three significant digits, but at most two decimals. It never drops digits before the decimal
+// point.
 func Format(x float64) string {
 	switch size := math.Abs(x); {
 	case size >= 99.95:

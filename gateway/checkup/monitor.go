@@ -42,7 +42,7 @@ type Source interface {
 	AskReport(ctx context.Context, id uint64) ([]byte, error)
 }
 
-// Config configures a Monitor. All fields are required.
+// Config configures a Monitor. All fields except the quotas are required.
 type Config struct {
 	Source Source
 	// Space returns the free and the total bytes of the data directory's file system, or zeros if they are

@@ -36,7 +36,8 @@ func hide(value any) any {
 }
 
 // secretFields returns a Secret's data, stringData and annotations, in that order. All three may hold confidential
-// values. The returned maps are part of obj, not copies.
+// values. The returned maps are part of obj, not copies. If data or stringData is malformed, secretFields overwrites
+// that field in obj.
 func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	var all [3]map[string]any
 	if !IsSecret(obj) {

@@ -114,7 +114,8 @@ func (nw *network) silentTicks(id uint64) int {
 	return int(nw.ticks.Load() - at.(uint64))
 }
 
-// isGone reports whether a member has been silent for so long that leaders no longer keep log entries for it.
+// isGone reports whether a member has been silent for so long that leaders no longer keep log entries for it. It also
+// returns true if the member has never sent a message.
 func (nw *network) isGone(id uint64) bool {
 	at, ok := nw.lastHeard.Load(id)
 	return !ok || nw.ticks.Load()-at.(uint64) > uint64(laggardSilenceTimeouts*nw.cfg.ElectionTicks)

@@ -282,7 +282,7 @@ func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
 	return "", errors.New("the setting must be a single value or a list, not a map")
 }
 
-// scalar converts one YAML scalar to a flag value. Strings are only trimmed, and numbers are never rounded.
+// scalar converts one YAML scalar to a flag value. It trims all strings except the password, and never rounds a number.
 func scalar(flag *pflag.Flag, n *yaml.Node) string {
 	text := strings.TrimSpace(n.Value)
 	if flag.Name == passwordFlag {
