@@ -97,8 +97,8 @@ func (r *report) distribution(title string, bound float64, of func(*result) []ti
 	return lines(title+" (share of all that took no longer)", curves, svg.Log, bound)
 }
 
-// sloPlot plots each store's p99 latency for each kind of request in the named SLO. It omits kinds with too few
-// requests.
+// sloPlot plots each store's p99 latency for the ten most frequent kinds of request in the named SLO. It omits kinds
+// with too few requests.
 func (r *report) sloPlot(slo string, bound float64) string {
 	const most = 10
 	rows := map[string]map[string]float64{}

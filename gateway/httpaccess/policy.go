@@ -107,7 +107,7 @@ func (p *Policy) CheckHost(w http.ResponseWriter, r *http.Request) bool {
 	return true
 }
 
-// HasForeignOrigin reports whether the Origin header is set and names a host other than r.Host.
+// HasForeignOrigin reports whether the Origin header is set and does not name r.Host.
 func HasForeignOrigin(r *http.Request) bool {
 	origin := r.Header.Get("Origin")
 	_, host, ok := strings.Cut(origin, "://")

@@ -82,8 +82,8 @@ func Managers(prev, obj *unstructured.Unstructured) (all []Manager) {
 	if obj.GetKind() == "Pod" && nodeOf(prev) != nodeOf(obj) {
 		return nil // Binding a Pod to a node records no manager, so do not guess one.
 	}
-	// No timestamp has changed. This can happen if two writes fall in the same second. Assume that the writer is the
-	// manager that owns the changed fields.
+	// No recent entry has a new timestamp. This can happen if two writes fall in the same second. Assume that the
+	// writer is the manager that owns the changed fields.
 	add(func(e metav1.ManagedFieldsEntry) bool { return ownsChange(e, prev, obj) })
 	if len(all) > 1 {
 		return nil

@@ -32,7 +32,8 @@ const (
 func withFilters(h http.Handler, g *gate, codecs runtime.NegotiatedSerializer, log *slog.Logger) http.Handler {
 	// A request passes through these filters in reverse order: the last one listed runs first.
 	h = filters.WithAuthorization(h, g.authorizer, codecs)
-	h = impersonation.WithImpersonation(h, g.authorizer, codecs) // Without this filter, "kubectl --as" would be ignored.
+	// This filter makes g refuse "kubectl --as", which would otherwise be ignored.
+	h = impersonation.WithImpersonation(h, g.authorizer, codecs)
 	h = filters.WithWarningRecorder(h)
 	// Log panics here, because withLimits runs h in a new goroutine, whose stack withRecovery cannot log.
 	h = withPanicLog(h, log)

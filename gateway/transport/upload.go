@@ -118,7 +118,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	if !s.hasUploadTurn {
 		s.uploadBytes = int32(length)
 	}
-	// The request needs a larger flow-control window, which is granted to only a few requests at a time (see
+	// The request needs a larger flow-control window, which only a limited number of requests get at a time (see
 	// [uploads]).
 	switch u := &c.large; {
 	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):

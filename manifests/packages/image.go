@@ -19,7 +19,7 @@ import (
 	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
-// nobody = 65532 is the image's user and group ID. It is numeric, so that Kubernetes can verify runAsNonRoot.
+// nobody is the image's user and group ID. It is numeric, so that Kubernetes can verify runAsNonRoot.
 const nobody = 65532
 
 // image creates an OCI archive for podman, docker and ctr. As in manifests/Containerfile, the image's only program is

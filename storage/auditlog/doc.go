@@ -22,7 +22,7 @@
 //
 //	table     key                                                    value
 //	cursors   'c' memberID                                           how far that member's outbox has been copied
-//	floor     'f' uint64(0)                                          the Unix minute at which the log starts
+//	floor     'f' uint64(0)                                          the size limit's cutoff time, in Unix minutes
 //	outbox    'o' sequence                                           requests as JSON, one per line
 //	requests  'r' resource 0x00 minute name 0x00 class end checksum  one request as JSON
 //

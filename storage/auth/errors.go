@@ -2,8 +2,8 @@ package auth
 
 import "errors"
 
-// These errors come from permission checks and from changes to users and roles. The gateway converts them to etcd's
-// errors.
+// These errors come from authentication, from permission checks and from changes to users and roles. The gateway
+// converts them to etcd's errors.
 var (
 	ErrRootUserNotExist     = errors.New("auth: root user does not exist")
 	ErrRootRoleNotExist     = errors.New("auth: root user does not have root role")

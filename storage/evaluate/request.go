@@ -21,7 +21,7 @@ type request struct {
 	head int64
 	// compacted is the compacted revision, as the request sees it.
 	compacted int64
-	// main is the revision of the request's changes. It starts at 0. The request's first change sets the field to a
+	// main is the revision of the request's changes. It starts at 0. The first change of a key sets the field to a
 	// provisional number, higher than any revision that the request can read. The final revision is assigned only on
 	// success, so that failed requests leave no gaps.
 	//

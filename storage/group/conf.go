@@ -176,7 +176,7 @@ func (g *Group) isLastVoter(id uint64) bool {
 	if g.rn.HasReady() || g.writing > 0 || g.restoring > 0 {
 		return false
 	}
-	// The voter list is stale if the log has an unapplied configuration change. This happens while a member joins.
+	// The voter list is stale if the log has an unapplied configuration change, for example on a joining member.
 	last, _ := g.cfg.Log.LastIndex()
 	changed, err := g.cfg.Log.readEntries(g.rn.BasicStatus().Applied+1, last+1, func(e *raftpb.Entry) bool {
 		return e.GetType() != raftpb.EntryNormal

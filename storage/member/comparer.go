@@ -147,7 +147,7 @@ func (cp *comparer) compareAt(
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
-	// Give the other members twice as long as our own hash took, plus the request timeout. They started when we did, so
+	// Give the other members twice as long as our own hash took, plus the request timeout. Count from when we began, so
 	// the timer covers only the time that remains.
 	took := cp.cfg.Clock.Since(began)
 	again := recheck{limit: 2*took + cp.requestTimeout()}

@@ -234,7 +234,7 @@ func (d *DataDir) blocksEtcd() bool {
 	return err == nil && !info.IsDir()
 }
 
-// LogDir returns the directory of the Pebble database in which older releases kept the raft logs.
+// LogDir returns the directory of the Pebble database that holds the raft logs in their old format.
 func (d *DataDir) LogDir() string { return d.path(logName) }
 
 // LogFiles returns the directory for the raft log files. The boolean is false if the logs are still in the old Pebble

@@ -73,7 +73,7 @@ var (
 	ErrNoTimestamps = errors.New("pebbledash: this member has no timestamps for its revisions; specify a revision instead of a time (timestamps are recorded once all members are upgraded)")
 	// ErrFromAfterTo means that From is after To.
 	ErrFromAfterTo = errors.New("pebbledash: the start of the interval is after its end")
-	// ErrVersionsDropped means that requested versions were dropped during the read, or that the history store failed.
+	// ErrVersionsDropped means that requested versions were dropped, or the history store failed, during the read.
 	ErrVersionsDropped = errors.New("pebbledash: the oldest versions were dropped from the history during the read; retry the request")
 )
 

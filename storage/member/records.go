@@ -202,8 +202,8 @@ func (wp *writePath) writeRecords(
 	if _, err := wp.do(ctx, &evaluate.Records{Table: name, Version: version, Writes: writes}, evaluate.TableVersion{}); err != nil {
 		return 0, err
 	}
-	// Wait until this member has applied the write. wp.do has not waited for it: wp.do waits only for a revision, and a
-	// change to records creates no revision.
+	// Wait until this member has applied the write. wp.do might have returned earlier: after forwarding a write, it
+	// waits only for a revision, and a change to records creates no revision.
 	return version + 1, wp.records.wait(ctx, name, version+1)
 }
 

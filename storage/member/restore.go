@@ -257,7 +257,7 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	if err != nil {
 		return err
 	}
-	// File.Versions and File.Leases wrap their callbacks' errors in snapshot.ErrDamaged. Even so, a disk failure is
+	// File.Versions and File.Leases wrap their callbacks' errors in snapshot.ErrDamaged. Even so, a failed write is
 	// never reported as a damaged file: Pebble writes in the background, and reports failed writes through Fatal (see
 	// restoreState).
 	last, err := cfg.File.Versions(ctx, func(v *mvcc.Version) error {

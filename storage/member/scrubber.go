@@ -88,7 +88,7 @@ func (s *scrubber) saveHashTail(ctx context.Context, rev int64) error {
 		return nil
 	}
 	// The checksum must start at the previous compaction, so compute the checksum only if the last scrub ended exactly
-	// there. After a restart or a raft snapshot, the last scrub might have stopped halfway.
+	// at a recent compaction. After a restart or a raft snapshot, the last scrub might have stopped halfway.
 	from := s.backend.core.store.Scrubbed()
 	if from != 0 && !s.compactions.isRecent(from) {
 		return nil

@@ -41,8 +41,8 @@ type verifier struct {
 	compacted int64
 	// isAheadOfCore is set if this group has applied a multi-group change that is not yet in core's state on disk.
 	isAheadOfCore bool
-	// isUndecided is set if a key's versions have a gap that may or may not be damage. Gaps are allowed up to the
-	// compacted revision. But if core's state lags behind this group, the compacted revision is unknown.
+	// isUndecided is set if a key's versions have a gap, and we cannot tell whether it is damage. Gaps are allowed
+	// up to the compacted revision. But if core's state lags behind this group, the compacted revision is unknown.
 	isUndecided bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64

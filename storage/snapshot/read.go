@@ -29,7 +29,7 @@ type File struct {
 }
 
 // hasHash reports whether a snapshot of n bytes ends with a checksum. The size of a bbolt database is a multiple of 512
-// bytes, so any bytes beyond such a multiple belong to the checksum.
+// bytes, so a checksum shows up as a remainder of sha256.Size bytes.
 func hasHash(n int64) bool { return n%512 == sha256.Size }
 
 // Open opens a snapshot and verifies the checksum at its end. If skipHash is set, the file needs no checksum, and
