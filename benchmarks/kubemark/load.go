@@ -135,7 +135,7 @@ func (l *load) activities() []activity {
 	pods := func(n int) time.Duration { return time.Duration(float64(n) / (l.rate / 2) * float64(time.Second)) }
 	const more = 5
 	return []activity{
-		{pods(more) / 2, l.scale}, // Half of the calls scale down and add no pods, so halve the interval.
+		{pods(more) / 2, l.scale}, // l.scale adds pods only half of the time, so run it twice as often.
 		{pods(podsPerDeployment), l.roll},
 		{50 * time.Millisecond, l.event},
 		{100 * time.Millisecond, l.configMaps},

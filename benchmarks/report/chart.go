@@ -58,7 +58,7 @@ const (
 	chartWidth  = 560.0
 	laneHeight  = 12.0
 	rowGap      = 9.0
-	charWidth   = 7.0 // per character of a row's name, at 11.5 px
+	charWidth   = 7.0 // the average width of a character in the 11.5 px font of the row names
 	axisHeight  = 24.0
 	labelWidth  = 46.0 // room for the number next to a point
 	lineHeight  = 250.0

@@ -12,7 +12,7 @@ import (
 // slotSpan is the length of a [slot]. It is part of the file format.
 const slotSpan = 10 * time.Minute
 
-// slot is the number of a ten-minute period, counted from the Unix epoch. The history groups its rows by these periods.
+// slot is the number of a ten-minute period, counted from the Unix epoch. Each history row belongs to one period.
 type slot uint32
 
 func slotOf(t time.Time) slot { return slot(max(t.UnixMilli(), 0) / slotSpan.Milliseconds()) }

@@ -80,7 +80,7 @@ func withRemedy(err error, dir string) error {
 func isBelow(dir, path string) bool {
 	// Rel fails if one path is absolute and the other is relative.
 	if filepath.IsAbs(dir) != filepath.IsAbs(path) {
-		dir, _ = filepath.Abs(dir) // If Abs fails, so does Rel.
+		dir, _ = filepath.Abs(dir) // An error here makes the call of Rel below fail too.
 		path, _ = filepath.Abs(path)
 	}
 	rel, err := filepath.Rel(dir, path)
