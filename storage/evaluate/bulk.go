@@ -121,9 +121,11 @@ const (
 	maxRecounted = 4096
 	// maxBulk is the maximum number of BulkDeletes in one request.
 	maxBulk = 256
-	// maxScanChecks limits a delete's scan for its keys to about 17,000 rows: a scan checks its context once at the
-	// start and once every 1024 rows. A delete that needs a longer scan becomes a bulk delete.
-	maxScanChecks = 1 + 16
+	// maxScanChecks limits a delete's scan for its keys to about 17,000 rows: a scan checks its context once every 1024
+	// rows. A delete that needs a longer scan becomes a bulk delete.
+	maxScanChecks = 16
+	// maxRangeScanChecks is the same limit for the scan of a key range, which also checks its context at the start.
+	maxRangeScanChecks = maxScanChecks + 1
 )
 
 // errMany means that there are too many keys to delete one by one.
@@ -205,7 +207,7 @@ func (r *request) countFirst() error {
 func (r *request) areFew(spans []mvcc.Span) (bool, error) {
 	left := r.s.limits.Listed - (len(r.ops) - len(spans))
 	for _, span := range spans {
-		kvs, err := r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, &DeleteRange{}, span, max(left, r.s.limits.Listed/64))
+		kvs, err := r.listSome(&boundedContext{r.scanContext(), maxRangeScanChecks}, &DeleteRange{}, span, max(left, r.s.limits.Listed/64))
 		if errors.Is(err, errMany) {
 			return false, nil
 		}

@@ -137,7 +137,7 @@ func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 		// key counts, because that means an earlier attempt of this request already found too many keys.
 		kvs, err := []*mvccpb.KeyValue(nil), errMany
 		if countsOf(r.ctx) == nil {
-			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxScanChecks}, d, span, most)
+			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxRangeScanChecks}, d, span, most)
 		}
 		if !errors.Is(err, errMany) || !r.mustList(span) {
 			return kvs, err
