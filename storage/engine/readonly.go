@@ -98,17 +98,31 @@ func (r readOnlyFS) MkdirAll(dir string, perm fs.FileMode) error {
 	return readOnlyError("mkdir", dir)
 }
 
-// Lock implements FS. It succeeds without locking if the lock file is missing or the file system is mounted read-only.
-// NB: Lock then cannot detect a member that writes to the directory through another mount.
+// Lock implements FS. It succeeds without locking if the lock file is missing.
 func (r readOnlyFS) Lock(name string) (io.Closer, error) {
 	if _, err := r.Stat(name); errors.Is(err, fs.ErrNotExist) {
 		return io.NopCloser(nil), nil
 	}
 	lock, err := r.FS.Lock(name)
 	if errors.Is(err, syscall.EROFS) {
-		return io.NopCloser(nil), nil
+		return r.lockShared(name)
 	}
 	return lock, err
+}
+
+// lockShared takes a read lock on a file, which works on a read-only mount too. The lock conflicts with the write lock
+// of a member that uses another mount. If the file system does not support locks, lockShared succeeds without one.
+func (r readOnlyFS) lockShared(name string) (io.Closer, error) {
+	file, err := r.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	err = syscall.FcntlFlock(file.Fd(), syscall.F_SETLK, &syscall.Flock_t{Type: syscall.F_RDLCK})
+	if errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.EACCES) {
+		_ = file.Close() // Nothing was written.
+		return nil, err
+	}
+	return file, nil
 }
 
 func (r readOnlyFS) Unwrap() vfs.FS { return r.FS }
