@@ -15,6 +15,7 @@ import (
 	"k8s.io/apiserver/pkg/endpoints/filters"
 	"k8s.io/apiserver/pkg/endpoints/filters/impersonation"
 	"k8s.io/apiserver/pkg/endpoints/request"
+	"k8s.io/apiserver/pkg/endpoints/responsewriter"
 )
 
 const (
@@ -69,18 +70,40 @@ func withPanicLog(next http.Handler, log *slog.Logger) http.Handler {
 	})
 }
 
-// withRecovery logs a panic, and answers with 500.
+// withRecovery logs a panic, and answers with 500. If the response has already started, it aborts the response instead.
 func withRecovery(next http.Handler, log *slog.Logger) http.Handler {
 	next = withPanicLog(next, log)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		tracked := &trackingWriter{ResponseWriter: w}
 		defer func() {
-			if recover() != nil {
+			if !tracked.started && recover() != nil {
 				http.Error(w, "internal error; see the member's log", http.StatusInternalServerError)
 			}
 		}()
-		next.ServeHTTP(w, r)
+		next.ServeHTTP(responsewriter.WrapForHTTP1Or2(tracked), r)
 	})
 }
+
+// trackingWriter records whether a response has started.
+type trackingWriter struct {
+	http.ResponseWriter
+	started bool
+}
+
+// WriteHeader implements http.ResponseWriter.
+func (w *trackingWriter) WriteHeader(code int) {
+	w.started = true
+	w.ResponseWriter.WriteHeader(code)
+}
+
+// Write implements http.ResponseWriter.
+func (w *trackingWriter) Write(p []byte) (int, error) {
+	w.started = true
+	return w.ResponseWriter.Write(p)
+}
+
+// Unwrap implements responsewriter.UserProvidedDecorator.
+func (w *trackingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // timeoutBody is the Status that is sent when a request times out.
 const timeoutBody = `{"kind":"Status","apiVersion":"v1","status":"Failure","reason":"Timeout","code":504,` +

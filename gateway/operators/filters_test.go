@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -115,6 +116,26 @@ func TestImpersonationIsRefused(t *testing.T) {
 	h := filtered(t, slog.Default(), func(http.ResponseWriter, *http.Request) {})
 	require.Equal(t, http.StatusOK, send(t.Context(), h, groupsPath, nil).Code)
 	require.Equal(t, http.StatusForbidden, send(t.Context(), h, groupsPath, http.Header{"Impersonate-User": {"bob"}}).Code)
+}
+
+// A panic during a watch must break the connection. An error text would reach the client as a malformed event.
+func TestPanicAbortsWatch(t *testing.T) {
+	const event = `{"type":"ADDED"}`
+	logger := slog.New(slog.DiscardHandler)
+	server := httptest.NewServer(withRecovery(filtered(t, logger, func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = w.Write([]byte(event))
+		w.(http.Flusher).Flush()
+		panic("a bug")
+	}), logger))
+	defer server.Close()
+	r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, server.URL+groupsPath+"?watch=true", http.NoBody)
+	require.NoError(t, err)
+	resp, err := server.Client().Do(r)
+	require.NoError(t, err)
+	defer func() { _ = resp.Body.Close() }()
+	body, err := io.ReadAll(resp.Body)
+	require.Equal(t, event, string(body))
+	require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 }
 
 // TestPanicIsLogged panics in the middle of a response, and during a login.
