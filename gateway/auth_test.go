@@ -206,6 +206,36 @@ func TestAuthChangeTimesOut(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }
 
+// The permission check of a put with a lease waits for a quorum. This wait counts against the timeout of the put.
+func TestLeaseCheckSharesTheWriteTimeout(t *testing.T) {
+	store := newFakeStore()
+	deadlines := make(chan time.Time, 2)
+	record := func(ctx context.Context) error {
+		deadline, _ := ctx.Deadline()
+		deadlines <- deadline
+		return nil
+	}
+	store.confirm = record
+	store.do = func(ctx context.Context, _ evaluate.Op) (evaluate.Result, error) {
+		return evaluate.Result{Revision: fakeRevision}, record(ctx)
+	}
+	s, addr := serve(t, Config{BcryptCost: bcrypt.MinCost, RequestTimeout: time.Hour}, store)
+	conn := dial(t, addr)
+	client := pb.NewAuthClient(conn)
+	populate(t, s, client)
+	r, err := client.Authenticate(within(t), &pb.AuthenticateRequest{Name: "alice", Password: "alice"})
+	require.NoError(t, err)
+	require.Empty(t, deadlines)
+
+	ctx := metadata.AppendToOutgoingContext(t.Context(), rpctypes.TokenFieldNameGRPC, r.Token)
+	_, err = pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte("a"), Lease: 7})
+	require.NoError(t, err)
+	require.Len(t, deadlines, 2)
+	ofCheck, ofWrite := <-deadlines, <-deadlines
+	require.NotZero(t, ofWrite)
+	require.Equal(t, ofWrite, ofCheck)
+}
+
 // The server refuses a user or role name that is too long for a snapshot file. It also refuses a permission
 // that exceeds the request size limit.
 func TestAuthSizeLimits(t *testing.T) {

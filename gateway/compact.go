@@ -18,7 +18,9 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Co
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	res, err := s.writer.doAs(ctx, by, &evaluate.Compact{Revision: r.Revision}, users.Admin)
+	res, err := s.writer.doAs(ctx, by, &evaluate.Compact{Revision: r.Revision}, func(_ context.Context, by Caller) error {
+		return users.Admin(by)
+	})
 	// A physical compaction waits until the old versions are deleted. As in etcd, it also waits after the error
 	// "already compacted", because the client may be retrying a compaction that has not finished.
 	if r.Physical && (err == nil || errors.Is(err, rpctypes.ErrGRPCCompacted)) {

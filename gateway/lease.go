@@ -53,7 +53,9 @@ func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequ
 		if r.ID == 0 && !lost {
 			id = rand.Int64() // As in etcd, generated IDs are never negative.
 		}
-		res, err := s.writer.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, users.Authenticated)
+		res, err := s.writer.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, func(_ context.Context, by Caller) error {
+			return users.Authenticated(by)
+		})
 		switch {
 		case err == nil:
 			return &pb.LeaseGrantResponse{Header: s.header(res.Revision), ID: id, TTL: res.TTL}, nil
@@ -84,7 +86,7 @@ func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
-	res, err := s.writer.doAs(ctx, by, &evaluate.LeaseRevoke{ID: r.ID}, func(by Caller) error {
+	res, err := s.writer.doAs(ctx, by, &evaluate.LeaseRevoke{ID: r.ID}, func(ctx context.Context, by Caller) error {
 		if err := users.Authenticated(by); err != nil {
 			return err
 		}

@@ -7,7 +7,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
@@ -46,7 +45,7 @@ func (w *writer) write(ctx context.Context, req any) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	res, err := w.doAs(ctx, by, op, func(by Caller) error { return w.users.CheckRequest(ctx, by, req) })
+	res, err := w.doAs(ctx, by, op, func(ctx context.Context, by Caller) error { return w.users.CheckRequest(ctx, by, req) })
 	if err != nil {
 		return nil, err
 	}
@@ -103,9 +102,12 @@ func (w *writer) writeResponse(op evaluate.Op, res *evaluate.Result, reuse *reus
 	}
 }
 
+// writeRule checks a caller's permission for a write. Its context carries the write's timeout.
+type writeRule func(context.Context, Caller) error
+
 // doAs runs a write on behalf of a [Caller], if the given rule permits the write. If users or roles change in the
 // meantime, doAs checks the permissions again and retries. It stops retrying after the request timeout.
-func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.Rule) (res evaluate.Result, err error) {
+func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may writeRule) (res evaluate.Result, err error) {
 	bounded := ctx
 	deadline, ok := ctx.Deadline()
 	// Range deletes and lease revocations get no timeout here. storage/member lets them run as long as they make
@@ -117,7 +119,8 @@ func (w *writer) doAs(ctx context.Context, by Caller, op evaluate.Op, may users.
 	}
 	// retryUntil limits the retries of the writes that have no timeout.
 	var retryUntil time.Time
-	err = w.users.Write(bounded, by, may, func(checked evaluate.TableVersion) (err error) {
+	rule := func(by Caller) error { return may(bounded, by) }
+	err = w.users.Write(bounded, by, rule, func(checked evaluate.TableVersion) (err error) {
 		if res, err = w.do(bounded, op, checked); !errors.Is(err, evaluate.ErrRecordsChanged) {
 			return err
 		}
