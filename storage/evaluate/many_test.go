@@ -215,3 +215,25 @@ func TestCountsTakeNoRevision(t *testing.T) {
 	b.apply()
 	require.Len(t, b.keys(), 2)
 }
+
+// A range delete becomes a bulk delete if its scan is long, even if the scan finds only tombstones.
+func TestLongScanMakesBulkDelete(t *testing.T) {
+	const longScan = 17 * 1024
+	b := newBench(t)
+	b.putMany()
+	b.apply()
+	b.entry(&evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")})
+	b.apply()
+	b.maxListed = 100
+	for rows, wantBulk := range map[int]bool{longScan - 1: false, longScan: true} {
+		del := &evaluate.DeleteRange{Key: []byte("k"), End: fmt.Appendf(nil, "k%05d", rows)}
+		for _, op := range []evaluate.Op{del, &evaluate.Txn{Success: []evaluate.Op{del, put("x", "1")}}} {
+			_, errs := b.entry(op)
+			if wantBulk {
+				require.ErrorAs(t, errs[0], new(*evaluate.UncountedError), "%T over %d rows", op, rows)
+			} else {
+				require.NoError(t, errs[0], "%T over %d rows", op, rows)
+			}
+		}
+	}
+}
