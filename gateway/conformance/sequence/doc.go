@@ -38,8 +38,8 @@
 //  4. When etcd sorts more than twelve keys, ties come out in any order. So the test sends such ranges without a limit,
 //     and orders the ties by key before comparing.
 //  5. RangeStream with a sort target and no order is not sent, because etcd sorts each chunk separately.
-//  6. If HashKV asks for exactly the compacted revision, etcd returns the hash from before the compaction.
-//     The test skips such requests.
+//  6. The test skips HashKV at the revision of a compaction. That hash depends on the previous compaction, and a slow
+//     member may carry out two compactions as one. storage/sim checks these hashes.
 //  7. A lease's remaining TTL may differ, and so may the order of leases and of a lease's keys.
 //     No lease expires during the test.
 //  8. Pebbledash refuses a request that puts a key in one nested transaction and deletes it in a later one. etcd

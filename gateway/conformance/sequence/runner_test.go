@@ -199,8 +199,7 @@ func usesLeases(st step) bool {
 func (r *runner) leaveOut(st step) bool {
 	switch req := st.req.(type) {
 	case *pb.HashKVRequest:
-		// Skip HashKV at a revision at which the store was compacted. For such a revision etcd returns a hash that it
-		// computed earlier; see doc.go.
+		// Skip HashKV at the revision of a compaction; see exception 6 in doc.go.
 		return r.compactions[req.Revision] || req.Revision == 0 && r.compactions[r.model.Revision()]
 	case *pb.WatchCancelRequest:
 		// A watch that was refused cannot be cancelled.
