@@ -58,7 +58,7 @@ func runFanouts(ctx context.Context, t *turn) error {
 			continue
 		}
 		if err := runFanout(ctx, t, shape); err != nil {
-			return fmt.Errorf("benchmark with watchers (%s) failed: %w", shape, err)
+			return fmt.Errorf("fan-out benchmark %q failed: %w", shape, err)
 		}
 	}
 	return nil

@@ -5,7 +5,7 @@
 //
 // # Files
 //
-//	decode.go         decoding of stored values: protobuf, CBOR and JSON
+//	decode.go         decoding of stored values: protobuf, CBOR and JSON; detection of encrypted values
 //	decompress.go     removal of kube-apiserver's compression
 //	decode_limits.go  limits on the time and memory of decoding
 //	decode_loss.go    detection of fields that decoding drops

@@ -200,7 +200,7 @@ func (v *Verified) checkRows(ctx context.Context, restored *Restored) (all mvcc.
 			v.damage("group %s: %d more problems are not shown", g.Name, more)
 		}
 		if err != nil {
-			return all, fmt.Errorf("cannot verify group %s: %w", g.Name, err)
+			return all, fmt.Errorf("cannot verify group %q: %w", g.Name, err)
 		}
 		all.Keys += rows.Keys
 		all.Versions += rows.Versions

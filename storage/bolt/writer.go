@@ -140,7 +140,7 @@ const maxReserveKey = 512
 func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 	switch {
 	case !w.inBucket || w.out != nil:
-		return errors.New("bolt: Reserve may be called only while a bucket is being planned")
+		return errors.New("bolt: Reserve must be called during Plan, inside a bucket")
 	case maxKey > maxReserveKey:
 		return fmt.Errorf("bolt: cannot reserve pages: a key is too long: got %d bytes, want at most %d",
 			maxKey, maxReserveKey)

@@ -49,7 +49,7 @@ func (d *Dir) Groups() (all []Group, err error) {
 		for _, g := range d.routes.Groups() {
 			info, err := d.group(g)
 			if err != nil {
-				return fmt.Errorf("cannot read group %s: %w", g.Name, err)
+				return fmt.Errorf("cannot read group %q: %w", g.Name, err)
 			}
 			all = append(all, info)
 		}

@@ -26,7 +26,7 @@ var errNoAuditLog = errors.New("member: this member keeps no audit log")
 func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) {
 	h := m.history.usable()
 	if h == nil {
-		return nil, errors.New("member: cannot open the audit log, because the history is disabled or has failed")
+		return nil, errors.New("member: cannot open this member's audit log, because the history is disabled or has failed")
 	}
 	log, err := auditlog.Open(auditlog.Config{
 		Dir: m.auditDir(), FS: m.cfg.FS, Prefix: m.cfg.History.Prefix,

@@ -45,8 +45,8 @@ func (d *DataDir) check(want Identity) error {
 		return mismatch("member ID", FormatID(have.MemberID), FormatID(want.MemberID))
 	case want.Routes != "" && want.Routes != have.Routes:
 		return fmt.Errorf("data directory %s was created with a different --resource-groups or --etcd-prefix (stored: "+
-			"%q; flags: %q): set the flags to the stored values; other values require a new cluster, "+
-			"which you can create with \"pebbledash snapshot restore\"",
+			"%q; flags: %q): set the flags to the stored values, or create a new cluster "+
+			"with \"pebbledash snapshot restore\"",
 			d.dir, have.Routes, want.Routes)
 	}
 	return nil

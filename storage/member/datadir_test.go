@@ -165,8 +165,7 @@ func TestDataDirRoutes(t *testing.T) {
 	_, _, err = openAndBind(fsys, testDir, Identity{Routes: "core=1"})
 	require.EqualError(t, err, "data directory /var/lib/pebbledash was created with a different --resource-groups or --etcd-prefix "+
 		`(stored: "etcd-prefix=/registry core=1 pods=2:/registry/pods,/registry/pods/"; flags: "core=1"): `+
-		`set the flags to the stored values; other values require a new cluster, `+
-		`which you can create with "pebbledash snapshot restore"`)
+		`set the flags to the stored values, or create a new cluster with "pebbledash snapshot restore"`)
 }
 
 // The identity survives a restart. The test covers a founder of a three-member cluster, and a member that

@@ -72,7 +72,7 @@
 //	heldreader.go            a reader that keeps the databases open during shutdown
 //	records.go               records: reads, caches and writes the tables of cluster data; applies alarms
 //	tableversion.go          the check that a table version is current, and its encoding
-//	mirror.go                the state of a migration
+//	mirror.go                detects a running migration, which blocks client writes and lease expiry
 //	leases.go                leases: tracks granted and revoked leases, and their groups
 //	leasekeeper.go           leaseKeeper: renews, describes and expires leases
 //

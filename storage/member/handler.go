@@ -129,7 +129,7 @@ func (h handler) Admit(from uint64) error {
 		return toRemote(ErrRemoved)
 	}
 	if h.m.cfg.ForceNewCluster && h.m.mightBeInOldCluster(from) {
-		return toRemote(errors.New("member: a member started with --force-new-cluster refuses its former peers"))
+		return toRemote(errors.New("member: the two members are no longer in the same cluster: one was started with --force-new-cluster"))
 	}
 	return nil
 }

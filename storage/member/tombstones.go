@@ -71,7 +71,7 @@ func (be *backend) finishDeletes(ctx context.Context, rev int64) error {
 				break
 			}
 			if err = be.logMismatch(r, err); err != nil {
-				return fmt.Errorf("member: cannot write the tombstones of a bulk delete in group %s: %w", r.name, err)
+				return fmt.Errorf("member: cannot write the tombstones of a bulk delete in group %q: %w", r.name, err)
 			}
 		}
 	}

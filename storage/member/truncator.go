@@ -82,7 +82,7 @@ func (tr *truncator) truncate() error {
 			}
 		}
 		if err != nil {
-			return fmt.Errorf("member: cannot truncate the raft log of group %s: %w", r.name, err)
+			return fmt.Errorf("member: cannot truncate the raft log of group %q: %w", r.name, err)
 		}
 	}
 	return nil

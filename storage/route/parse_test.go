@@ -168,7 +168,7 @@ func TestParseErrors(t *testing.T) {
 		},
 		{
 			"apps/services#a;services#b", "/registry",
-			"--resource-groups: /registry/services/ (in group a) overlaps with /registry/services/specs (in group b); remove one of the two",
+			`--resource-groups: /registry/services/ (in group "a") overlaps with /registry/services/specs (in group "b"); remove one of the two`,
 		},
 		{many(15), "/registry", "--resource-groups names 15 groups, but at most 14 are allowed besides core; put several resources into one group"},
 		{"pods#a", "/reg istry", `--etcd-prefix: "/reg istry" has characters that cannot be used; use letters, digits and any of ._-~:@+/`},
@@ -235,7 +235,7 @@ func TestDecodeErrors(t *testing.T) {
 		{"etcd-prefix=/ core=1 a=2:/y,/x", `invalid key "/x"`},
 		{"etcd-prefix=/ core=1 a=2:/x,/x", `invalid key "/x"`},
 		{"etcd-prefix=/ core=1 a=2:/x\x00", `invalid key "/x\x00"`},
-		{"etcd-prefix=/ core=1 a=2:/x/,/x/y", "/x/ (in group a) overlaps with /x/y (in group a)"},
+		{"etcd-prefix=/ core=1 a=2:/x/,/x/y", `/x/ (in group "a") overlaps with /x/y (in group "a")`},
 		{"etcd-prefix=/ core=1 a=2:/x/ b=3:/x/y/", "overlaps with"},
 		{"etcd-prefix=/ core=1 a=2:/x b=3:/x", "overlaps with"},
 		{"etcd-prefix=/ core=1 a=02:/x", `not in canonical form: want "etcd-prefix=/ core=1 a=2:/x"`},

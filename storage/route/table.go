@@ -79,7 +79,7 @@ func build(prefix string, groups []routed) (*Table, error) {
 	t.extend("", mvcc.CoreGroup)
 	for i, c := range claims {
 		if i > 0 && claims[i-1].end > c.start {
-			return nil, fmt.Errorf("%s (in group %s) overlaps with %s (in group %s); remove one of the two",
+			return nil, fmt.Errorf("%s (in group %q) overlaps with %s (in group %q); remove one of the two",
 				claims[i-1].start, claims[i-1].group.Name, c.start, c.group.Name)
 		}
 		t.extend(c.start, c.group.ID)

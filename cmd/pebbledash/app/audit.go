@@ -33,7 +33,7 @@ func openAudit(env *Env, m *member.Member, prefix route.Prefix) audit {
 	}
 	log, err := m.OpenAuditLog(metrics)
 	if err != nil {
-		env.Logger.Error("cannot open the audit log; the history will not show who made each change", "error", err)
+		env.Logger.Error("cannot open this member's audit log; the history will not show who made each change", "error", err)
 		return refuse(http.StatusServiceUnavailable, "the member cannot open its audit log")
 	}
 	return audit{log: log, authors: authors.Finder{Source: log}.Authors, webhook: authors.NewWebhook(authors.WebhookConfig{

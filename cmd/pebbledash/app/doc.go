@@ -28,7 +28,7 @@
 //	metrics.go                 metrics of the process, of certificates, and of operators' connections
 //	tracing.go                 the trace exporter and its configuration file
 //	runtime_limits.go          GOMAXPROCS, the runtime's monitor thread, and the cgroup's memory limit
-//	gcpace.go                  the pace of garbage collections
+//	gcpace.go                  the heap's headroom, which sets the pace of garbage collections
 //	heap.go                    the return of unused heap when the process is idle
 //	code_pages*.go             the release of the executable's pages from memory
 //

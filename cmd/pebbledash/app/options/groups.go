@@ -70,7 +70,7 @@ func (o *GroupOptions) Validate() []error {
 			errs = append(errs, fmt.Errorf("--group-quota-backend-bytes: there is no group %q; --resource-groups defines %s",
 				name, strings.Join(known, ", ")))
 		} else if o.QuotaBytes[name] <= 0 {
-			errs = append(errs, fmt.Errorf("--group-quota-backend-bytes: the quota of group %s must be greater than 0, "+
+			errs = append(errs, fmt.Errorf("--group-quota-backend-bytes: the quota of group %q must be greater than 0, "+
 				"not %d", name, o.QuotaBytes[name]))
 		}
 	}
