@@ -29,18 +29,18 @@ const followEvery = 11
 
 // The columns of the backup table. Each step of the benchmark is a row.
 var (
-	tookSeconds = &metric{"took s"}
-	theirCPU    = &metric{"server CPU s"}
-	commandCPU  = &metric{"command CPU s"}
-	commandMiB  = &metric{"command MiB"}
-	writtenMiB  = &metric{"written MiB"}
+	tookSeconds      = &metric{"took s"}
+	serverCPUSeconds = &metric{"server CPU s"}
+	commandCPU       = &metric{"command CPU s"}
+	commandMiB       = &metric{"command MiB"}
+	writtenMiB       = &metric{"written MiB"}
 
-	backupColumns = []*metric{tookSeconds, theirCPU, beforeMiB, aboveMiB, commandCPU, commandMiB, writtenMiB}
+	backupColumns = []*metric{tookSeconds, serverCPUSeconds, beforeMiB, aboveMiB, commandCPU, commandMiB, writtenMiB}
 )
 
 // backupSheet describes the table of backup results.
 func backupSheet(p *plan) sheet {
-	return sheet{"backup", "backups of " + p.filling(), "what", backupColumns}
+	return sheet{"backup", "backups of " + p.describeFill(), "what", backupColumns}
 }
 
 // backupRun holds the state of one server's run in the benchmark mode "backup".
@@ -161,7 +161,7 @@ func (r backupRun) measureFollow(ctx context.Context) error {
 
 // awaitFollower waits until "backup follow" has stored the server's current revision in the repository.
 func (r backupRun) awaitFollower(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, storeSettle)
+	ctx, cancel := context.WithTimeout(ctx, storeSettleTimeout)
 	defer cancel()
 	revision, err := r.revision(ctx)
 	for out := []byte(nil); err == nil && !bytes.HasSuffix(out, fmt.Appendf(nil, ", %d\n", revision)); {
@@ -187,13 +187,13 @@ func (r backupRun) addRow(name string, cmd *exec.Cmd, fn func() error) error {
 	if err != nil {
 		return err
 	}
-	c, err := atRest(r.server, fn)
+	c, err := measureFromIdle(r.server, fn)
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	after, err := bytesIn(r.out)
 	row := sample{
-		tookSeconds: c.took.Seconds(), theirCPU: c.cpu.Seconds(), beforeMiB: mib(c.startRSS), aboveMiB: mib(c.peakRSS - c.startRSS),
+		tookSeconds: c.took.Seconds(), serverCPUSeconds: c.cpu.Seconds(), beforeMiB: mib(c.startRSS), aboveMiB: mib(c.peakRSS - c.startRSS),
 		commandCPU: 0, commandMiB: 0, writtenMiB: mib(after - before),
 	}
 	// Include the command's own resource usage.

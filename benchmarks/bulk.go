@@ -54,8 +54,8 @@ var (
 	}
 )
 
-// bulk is one way to delete many keys.
-type bulk struct {
+// deleteMethod is one way to delete many keys.
+type deleteMethod struct {
 	name string
 	// leases is the number of leases that the keys are attached to.
 	leases int
@@ -64,7 +64,7 @@ type bulk struct {
 	watched bool
 }
 
-var bulks = []bulk{
+var allDeleteMethods = []deleteMethod{
 	{name: "one range", run: deleteAll},
 	{name: "one watched range", run: deleteAll, watched: true},
 	{name: "a transaction of ranges", run: func(ctx context.Context, kv pb.KVClient, keys int) error {
@@ -93,7 +93,7 @@ func bulkKey(i int) []byte {
 }
 
 // flag returns the command-line name of b.
-func (b bulk) flag() string { return strings.ReplaceAll(b.name, " ", "-") }
+func (b deleteMethod) flag() string { return strings.ReplaceAll(b.name, " ", "-") }
 
 // runBulk measures each way of deleting keys. The number of keys grows tenfold at each step, from t.minKeys to t.keys.
 func runBulk(ctx context.Context, t *turn) error {
@@ -107,7 +107,7 @@ func runBulk(ctx context.Context, t *turn) error {
 	return nil
 }
 
-func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
+func (t *turn) runBulk(ctx context.Context, b deleteMethod, keys int) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, bulkTimeout)
 	defer cancel()
 	server, stop, err := t.start(ctx, t.maxQuota())
@@ -130,7 +130,7 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 	if err != nil {
 		return err
 	}
-	stopRenewing, err := keepBulk(ctx, leases, ids)
+	stopRenewing, err := keepLeasesAlive(ctx, leases, ids)
 	if err != nil {
 		return err
 	}
@@ -172,13 +172,13 @@ func (t *turn) runBulk(ctx context.Context, b bulk, keys int) (err error) {
 	late := 0
 	if b.run != nil {
 		profile()
-		if err = b.run(ctx, kv, keys); isLate(err) {
+		if err = b.run(ctx, kv, keys); isTimeout(err) {
 			late++
 			err = waitGone(ctx, kv) // The server continues to delete after the request has timed out.
 		}
 		err = errors.Join(err, waitForEvents())
 	} else if err = stopRenewing(); err == nil {
-		began, err = waitBulk(ctx, leases, len(ids), profile)
+		began, err = waitLeasesExpired(ctx, leases, len(ids), profile)
 	}
 	took := time.Since(began)
 	err = errors.Join(err, openloop.Sleep(ctx, bystanderTime))
@@ -224,8 +224,8 @@ func watchBulk(ctx context.Context, conn *grpc.ClientConn, keys int) (wait func(
 	return g.Wait, nil
 }
 
-// isLate reports whether an error is a timeout.
-func isLate(err error) bool {
+// isTimeout reports whether an error is a timeout.
+func isTimeout(err error) bool {
 	code := status.Code(err)
 	return code == codes.Unavailable || code == codes.DeadlineExceeded
 }
@@ -234,7 +234,7 @@ func isLate(err error) bool {
 func waitGone(ctx context.Context, kv pb.KVClient) error {
 	for {
 		r, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte(bulkPrefix), RangeEnd: []byte(bulkEnd), CountOnly: true})
-		if err == nil && r.Count == 0 || err != nil && !isLate(err) {
+		if err == nil && r.Count == 0 || err != nil && !isTimeout(err) {
 			return err
 		}
 		if err := openloop.Sleep(ctx, bulkPoll); err != nil {
@@ -253,8 +253,8 @@ func grantBulk(ctx context.Context, client pb.LeaseClient, n int) ([]int64, erro
 	})
 }
 
-// keepBulk renews the leases until stopRenewing is called. The leases then expire together.
-func keepBulk(ctx context.Context, client pb.LeaseClient, ids []int64) (stopRenewing func() error, err error) {
+// keepLeasesAlive renews the leases until stopRenewing is called. The leases then expire together.
+func keepLeasesAlive(ctx context.Context, client pb.LeaseClient, ids []int64) (stopRenewing func() error, err error) {
 	if len(ids) == 0 {
 		return func() error { return nil }, nil
 	}
@@ -297,13 +297,13 @@ func keepBulk(ctx context.Context, client pb.LeaseClient, ids []int64) (stopRene
 	}), nil
 }
 
-// waitBulk waits until all n leases have expired, and returns the approximate time of the first expiry.
-func waitBulk(ctx context.Context, client pb.LeaseClient, n int, onFirstExpiry func()) (first time.Time, err error) {
+// waitLeasesExpired waits until all n leases have expired, and returns the approximate time of the first expiry.
+func waitLeasesExpired(ctx context.Context, client pb.LeaseClient, n int, onFirstExpiry func()) (first time.Time, err error) {
 	onFirstExpiry = sync.OnceFunc(onFirstExpiry)
 	for {
 		r, err := client.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
 		switch {
-		case isLate(err):
+		case isTimeout(err):
 		case err != nil:
 			return first, err
 		case len(r.Leases) == n:

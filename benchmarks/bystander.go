@@ -23,14 +23,14 @@ const bystanderInterval = 5 * time.Millisecond
 // bystander is a client that puts and watches an unrelated key during a bulk deletion.
 type bystander struct {
 	stop context.CancelFunc
-	all  sync.WaitGroup
+	wg   sync.WaitGroup
 	// longestPut is the duration of the slowest put since the last reset.
 	longestPut atomic.Int64
 	// longestGap is the longest time between two watch events since the last reset.
 	longestGap atomic.Int64
 	// timeouts counts the puts that were not answered in time.
-	timeouts       int
-	putErr, gotErr error
+	timeouts         int
+	putErr, watchErr error
 }
 
 func startBystander(ctx context.Context, address string) (*bystander, error) {
@@ -47,12 +47,12 @@ func startBystander(ctx context.Context, address string) (*bystander, error) {
 		return nil, errors.Join(err, conn.Close())
 	}
 	context.AfterFunc(ctx, func() { _ = conn.Close() })
-	b.all.Go(func() {
+	b.wg.Go(func() {
 		kv := pb.NewKVClient(conn)
 		for ctx.Err() == nil {
 			began := time.Now()
 			value := binary.BigEndian.AppendUint64(nil, uint64(began.UnixNano()))
-			if _, err := kv.Put(ctx, &pb.PutRequest{Key: key, Value: value}); isLate(err) && ctx.Err() == nil {
+			if _, err := kv.Put(ctx, &pb.PutRequest{Key: key, Value: value}); isTimeout(err) && ctx.Err() == nil {
 				b.timeouts++
 			} else if err != nil && ctx.Err() == nil {
 				b.putErr = err
@@ -62,13 +62,13 @@ func startBystander(ctx context.Context, address string) (*bystander, error) {
 			_ = openloop.Sleep(ctx, bystanderInterval) // The loop condition notices if ctx is done.
 		}
 	})
-	b.all.Go(func() {
+	b.wg.Go(func() {
 		for last := time.Now(); ; last = time.Now() {
 			err := stream.RecvMsg(new(pb.WatchResponse))
 			storeMax(&b.longestGap, time.Since(last)) // Include the gap after the last event.
 			if err != nil {
 				if ctx.Err() == nil {
-					b.gotErr = err
+					b.watchErr = err
 				}
 				return
 			}
@@ -80,8 +80,8 @@ func startBystander(ctx context.Context, address string) (*bystander, error) {
 // end stops the client, and returns two durations: the longest put, and the longest gap between events.
 func (b *bystander) end() (puts, watches time.Duration, err error) {
 	b.stop()
-	b.all.Wait()
-	return time.Duration(b.longestPut.Load()), time.Duration(b.longestGap.Load()), errors.Join(b.putErr, b.gotErr)
+	b.wg.Wait()
+	return time.Duration(b.longestPut.Load()), time.Duration(b.longestGap.Load()), errors.Join(b.putErr, b.watchErr)
 }
 
 // reset clears b.longestPut and b.longestGap. It returns the duration of the slowest put since the previous reset.

@@ -22,10 +22,10 @@ type cell struct {
 	shape   workload.Shape
 	profile string // path without the extension; "" for no profile
 
-	before, after       process.Usage
-	ledBefore, ledAfter process.Usage // the usage of the leader alone
-	ownBefore, ownAfter time.Duration
-	ops                 int
+	before, after                   process.Usage
+	leaderBefore, leaderAfter       process.Usage // the usage of the leader alone
+	clientCPUBefore, clientCPUAfter time.Duration
+	ops                             int
 }
 
 func (c *cell) run(ctx context.Context) (sample, error) {
@@ -37,9 +37,9 @@ func (c *cell) run(ctx context.Context) (sample, error) {
 		Load: c.load, Shape: c.shape, Addresses: c.addresses(), Warmup: c.p.warmup, Measure: c.p.measure,
 		Begin: func() (err error) {
 			go func() { profiled <- c.takeProfiles(ctx) }()
-			return c.read(&c.before, &c.ledBefore, &c.ownBefore)
+			return c.read(&c.before, &c.leaderBefore, &c.clientCPUBefore)
 		},
-		End: func() error { return c.read(&c.after, &c.ledAfter, &c.ownAfter) },
+		End: func() error { return c.read(&c.after, &c.leaderAfter, &c.clientCPUAfter) },
 	})
 	if err != nil {
 		return nil, err
@@ -61,13 +61,13 @@ func (c *cell) run(ctx context.Context) (sample, error) {
 	ops := float64(r.Ops)
 	return sample{
 		serverCPU: per(c.after.CPU-c.before.CPU, r.Ops),
-		leaderCPU: per(c.ledAfter.CPU-c.ledBefore.CPU, r.Ops),
+		leaderCPU: per(c.leaderAfter.CPU-c.leaderBefore.CPU, r.Ops),
 		rate:      ops / r.Elapsed.Seconds(),
 		p50:       milliseconds(r.Latencies, 0.5),
 		p99:       milliseconds(r.Latencies, 0.99),
 		memory:    mib(peak),
 		written:   float64(c.after.WrittenBytes-c.before.WrittenBytes) / ops,
-		clientCPU: per(c.ownAfter-c.ownBefore, r.Ops),
+		clientCPU: per(c.clientCPUAfter-c.clientCPUBefore, r.Ops),
 	}, nil
 }
 

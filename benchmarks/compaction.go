@@ -51,7 +51,7 @@ var (
 // runCompaction measures a writer's latency during a compaction. It then measures the write amplification over many
 // puts and compactions.
 func runCompaction(ctx context.Context, t *turn) error {
-	if err := runCompacted(ctx, t); err != nil {
+	if err := runCompactionLatency(ctx, t); err != nil {
 		return err
 	}
 	for _, v := range []struct {
@@ -81,7 +81,7 @@ func compactedKey(i int) []byte {
 	return fmt.Appendf(nil, "/registry/pods/default/pod-%08d", i%compactedKeys)
 }
 
-func runCompacted(ctx context.Context, t *turn) (err error) {
+func runCompactionLatency(ctx context.Context, t *turn) (err error) {
 	server, stop, err := t.start(ctx, t.maxQuota())
 	if err != nil {
 		return err
@@ -102,13 +102,13 @@ func runCompacted(ctx context.Context, t *turn) (err error) {
 	}
 	defer conn.Close()
 	kv := pb.NewKVClient(conn)
-	one, err := besideWriter(ctx, server, func() error { return openloop.Sleep(ctx, t.measure) })
+	one, err := measureWriterDuring(ctx, server, func() error { return openloop.Sleep(ctx, t.measure) })
 	if err != nil {
 		return err
 	}
 	t.add(compactionSheet, "nothing", one)
 	var took time.Duration
-	one, err = besideWriter(ctx, server, func() error {
+	one, err = measureWriterDuring(ctx, server, func() error {
 		began := time.Now()
 		if err := compactAll(ctx, kv); err != nil {
 			return err
@@ -135,10 +135,10 @@ func compactAll(ctx context.Context, kv pb.KVClient) error {
 	return err
 }
 
-// besideWriter measures the latency of a writer while fn runs.
-func besideWriter(ctx context.Context, server process.Cluster, fn func() error) (sample, error) {
+// measureWriterDuring measures the latency of a writer while fn runs.
+func measureWriterDuring(ctx context.Context, server process.Cluster, fn func() error) (sample, error) {
 	w := openloop.Puts{Rate: compactionWrites, Keys: compactedKeys, Key: compactedKey, ValueBytes: compactedValue}
-	c, latencies, err := besidePuts(ctx, server, w, fn)
+	c, latencies, err := measureUnderPuts(ctx, server, w, fn)
 	return sample{
 		p50: milliseconds(latencies, 0.5), p99: milliseconds(latencies, 0.99), worst: milliseconds(latencies, 1),
 		cores: c.cpu.Seconds() / c.took.Seconds(), memory: mib(c.peakRSS),

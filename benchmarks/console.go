@@ -64,7 +64,7 @@ func runConsole(ctx context.Context, t *turn) (err error) {
 	}
 	pages, searches := consolePages(), searchPages()
 	for _, p := range slices.Concat(pages, searches) {
-		one, err := askPage(ctx, server, base+"/console/"+p.path)
+		one, err := measurePage(ctx, server, base+"/console/"+p.path)
 		if err != nil {
 			return fmt.Errorf("%s: %w", p.name, err)
 		}
@@ -74,7 +74,7 @@ func runConsole(ctx context.Context, t *turn) (err error) {
 		name  string
 		pages []consolePage
 	}{{"nothing", nil}, {"pages", pages}, {"searches", searches}} {
-		one, err := t.putBeside(ctx, server, func(ctx context.Context) error {
+		one, err := t.measurePutsDuring(ctx, server, func(ctx context.Context) error {
 			for i := 0; beside.pages != nil && ctx.Err() == nil; i++ {
 				if _, err := firstContent(ctx, base+"/console/"+beside.pages[i%len(beside.pages)].path); err != nil && ctx.Err() == nil {
 					return err
@@ -157,7 +157,7 @@ func encode(obj runtime.Object) []byte {
 	return b.Bytes()
 }
 
-func managed(manager, fields string) metav1.ManagedFieldsEntry {
+func managedFieldsEntry(manager, fields string) metav1.ManagedFieldsEntry {
 	at := metav1.NewTime(time.Now())
 	return metav1.ManagedFieldsEntry{
 		Manager: manager, Operation: metav1.ManagedFieldsOperationUpdate, APIVersion: "v1", Time: &at, FieldsType: "FieldsV1",
@@ -171,8 +171,8 @@ func podValue(i int) []byte {
 	p.Labels = map[string]string{"app": fmt.Sprintf("app-%d", i%100), "pod-template-hash": fmt.Sprintf("%08x", i)}
 	p.CreationTimestamp = metav1.Now()
 	p.ManagedFields = []metav1.ManagedFieldsEntry{
-		managed("kube-controller-manager", `{"f:metadata":{"f:labels":{".":{},"f:app":{},"f:pod-template-hash":{}}},"f:spec":{"f:containers":{"k:{\"name\":\"app\"}":{".":{},"f:image":{},"f:name":{},"f:resources":{}}},"f:restartPolicy":{}}}`),
-		managed("kubelet", `{"f:status":{"f:conditions":{"k:{\"type\":\"Ready\"}":{".":{},"f:lastProbeTime":{},"f:status":{},"f:type":{}}},"f:phase":{},"f:podIP":{},"f:startTime":{}}}`),
+		managedFieldsEntry("kube-controller-manager", `{"f:metadata":{"f:labels":{".":{},"f:app":{},"f:pod-template-hash":{}}},"f:spec":{"f:containers":{"k:{\"name\":\"app\"}":{".":{},"f:image":{},"f:name":{},"f:resources":{}}},"f:restartPolicy":{}}}`),
+		managedFieldsEntry("kubelet", `{"f:status":{"f:conditions":{"k:{\"type\":\"Ready\"}":{".":{},"f:lastProbeTime":{},"f:status":{},"f:type":{}}},"f:phase":{},"f:podIP":{},"f:startTime":{}}}`),
 	}
 	p.Spec.NodeName = fmt.Sprintf("node-%05d", i/podsPerNode)
 	for n := range 3 {
@@ -189,7 +189,7 @@ func podValue(i int) []byte {
 func nodeValue(i int) []byte {
 	n := &corev1.Node{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Node"}}
 	n.Name, n.CreationTimestamp = fmt.Sprintf("node-%05d", i), metav1.Now()
-	n.ManagedFields = []metav1.ManagedFieldsEntry{managed("kubelet", `{"f:status":{"f:images":{}}}`)}
+	n.ManagedFields = []metav1.ManagedFieldsEntry{managedFieldsEntry("kubelet", `{"f:status":{"f:images":{}}}`)}
 	for image := range 30 {
 		n.Status.Images = append(n.Status.Images, corev1.ContainerImage{
 			Names: []string{fmt.Sprintf("registry.example.com/team-%d/app@sha256:%064x", image, image)}, SizeBytes: 1 << 20,
@@ -198,10 +198,10 @@ func nodeValue(i int) []byte {
 	return encode(n)
 }
 
-// askPage loads one page repeatedly (see pageRequests), and measures the latency and the server's extra memory.
-func askPage(ctx context.Context, server process.Cluster, at string) (sample, error) {
+// measurePage loads one page repeatedly (see pageRequests), and measures the latency and the server's extra memory.
+func measurePage(ctx context.Context, server process.Cluster, at string) (sample, error) {
 	var took []time.Duration
-	c, err := atRest(server, func() error {
+	c, err := measureFromIdle(server, func() error {
 		for range pageRequests {
 			first, err := firstContent(ctx, at)
 			if err != nil {
@@ -241,8 +241,8 @@ func firstContent(ctx context.Context, at string) (time.Duration, error) {
 	}
 }
 
-// putBeside sends puts at a fixed rate while fn runs, and measures their latency.
-func (t *turn) putBeside(ctx context.Context, server process.Cluster, fn func(context.Context) error) (sample, error) {
+// measurePutsDuring sends puts at a fixed rate while fn runs, and measures their latency.
+func (t *turn) measurePutsDuring(ctx context.Context, server process.Cluster, fn func(context.Context) error) (sample, error) {
 	conn, err := process.Dial(server[0].Address)
 	if err != nil {
 		return nil, err

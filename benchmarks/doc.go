@@ -7,7 +7,7 @@
 //	main.go        the order of steps, and the saving of results
 //	plan.go        modes and flags
 //	turn.go        one run of a benchmark against one server; measures CPU and memory; waits for an idle server
-//	book.go        tables: medians, spreads, ratios, abbreviated numbers
+//	resultset.go   tables: medians, spreads, ratios, abbreviated numbers
 //	machine.go     the description of the machine, and a probe of the disk's latency
 //	profile.go     optional CPU profiles
 //	report.go      checks saved results against the goals, and plots them

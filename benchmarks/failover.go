@@ -29,14 +29,14 @@ const (
 
 // The columns of the failover table.
 var (
-	nextMedian = &metric{"next write ms"}
-	nextLeast  = &metric{"least ms"}
-	backMedian = &metric{"member back ms"}
+	failoverMedian = &metric{"next write ms"}
+	failoverMin    = &metric{"least ms"}
+	restartMedian  = &metric{"member back ms"}
 
 	failoverSheet = sheet{
 		"failover", "kill -9 of the leader, default timeouts: until the next write is acknowledged, and until the member answers again",
 		"kills",
-		[]*metric{nextMedian, nextLeast, worst, backMedian},
+		[]*metric{failoverMedian, failoverMin, worst, restartMedian},
 	}
 )
 
@@ -61,7 +61,7 @@ func runFailover(ctx context.Context, t *turn) (err error) {
 		if err := leader.Start(ctx); err != nil {
 			return err
 		}
-		back = append(back, leader.Started)
+		back = append(back, leader.StartupTime)
 		if err := openloop.Sleep(ctx, restartPause); err != nil {
 			return err
 		}
@@ -69,8 +69,8 @@ func runFailover(ctx context.Context, t *turn) (err error) {
 	slices.Sort(next)
 	slices.Sort(back)
 	t.add(failoverSheet, fmt.Sprint(t.kills), sample{
-		nextMedian: milliseconds(next, 0.5), worst: milliseconds(next, 1),
-		nextLeast: milliseconds(next, 0), backMedian: milliseconds(back, 0.5),
+		failoverMedian: milliseconds(next, 0.5), worst: milliseconds(next, 1),
+		failoverMin: milliseconds(next, 0), restartMedian: milliseconds(back, 0.5),
 	})
 	return nil
 }

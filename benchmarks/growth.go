@@ -43,19 +43,19 @@ func growthSheet(of, title string) sheet {
 	return sheet{"growth-" + of, "puts and gets at " + growthShape.String() + ", by " + title, of, growthColumns}
 }
 
-// growing is a quantity that the growth benchmark increases, such as the number of keys.
-type growing struct {
+// growthDimension is a quantity that the growth benchmark increases, such as the number of keys.
+type growthDimension struct {
 	name string
 	run  func(context.Context, *turn) error
 }
 
-func allGrowing() []growing {
-	return []growing{{"keys", growKeys}, {"watchers", growWatchers}, {"groups", growGroups}, {"values", growValues}}
+func allGrowthDimensions() []growthDimension {
+	return []growthDimension{{"keys", growKeys}, {"watchers", growWatchers}, {"groups", growGroups}, {"values", growValues}}
 }
 
 // runGrowth measures puts and gets while one dimension grows and the others stay fixed.
 func runGrowth(ctx context.Context, t *turn) error {
-	for _, g := range t.growing {
+	for _, g := range t.growthDimensions {
 		if err := g.run(ctx, t); err != nil {
 			return err
 		}

@@ -24,11 +24,11 @@ const (
 var (
 	loadSeconds  = &metric{"load s"}
 	loadPeak     = &metric{"load RSS MiB"}
-	keptMiB      = &metric{"idle RSS MiB"}
+	idleRSS      = &metric{"idle RSS MiB"}
 	restart      = &metric{"restart s"}
 	restartMiB   = &metric{"restarted RSS MiB"}
 	restartPeak  = &metric{"restart peak MiB"}
-	largeColumns = []*metric{loadSeconds, perKey, perByte, loadPeak, keptMiB, disk, restart, restartMiB, restartPeak}
+	largeColumns = []*metric{loadSeconds, perKey, perByte, loadPeak, idleRSS, disk, restart, restartMiB, restartPeak}
 
 	largeSheet = sheet{
 		"large", "a large store, loaded in transactions of 100 puts, and killed", "keys", largeColumns,
@@ -59,7 +59,7 @@ func runLarge(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	took := time.Since(began)
-	peak, idle, err := peakAndRest(ctx, server)
+	peak, idle, err := peakAndIdleMemory(ctx, server)
 	if err != nil {
 		return err
 	}
@@ -70,7 +70,7 @@ func runLarge(ctx context.Context, t *turn) (err error) {
 	one := sample{
 		loadSeconds: took.Seconds(), perKey: per(after.CPU-before.CPU, t.keys),
 		perByte:  float64(after.WrittenBytes-before.WrittenBytes) / float64(t.keys*largeValue),
-		loadPeak: mib(peak), keptMiB: mib(idle), disk: mib(space),
+		loadPeak: mib(peak), idleRSS: mib(idle), disk: mib(space),
 	}
 	if err := restartLarge(ctx, server, key(t.keys/2), one); err != nil {
 		return err
@@ -101,7 +101,7 @@ func restartLarge(ctx context.Context, server process.Cluster, key []byte, one s
 	if len(r.Kvs) != 1 {
 		return fmt.Errorf("key %s is missing after the restart", key)
 	}
-	peak, idle, err := peakAndRest(ctx, server)
+	peak, idle, err := peakAndIdleMemory(ctx, server)
 	if err != nil {
 		return err
 	}

@@ -32,12 +32,12 @@ const (
 
 // The tables of the lease benchmark.
 var (
-	idleCores = &metric{"idle CPU ms/s"}
+	idleCPU = &metric{"idle CPU ms/s"}
 
 	grantSheet = sheet{
 		"lease-grant", fmt.Sprintf("grants of leases of %d s, %d/%d connections/clients", leaseTTL, leaseConns, leaseClients),
 		"leases",
-		[]*metric{serverCPU, rate, p50, p99, idleCores, memory},
+		[]*metric{serverCPU, rate, p50, p99, idleCPU, memory},
 	}
 	aliveSheet = sheet{
 		"lease-alive", fmt.Sprintf("keep-alives, one each %v a lease, over %d streams", leasePeriod, leaseStreams),
@@ -104,7 +104,7 @@ func grantAll(ctx context.Context, t *turn, server process.Cluster, conns []*grp
 	t.add(grantSheet, count(t.leases), sample{
 		serverCPU: per(usage.CPU, t.leases), rate: float64(t.leases) / took.Seconds(),
 		p50: milliseconds(latencies, 0.5), p99: milliseconds(latencies, 0.99),
-		idleCores: idle.CPU.Seconds() * 1000 / idleFor.Seconds(), memory: mib(peak),
+		idleCPU: idle.CPU.Seconds() * 1000 / idleFor.Seconds(), memory: mib(peak),
 	})
 	return ids, nil
 }
@@ -150,10 +150,10 @@ func keepAlive(ctx context.Context, t *turn, server process.Cluster, conns []*gr
 		})
 		close(done)
 	}()
-	if err := openloop.Until(ctx, from); err != nil {
+	if err := openloop.SleepUntil(ctx, from); err != nil {
 		return err
 	}
-	usage, _, err := measureUsage(server, func() error { return openloop.Until(ctx, end) })
+	usage, _, err := measureUsage(server, func() error { return openloop.SleepUntil(ctx, end) })
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	listed = "/registry/pods/"
+	listPrefix = "/registry/pods/"
 	// listWrites is the number of puts per second during a list.
 	listWrites = 200
 	// listsAtOnce is the number of concurrent lists.
@@ -102,7 +102,7 @@ type lister struct {
 }
 
 func (l *lister) key(i int) []byte {
-	return fmt.Appendf(nil, "%snamespace-%02d/pod-%08d", listed, i%50, i)
+	return fmt.Appendf(nil, "%snamespace-%02d/pod-%08d", listPrefix, i%50, i)
 }
 
 // run measures rounds of concurrent lists, while another client writes at the given rate. atOnce is the number of
@@ -111,7 +111,7 @@ func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) 
 	w := openloop.Puts{Rate: float64(rate), Keys: l.set.keys, Key: l.key, ValueBytes: l.set.bytes}
 	var took, first []time.Duration
 	keys := 0
-	c, puts, err := besidePuts(ctx, l.server, w, func() error {
+	c, puts, err := measureUnderPuts(ctx, l.server, w, func() error {
 		for began := time.Now(); len(took) == 0 || time.Since(began) < l.t.measure && len(took) < listRepeats*atOnce; {
 			results := make([]listing.Result, atOnce)
 			err := workload.InParallel(atOnce, func(i int) error {
@@ -119,7 +119,7 @@ func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) 
 				if err != nil {
 					return err
 				}
-				results[i], err = listing.List(ctx, conn, how, listed)
+				results[i], err = listing.List(ctx, conn, how, listPrefix)
 				return errors.Join(err, conn.Close())
 			})
 			if err != nil {

@@ -18,24 +18,24 @@ var (
 	written   = &metric{"written B/op"}
 	clientCPU = &metric{"client µs/op"}
 
-	wholeStart = &metric{"start ms"}
-	wholeBytes = &metric{"written B/write"}
+	startupMs     = &metric{"start ms"}
+	bytesPerWrite = &metric{"written B/write"}
 )
 
 var (
 	loadColumns    = []*metric{serverCPU, rate, p50, p99, memory, written, clientCPU}
 	clusterColumns = []*metric{serverCPU, leaderCPU, rate, p50, p99, memory, written, clientCPU}
 
-	wholeColumns = []*metric{wholeStart, cpuSeconds, wholeBytes, disk}
+	totalsColumns = []*metric{startupMs, cpuSeconds, bytesPerWrite, disk}
 )
 
-// wholeSheet describes the table that shows each server's totals for the whole run.
-func wholeSheet(p *plan) sheet {
+// totalsSheet describes the table that shows each server's totals for the whole run.
+func totalsSheet(p *plan) sheet {
 	name := "whole"
 	if p.members > 1 {
 		name = "whole-members"
 	}
-	return sheet{name, "whole turns, idle again at the end", "", wholeColumns}
+	return sheet{name, "whole turns, idle again at the end", "", totalsColumns}
 }
 
 // loadSheet describes the results table of a load.
@@ -52,10 +52,10 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 	loads, args := t.loads, []string{t.maxQuota()} // The 16 KiB puts add up to more than etcd's default quota.
 	for _, l := range loads {
 		// Add every workload's table to the report now, so that skipping a workload does not change the tables' order.
-		t.book.page(loadSheet(t.plan, l))
+		t.resultSet.table(loadSheet(t.plan, l))
 	}
 	if process.IsKine(t.peer().binary) {
-		loads, args = slices.DeleteFunc(slices.Clone(loads), workload.Load.Full), nil
+		loads, args = slices.DeleteFunc(slices.Clone(loads), workload.Load.NeedsFullAPI), nil
 	}
 	server, stop, err := t.start(ctx, args...)
 	if err != nil {
@@ -97,9 +97,9 @@ func runLoads(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	if leftOut {
-		delete(one, wholeBytes) // Omit the bytes per write, because the writes of the failed load distort that figure.
+		delete(one, bytesPerWrite) // Omit the bytes per write, because the writes of the failed load distort that figure.
 	}
-	t.add(wholeSheet(t.plan), "", one)
+	t.add(totalsSheet(t.plan), "", one)
 	return nil
 }
 
@@ -124,9 +124,9 @@ func totalUsage(server process.Cluster, before process.Usage, writes int) (sampl
 		return nil, err
 	}
 	return sample{
-		wholeStart: server.Started().Seconds() * 1000,
-		cpuSeconds: (after.CPU - before.CPU).Seconds(),
-		wholeBytes: float64(after.WrittenBytes-before.WrittenBytes) / float64(max(writes, 1)),
-		disk:       mib(space),
+		startupMs:     server.StartupTime().Seconds() * 1000,
+		cpuSeconds:    (after.CPU - before.CPU).Seconds(),
+		bytesPerWrite: float64(after.WrittenBytes-before.WrittenBytes) / float64(max(writes, 1)),
+		disk:          mib(space),
 	}, nil
 }

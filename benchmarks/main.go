@@ -55,12 +55,12 @@ func run(ctx context.Context, args []string, out, progress io.Writer) error {
 	if err != nil {
 		return err
 	}
-	results := &book{peers: p.peers}
+	results := &resultSet{peers: p.peers}
 	for number := range p.turns {
 		fmt.Fprintf(progress, "turn %d of %d\n", number+1, p.turns)
 		turns := make([]*turn, len(p.peers))
 		for i := range turns {
-			turns[i] = &turn{plan: p, book: results, repetition: number, peerIndex: i, progress: progress}
+			turns[i] = &turn{plan: p, resultSet: results, repetition: number, peerIndex: i, progress: progress}
 			turns[i].dir = filepath.Join(dir, fmt.Sprintf("%d-%d", number, i))
 		}
 		if err := modes[mode].run(ctx, turns); err != nil {
@@ -75,7 +75,7 @@ func run(ctx context.Context, args []string, out, progress io.Writer) error {
 }
 
 // save writes the results twice: as the printed text, and in machine-readable form.
-func save(p *plan, mode string, a *about.About, results *book, progress io.Writer) error {
+func save(p *plan, mode string, a *about.About, results *resultSet, progress io.Writer) error {
 	if err := os.MkdirAll(p.save, 0o755); err != nil {
 		return err
 	}

@@ -84,7 +84,7 @@ func TestCommand(t *testing.T) {
 }
 
 func TestBook(t *testing.T) {
-	b := &book{peers: []peer{{name: "mine"}, {name: "third"}, {name: "theirs"}}}
+	b := &resultSet{peers: []peer{{name: "mine"}, {name: "third"}, {name: "theirs"}}}
 	load := sheet{"put", "put, 256 B", "conns/clients", []*metric{serverCPU, rate}}
 	// The machine is half as fast in the second repetition, which must not change the ratio.
 	for _, slow := range []float64{1, 2} {
@@ -181,19 +181,19 @@ func TestInTime(t *testing.T) {
 			{Kind: mix.List, Latencies: []time.Duration{time.Minute}},
 		}}
 	}
-	require.True(t, inTime(report(mixLimit, mixLimit)))
-	require.False(t, inTime(report(mixLimit+1, 1)))
-	require.False(t, inTime(report(1, mixLimit+1)))
+	require.True(t, meetsMixSLO(report(mixMaxP99, mixMaxP99)))
+	require.False(t, meetsMixSLO(report(mixMaxP99+1, 1)))
+	require.False(t, meetsMixSLO(report(1, mixMaxP99+1)))
 	lost := report(1, 1)
 	lost.Missing = 1
-	require.False(t, inTime(lost))
+	require.False(t, meetsMixSLO(lost))
 }
 
 // The report's charts and performance goals may refer only to columns that exist in the result tables.
 func TestReportKnowsTheTables(t *testing.T) {
 	one, three := &plan{members: 1}, &plan{members: 3}
 	sheets := []sheet{
-		wholeSheet(one), wholeSheet(three), overloadSheet, aroundSheet, fanoutSheet, snapshotSheet(one), backupSheet(one), listSheet,
+		totalsSheet(one), totalsSheet(three), overloadSheet, overloadTrafficSheet, fanoutSheet, snapshotSheet(one), backupSheet(one), listSheet,
 		grantSheet, aliveSheet, largeSheet, compactionSheet, steadySheet, failoverSheet, mixSheet, mixKindSheet, mixMostSheet,
 		consoleSheet, besidePagesSheet, apiReadSheet, apiCallSheet,
 	}
@@ -219,7 +219,7 @@ func TestReportKnowsTheTables(t *testing.T) {
 		}
 	}
 	for _, g := range report.Goals {
-		require.Contains(t, columns[g.Sheet], g.Metric, g.What)
+		require.Contains(t, columns[g.Sheet], g.Metric, g.Title)
 	}
 }
 
@@ -242,6 +242,6 @@ func TestAll(t *testing.T) {
 		require.True(t, name == quickMode || name == compareMode || slices.Contains(ran, name), name)
 	}
 	for _, g := range report.Goals {
-		require.Contains(t, ran, g.Modes[0], g.What)
+		require.Contains(t, ran, g.Modes[0], g.Title)
 	}
 }

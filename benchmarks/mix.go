@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// mixLimit is the highest acceptable p99 latency. It does not apply to lists.
-	mixLimit = 100 * time.Millisecond
+	// mixMaxP99 is the highest acceptable p99 latency. It does not apply to lists.
+	mixMaxP99 = 100 * time.Millisecond
 	// findMaxNodes is the largest cluster size that -find tries.
 	findMaxNodes = 200_000
 	// findSteps is the number of bisection steps that -find takes.
@@ -27,28 +27,28 @@ const (
 // The tables of the mix benchmark.
 var (
 	requestRate = &metric{"requests/s"}
-	late        = &metric{"refused, unanswered, missing"}
+	mixFailures = &metric{"refused, unanswered, missing"}
 	mostNodes   = &metric{"nodes"}
 	clientCores = &metric{"client cores"}
 
 	mixSheet = sheet{
 		"mix", "what kube-apiserver sends, from when each request was due: all but lists", "nodes",
-		[]*metric{p50, p99, worst, requestRate, cores, memory, late, clientCores},
+		[]*metric{p50, p99, worst, requestRate, cores, memory, mixFailures, clientCores},
 	}
 	mixKindSheet = sheet{
 		"mix-kinds", "the same by kind of request", "nodes, kind", []*metric{p50, p99, worst, requestRate},
 	}
 	mixMostSheet = sheet{
-		"mix-most", fmt.Sprintf("the most nodes with a p99 of %v at most", mixLimit), "", []*metric{mostNodes},
+		"mix-most", fmt.Sprintf("the most nodes with a p99 of %v at most", mixMaxP99), "", []*metric{mostNodes},
 	}
 )
 
 // runMix runs the mixed workload for each node count in t.nodes. With -find, it instead searches for the largest node
-// count at which the p99 latency stays within mixLimit.
+// count at which the p99 latency stays within mixMaxP99.
 func runMix(ctx context.Context, t *turn) error {
 	if t.find {
 		most, err := largest(t.nodes[0], findMaxNodes, findSteps, func(n int) (bool, error) {
-			report, err := mixOf(ctx, t, n)
+			report, err := measureMix(ctx, t, n)
 			if errors.Is(err, mix.ErrNotServed) {
 				fmt.Fprintf(t.progress, "%d nodes: %v\n", n, err)
 				return false, nil
@@ -56,7 +56,7 @@ func runMix(ctx context.Context, t *turn) error {
 			if err != nil {
 				return false, err
 			}
-			ok := inTime(report)
+			ok := meetsMixSLO(report)
 			fmt.Fprintf(t.progress, "%d nodes: %v\n", n, map[bool]string{true: "in time", false: "too late"}[ok])
 			return ok, nil
 		})
@@ -67,18 +67,18 @@ func runMix(ctx context.Context, t *turn) error {
 		return nil
 	}
 	for _, n := range t.nodes {
-		if _, err := mixOf(ctx, t, n); err != nil {
+		if _, err := measureMix(ctx, t, n); err != nil {
 			return fmt.Errorf("the run with %d nodes failed: %w", n, err)
 		}
 	}
 	return nil
 }
 
-// inTime reports whether the store served every request of a mix, with a p99 latency within mixLimit.
-func inTime(r *mix.Report) bool {
+// meetsMixSLO reports whether the store served every request of a mix, with a p99 latency within mixMaxP99.
+func meetsMixSLO(r *mix.Report) bool {
 	return r.Unanswered == 0 && r.Missing == 0 && r.Refused == 0 &&
-		milliseconds(r.Singles(), 0.99) <= mixLimit.Seconds()*1000 &&
-		milliseconds(r.Of(mix.Renew), 0.99) <= mixLimit.Seconds()*1000
+		milliseconds(r.NonListLatencies(), 0.99) <= mixMaxP99.Seconds()*1000 &&
+		milliseconds(r.LatenciesOf(mix.Renew), 0.99) <= mixMaxP99.Seconds()*1000
 }
 
 // largest returns an estimate of the largest n in [first, most] for which ok(n) is true, or 0 if there is none. It
@@ -110,8 +110,8 @@ func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) 
 	return good, nil
 }
 
-// ownGroups lists the resources that each get a separate address if the -overrides flag is set.
-var ownGroups = []string{"events", "leases", "pods"}
+// overrideResources lists the resources that each get a separate address if the -overrides flag is set.
+var overrideResources = []string{"events", "leases", "pods"}
 
 // startMix starts the servers for the "mix" benchmark. It returns the cluster, a function that maps a resource to
 // its server's address, and a function that stops the servers.
@@ -123,11 +123,11 @@ func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource stri
 	var args []string
 	peer := t.peer()
 	if peer.overrides && !process.IsEtcd(peer.binary) {
-		free, err := ports.Free(len(ownGroups))
+		free, err := ports.Free(len(overrideResources))
 		if err != nil {
 			return nil, nil, nil, err
 		}
-		for i, group := range ownGroups {
+		for i, group := range overrideResources {
 			addresses[group] = free[i]
 			args = append(args, "--group-listen-client-urls="+group+"=http://"+free[i])
 		}
@@ -137,7 +137,7 @@ func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource stri
 		return nil, nil, nil, err
 	}
 	if peer.overrides && process.IsEtcd(peer.binary) {
-		for _, group := range ownGroups {
+		for _, group := range overrideResources {
 			more, stopOne, err := t.start(ctx, t.maxQuota())
 			if err != nil {
 				return nil, nil, nil, errors.Join(err, stop())
@@ -151,8 +151,8 @@ func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource stri
 	return servers, func(resource string) string { return cmp.Or(addresses[resource], servers[0].Address) }, stop, nil
 }
 
-// mixOf measures the store under the load of a Kubernetes cluster with the given number of nodes.
-func mixOf(ctx context.Context, t *turn, nodes int) (report *mix.Report, err error) {
+// measureMix measures the store under the load of a Kubernetes cluster with the given number of nodes.
+func measureMix(ctx context.Context, t *turn, nodes int) (report *mix.Report, err error) {
 	servers, address, stop, err := startMix(ctx, t)
 	if err != nil {
 		return nil, err
@@ -175,11 +175,11 @@ func mixOf(ctx context.Context, t *turn, nodes int) (report *mix.Report, err err
 	if err != nil {
 		return nil, err
 	}
-	singles, seconds := report.Singles(), t.measure.Seconds()
+	singles, seconds := report.NonListLatencies(), t.measure.Seconds()
 	t.add(mixSheet, fmt.Sprint(nodes), sample{
 		p50: milliseconds(singles, 0.5), p99: milliseconds(singles, 0.99), worst: milliseconds(singles, 1),
 		requestRate: float64(len(singles)) / seconds, cores: (after.CPU - before.CPU).Seconds() / seconds,
-		memory: mib(peak), late: float64(report.Refused + report.Unanswered + report.Missing),
+		memory: mib(peak), mixFailures: float64(report.Refused + report.Unanswered + report.Missing),
 		clientCores: (ownAfter - ownBefore).Seconds() / seconds,
 	})
 	for _, k := range report.Kinds {

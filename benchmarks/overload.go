@@ -22,27 +22,27 @@ const overloadClient = "overload-client"
 
 // The columns of the overload tables.
 var (
-	quiet50    = &metric{"quiet p50 ms"}
-	quiet99    = &metric{"quiet p99 ms"}
-	loaded50   = &metric{"loaded p50 ms"}
-	loaded99   = &metric{"loaded p99 ms"}
-	loadedMax  = &metric{"loaded max ms"}
-	ratio99    = &metric{"p99 ratio"}
-	refused    = &metric{"refused"}
-	eventRate  = &metric{"events/s"}
-	eventsLate = &metric{"events refused/s"}
-	listRate   = &metric{"lists/s"}
-	listsLate  = &metric{"lists refused/s"}
-	quietRSS   = &metric{"quiet RSS MiB"}
+	quiet50       = &metric{"quiet p50 ms"}
+	quiet99       = &metric{"quiet p99 ms"}
+	loaded50      = &metric{"loaded p50 ms"}
+	loaded99      = &metric{"loaded p99 ms"}
+	loadedMax     = &metric{"loaded max ms"}
+	ratio99       = &metric{"p99 ratio"}
+	refused       = &metric{"refused"}
+	eventRate     = &metric{"events/s"}
+	eventsRefused = &metric{"events refused/s"}
+	listRate      = &metric{"lists/s"}
+	listsRefused  = &metric{"lists refused/s"}
+	quietRSS      = &metric{"quiet RSS MiB"}
 
-	overloadColumns = []*metric{quiet50, quiet99, loaded50, loaded99, loadedMax, ratio99, refused}
-	aroundColumns   = []*metric{eventRate, eventsLate, listRate, listsLate, cores, quietRSS, memory}
+	overloadColumns        = []*metric{quiet50, quiet99, loaded50, loaded99, loadedMax, ratio99, refused}
+	overloadTrafficColumns = []*metric{eventRate, eventsRefused, listRate, listsRefused, cores, quietRSS, memory}
 )
 
 // The tables of the overload benchmark.
 var (
-	overloadSheet = sheet{"overload", "renewals of node leases", "", overloadColumns}
-	aroundSheet   = sheet{"overload-around", "around them, while loaded", "", aroundColumns}
+	overloadSheet        = sheet{"overload", "renewals of node leases", "", overloadColumns}
+	overloadTrafficSheet = sheet{"overload-around", "around them, while loaded", "", overloadTrafficColumns}
 )
 
 // runOverload measures the renewals of node leases, first on an idle server and then on an overloaded one.
@@ -120,13 +120,13 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 	for i, r := range around {
 		done, late := float64(r.Done)/seconds, float64(r.Refused)/seconds
 		if p.overloadKinds[i] == overload.Storm {
-			one[eventRate], one[eventsLate] = done, late
+			one[eventRate], one[eventsRefused] = done, late
 		} else {
-			one[listRate], one[listsLate] = done, late
+			one[listRate], one[listsRefused] = done, late
 		}
 	}
 	t.add(overloadSheet, "", one)
-	t.add(aroundSheet, "", one)
+	t.add(overloadTrafficSheet, "", one)
 	return nil
 }
 

@@ -55,9 +55,9 @@ type plan struct {
 	// minKeys is the number of keys that the mode "bulk" starts with.
 	minKeys int
 	// deleteMethods lists the kinds of deletion that the mode "bulk" measures.
-	deleteMethods []bulk
-	// growing lists the quantities to scale up in the "growth" benchmark.
-	growing []growing
+	deleteMethods []deleteMethod
+	// growthDimensions lists the quantities to scale up in the "growth" benchmark.
+	growthDimensions []growthDimension
 	// leases is the number of leases to keep alive.
 	leases int
 	// watchers restricts the mode "fanout" to the loads with this many watchers. If it is 0, all loads run.
@@ -129,13 +129,13 @@ var modes = map[string]mode{
 	"leases":     {inTurn(runLeases), plan{turns: 3, warmup: time.Second, measure: 10 * time.Second, members: 1, leases: 10_000}},
 	"large":      {inTurn(runLarge), plan{turns: 1, measure: 1, members: 1, keys: 1_000_000}},
 	"console":    {inTurn(runConsole), plan{turns: 1, measure: 20 * time.Second, members: 1, keys: 100_000}},
-	"bulk":       {inTurn(runBulk), plan{turns: 1, measure: 5 * time.Second, members: 1, keys: 1_000_000, minKeys: 10_000, deleteMethods: bulks}},
+	"bulk":       {inTurn(runBulk), plan{turns: 1, measure: 5 * time.Second, members: 1, keys: 1_000_000, minKeys: 10_000, deleteMethods: allDeleteMethods}},
 	"compaction": {inTurn(runCompaction), plan{turns: 1, measure: 10 * time.Second, members: 1, revisions: 1_000_000, puts: 200_000}},
 	"failover":   {inTurn(runFailover), plan{turns: 1, measure: 1, members: 3, kills: 20}},
 	"mix": {inTurn(runMix), plan{
 		turns: 3, warmup: 5 * time.Second, measure: 20 * time.Second, members: 1, nodes: []int{100, 1000, 5000}, podsPerNode: 3,
 	}},
-	"growth": {inTurn(runGrowth), plan{turns: 1, warmup: 500 * time.Millisecond, measure: 2 * time.Second, members: 1, keys: 1_000_000, growing: allGrowing()}},
+	"growth": {inTurn(runGrowth), plan{turns: 1, warmup: 500 * time.Millisecond, measure: 2 * time.Second, members: 1, keys: 1_000_000, growthDimensions: allGrowthDimensions()}},
 }
 
 // modeNames returns the names of all modes, separated by commas.
@@ -202,7 +202,7 @@ func (p *plan) checkModeFlags(defaults *plan, mode string) error {
 		{"keys", defaults.keys > 0, p.keys > 0},
 		{"least-keys", defaults.minKeys > 0, p.minKeys > 0},
 		{"ways", defaults.deleteMethods != nil, p.deleteMethods != nil},
-		{"growing", defaults.growing != nil, p.growing != nil},
+		{"growing", defaults.growthDimensions != nil, p.growthDimensions != nil},
 		{"kills", defaults.kills > 0, p.kills > 0},
 		{"leases", defaults.leases > 0, p.leases > 0},
 		{"revisions", defaults.revisions > 0, p.revisions > 0},
@@ -266,11 +266,11 @@ func (p *plan) addFlags(flags *flag.FlagSet) {
 	flags.IntVar(&p.keys, "keys", p.keys, "the greatest number of keys in large, lists, growth and bulk, and of pods in console")
 	flags.IntVar(&p.minKeys, "least-keys", p.minKeys, "the number of keys in the first step of bulk; each further step has ten times as many")
 	flags.Func("growing", "the dimensions of growth: keys, watchers, groups, values", func(s string) (err error) {
-		p.growing, err = workload.Pick("dimension", allGrowing(), func(g growing) string { return g.name }, s)
+		p.growthDimensions, err = workload.Pick("dimension", allGrowthDimensions(), func(g growthDimension) string { return g.name }, s)
 		return err
 	})
-	flags.Func("ways", "`names` of ways in which bulk deletes keys, of "+workload.NamesOf(bulks, bulk.flag), func(s string) (err error) {
-		p.deleteMethods, err = workload.Pick("way", bulks, bulk.flag, s)
+	flags.Func("ways", "`names` of ways in which bulk deletes keys, of "+workload.NamesOf(allDeleteMethods, deleteMethod.flag), func(s string) (err error) {
+		p.deleteMethods, err = workload.Pick("way", allDeleteMethods, deleteMethod.flag, s)
 		return err
 	})
 	flags.IntVar(&p.watchers, "watchers", 0, "run only the rows of fanout with this `number` of watchers")

@@ -37,9 +37,9 @@ const (
 	unreadVersions = 12
 	// callsPerConn is the number of calls on one connection. It is below the stream limit of every proxy.
 	callsPerConn = 50
-	// putPatience is the timeout of a put.
-	putPatience = 2 * time.Second
-	proxyRate   = 200
+	// proxyPutTimeout is the timeout of a put.
+	proxyPutTimeout = 2 * time.Second
+	proxyRate       = 200
 )
 
 // proxy is a program in front of the server. Its args and config may contain these placeholders:
@@ -85,8 +85,8 @@ listen store
 	},
 }
 
-// unread is a benchmark case: a number of identical gRPC calls whose responses the client never reads.
-type unread struct {
+// unreadCalls is a benchmark case: a number of identical gRPC calls whose responses the client never reads.
+type unreadCalls struct {
 	name, method string
 	calls        int
 	request      any
@@ -101,7 +101,7 @@ func runProxies(ctx context.Context, t *turn) error {
 			fmt.Fprintf(t.progress, "left out: %v\n", err)
 			continue
 		}
-		for _, u := range []unread{
+		for _, u := range []unreadCalls{
 			{name: "nothing"},
 			{"100 watches", pb.Watch_Watch_FullMethodName, 100, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: watch}}},
 			{"500 gets", pb.KV_Range_FullMethodName, 500, &pb.RangeRequest{Key: []byte(unreadKey)}},
@@ -116,7 +116,7 @@ func runProxies(ctx context.Context, t *turn) error {
 
 // measureProxy starts a server, and measures puts that reach it through the proxy p. Meanwhile the client also calls
 // the gRPC method u.method, and never reads the responses to those calls.
-func (t *turn) measureProxy(ctx context.Context, p proxy, u unread) (err error) {
+func (t *turn) measureProxy(ctx context.Context, p proxy, u unreadCalls) (err error) {
 	server, stop, err := t.start(ctx)
 	if err != nil {
 		return err
@@ -152,25 +152,25 @@ func (t *turn) measureProxy(ctx context.Context, p proxy, u unread) (err error) 
 			return err
 		}
 	}
-	one := t.impatientPuts(ctx, kv)
+	one := t.measurePutsWithTimeout(ctx, kv)
 	peak, err := server.PeakBytes()
 	one[memory] = mib(peak)
 	t.add(proxySheet, p.name+", "+u.name, one)
 	return errors.Join(err, ctx.Err())
 }
 
-// impatientPuts sends puts at a fixed rate after the warm-up. A failed put counts as having taken putPatience.
-func (t *turn) impatientPuts(ctx context.Context, kv pb.KVClient) sample {
+// measurePutsWithTimeout sends puts at a fixed rate after the warm-up. A failed put counts as having taken proxyPutTimeout.
+func (t *turn) measurePutsWithTimeout(ctx context.Context, kv pb.KVClient) sample {
 	begin := time.Now().Add(t.warmup)
 	end := begin.Add(t.measure)
 	times := openloop.NewRecorder(begin, end)
 	var failed atomic.Int64
 	openloop.Run(ctx, proxyRate, 1, begin, end, func(i int, due time.Time) {
-		ctx, cancel := context.WithDeadline(ctx, due.Add(putPatience))
+		ctx, cancel := context.WithDeadline(ctx, due.Add(proxyPutTimeout))
 		defer cancel()
 		if _, err := kv.Put(ctx, &pb.PutRequest{Key: storeKey(i, false), Value: make([]byte, 1<<10)}); err != nil {
 			failed.Add(1)
-			times.Took(due, putPatience)
+			times.Record(due, proxyPutTimeout)
 			return
 		}
 		times.Done(due)

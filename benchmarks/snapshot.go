@@ -28,7 +28,7 @@ var (
 // snapshotSheet describes the table of snapshot results.
 func snapshotSheet(p *plan) sheet {
 	return sheet{
-		"snapshot", fmt.Sprintf("a snapshot of %s, to a client that keeps nothing", p.filling()),
+		"snapshot", fmt.Sprintf("a snapshot of %s, to a client that keeps nothing", p.describeFill()),
 		"", snapshotColumns,
 	}
 }
@@ -48,10 +48,10 @@ func runSnapshot(ctx context.Context, t *turn) (err error) {
 	var size int64
 	var first, took time.Duration
 	profiled := make(chan error, 1)
-	c, err := atRest(server, func() error {
+	c, err := measureFromIdle(server, func() error {
 		go func() { profiled <- takeProfile(ctx, server[0].Address, t.profileName("snapshot"), t.measure) }()
 		var err error
-		size, first, took, err = take(ctx, server[0].Address)
+		size, first, took, err = downloadSnapshot(ctx, server[0].Address)
 		return err
 	})
 	if err != nil {
@@ -67,8 +67,8 @@ func runSnapshot(ctx context.Context, t *turn) (err error) {
 	return nil
 }
 
-// take downloads a snapshot and verifies its checksum.
-func take(ctx context.Context, address string) (size int64, first, took time.Duration, err error) {
+// downloadSnapshot downloads a snapshot and verifies its checksum.
+func downloadSnapshot(ctx context.Context, address string) (size int64, first, took time.Duration, err error) {
 	conn, err := process.Dial(address)
 	if err != nil {
 		return 0, 0, 0, err

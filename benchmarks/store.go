@@ -15,11 +15,11 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// families lists the key prefixes of four resources, one for each raft group.
-var families = []string{"/registry/pods/", "/registry/events/", "/registry/leases/", "/registry/configmaps/"}
+// resourcePrefixes lists the key prefixes of four resources, one for each raft group.
+var resourcePrefixes = []string{"/registry/pods/", "/registry/events/", "/registry/leases/", "/registry/configmaps/"}
 
-// filling returns a description of the data with which the store is filled.
-func (p *plan) filling() string {
+// describeFill returns a description of the data with which the store is filled.
+func (p *plan) describeFill() string {
 	order := "about as they sort"
 	if p.scatter {
 		order = "in no order"
@@ -31,7 +31,7 @@ func (p *plan) filling() string {
 // and 10 writes every tenth key.
 func (t *turn) fillStore(ctx context.Context, server process.Cluster, every int) error {
 	return fill.Run(ctx, fill.Config{
-		Address: server[0].Address, To: int(t.fill/t.value) / every, Stride: len(families),
+		Address: server[0].Address, To: int(t.fill/t.value) / every, Stride: len(resourcePrefixes),
 		Key:        func(i int) []byte { return storeKey(i*every, t.scatter) },
 		ValueBytes: int(t.value), Seed: byte(every), Progress: t.progress,
 	})
@@ -45,24 +45,24 @@ func storeKey(i int, scatter bool) []byte {
 		// stay unique.
 		name = bits.Reverse64(name * 0x9E3779B97F4A7C15)
 	}
-	return fmt.Appendf(nil, "%snamespace-%d/%020d", families[i%len(families)], i%50, name)
+	return fmt.Appendf(nil, "%snamespace-%d/%020d", resourcePrefixes[i%len(resourcePrefixes)], i%50, name)
 }
 
-// storeSettle bounds the wait for flushes and LSM compactions after the store has been filled.
-const storeSettle = 2 * time.Minute
+// storeSettleTimeout bounds the wait for flushes and LSM compactions after the store has been filled.
+const storeSettleTimeout = 2 * time.Minute
 
 // cost holds the resources that the server used for one operation.
 type cost struct {
 	took, cpu time.Duration
-	// startRSS is the resident memory at the start of the operation. Only atRest measures it.
+	// startRSS is the resident memory at the start of the operation. Only measureFromIdle measures it.
 	startRSS int64
 	// peakRSS is the peak resident memory.
 	peakRSS int64
 }
 
-// atRest waits until the server has finished its deferred work, and then measures the cost of fn.
-func atRest(server process.Cluster, fn func() error) (cost, error) {
-	before, err := idleMemory(server, storeSettle)
+// measureFromIdle waits until the server has finished its deferred work, and then measures the cost of fn.
+func measureFromIdle(server process.Cluster, fn func() error) (cost, error) {
+	before, err := idleMemory(server, storeSettleTimeout)
 	if err != nil {
 		return cost{}, err
 	}
@@ -74,8 +74,8 @@ func atRest(server process.Cluster, fn func() error) (cost, error) {
 	return cost{took: took, cpu: usage.CPU, startRSS: before, peakRSS: peak}, err
 }
 
-// besidePuts measures the cost of fn while w writes to the server. It also returns the sorted latencies of the puts.
-func besidePuts(ctx context.Context, server process.Cluster, w openloop.Puts, fn func() error) (cost, []time.Duration, error) {
+// measureUnderPuts measures the cost of fn while w writes to the server. It also returns the sorted latencies of the puts.
+func measureUnderPuts(ctx context.Context, server process.Cluster, w openloop.Puts, fn func() error) (cost, []time.Duration, error) {
 	conn, err := process.Dial(server[0].Address)
 	if err != nil {
 		return cost{}, nil, err

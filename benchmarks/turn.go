@@ -21,7 +21,7 @@ import (
 // turn is one run of a benchmark against one server.
 type turn struct {
 	*plan
-	book *book
+	resultSet *resultSet
 	// repetition is 0 for the first run against this server, 1 for the second, and so on.
 	repetition int
 	// peerIndex is the server's index in plan.peers.
@@ -48,7 +48,7 @@ func inTurn(measure func(context.Context, *turn) error) func(context.Context, []
 
 func (t *turn) peer() peer { return t.peers[t.peerIndex] }
 
-func (t *turn) add(s sheet, row string, one sample) { t.book.add(s, row, t.peerIndex, one) }
+func (t *turn) add(s sheet, row string, one sample) { t.resultSet.add(s, row, t.peerIndex, one) }
 
 // start launches the server in an empty directory. The given flags are added to the server's command line. The returned
 // function stops the server and removes the directory.
@@ -120,18 +120,18 @@ func settledOnDisk(server process.Cluster) (process.Usage, int64, error) {
 	return usage, space, err
 }
 
-// restTime is how long to wait before reading the idle memory. A server may be slow to release memory.
-const restTime = 30 * time.Second
+// idleMemoryDelay is how long to wait before reading the idle memory. A server may be slow to release memory.
+const idleMemoryDelay = 30 * time.Second
 
-// peakAndRest returns the server's peak resident memory so far, and its idle resident memory after a pause of restTime.
-func peakAndRest(ctx context.Context, server process.Cluster) (peak, idle int64, err error) {
+// peakAndIdleMemory returns the server's peak resident memory so far, and its idle resident memory after a pause of idleMemoryDelay.
+func peakAndIdleMemory(ctx context.Context, server process.Cluster) (peak, idle int64, err error) {
 	if peak, err = server.PeakBytes(); err != nil {
 		return 0, 0, err
 	}
 	if _, err := settle(server, settleTimeout); err != nil {
 		return 0, 0, err
 	}
-	if err := openloop.Sleep(ctx, restTime); err != nil {
+	if err := openloop.Sleep(ctx, idleMemoryDelay); err != nil {
 		return 0, 0, err
 	}
 	idle, err = idleMemory(server, settleTimeout)

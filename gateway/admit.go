@@ -70,7 +70,7 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 			v.Leave()
 		}
 	}()
-	share := cpuShare{visit: &v}
+	share := cpuSlot{visit: &v}
 	defer share.release()
 	if err := a.waitForProcessor(ctx, &share, req); err != nil {
 		return nil, err
@@ -107,12 +107,12 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 }
 
 // serveLongList answers a list that is too long to hold in memory. The list keeps its seats until its last part is
-// queued for sending, or until maxHold has passed.
+// queued for sending, or until maxSeatHoldTime has passed.
 func (a *admitter) serveLongList(
-	ctx context.Context, v admission.Visit, r *pb.RangeRequest, share *cpuShare, handler grpc.UnaryHandler,
+	ctx context.Context, v admission.Visit, r *pb.RangeRequest, share *cpuSlot, handler grpc.UnaryHandler,
 ) (any, error) {
 	h := heldVisit{visit: v}
-	h.timer = time.AfterFunc(maxHold, h.leave)
+	h.timer = time.AfterFunc(maxSeatHoldTime, h.leave)
 	defer h.leave()
 	defer h.timer.Stop()
 	l, err := a.sendLongList(ctx, r, share)
@@ -127,7 +127,7 @@ func (a *admitter) serveLongList(
 }
 
 // waitForProcessor blocks until a wide list has a CPU slot.
-func (a *admitter) waitForProcessor(ctx context.Context, share *cpuShare, req any) error {
+func (a *admitter) waitForProcessor(ctx context.Context, share *cpuSlot, req any) error {
 	if !share.visit.IsWideList() {
 		return nil
 	}
@@ -159,7 +159,7 @@ func bytesOf(r *pb.RangeResponse) int64 {
 }
 
 // admitStream waits until a RangeStream call is admitted, and then runs the send function. The call holds its seats
-// until that function returns, or until maxHold has passed.
+// until that function returns, or until maxSeatHoldTime has passed.
 func (a *admitter) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, send func(*pb.RangeRequest, grpc.ServerStream) error) error {
 	if a.cfg.Admission == nil {
 		return send(r, stream)
@@ -168,12 +168,12 @@ func (a *admitter) admitStream(r *pb.RangeRequest, stream grpc.ServerStream, sen
 	if err := a.waitForSeat(stream.Context(), &v, r); err != nil {
 		return err
 	}
-	held := &heldStream{ServerStream: stream, heldVisit: heldVisit{visit: v}, share: cpuShare{visit: &v}}
-	held.timer = time.AfterFunc(maxHold, held.leave)
+	held := &heldStream{ServerStream: stream, heldVisit: heldVisit{visit: v}, cpu: cpuSlot{visit: &v}}
+	held.timer = time.AfterFunc(maxSeatHoldTime, held.leave)
 	defer held.leave()
 	defer held.timer.Stop()
-	defer held.share.release()
-	if err := a.waitForProcessor(stream.Context(), &held.share, r); err != nil {
+	defer held.cpu.release()
+	if err := a.waitForProcessor(stream.Context(), &held.cpu, r); err != nil {
 		return err
 	}
 	err := send(r, held)

@@ -35,11 +35,11 @@ type alarmSet struct {
 
 // alarms caches the cluster's alarms. It reads them from this member's state.
 type alarms struct {
-	store  Store
-	routes *route.Table
-	log    *slog.Logger
-	gauge  *prometheus.GaugeVec
-	now    atomic.Pointer[alarmSet]
+	store   Store
+	routes  *route.Table
+	log     *slog.Logger
+	gauge   *prometheus.GaugeVec
+	current atomic.Pointer[alarmSet]
 	// loadMu serializes calls to alarms.load, so that older alarms cannot replace newer ones. It is taken before the
 	// store's locks.
 	loadMu sync.Mutex
@@ -49,7 +49,7 @@ type alarms struct {
 
 func newAlarms(store Store, routes *route.Table, log *slog.Logger, gauge *prometheus.GaugeVec) *alarms {
 	a := &alarms{store: store, routes: routes, log: log, gauge: gauge, raiseSem: make(chan struct{}, 1)}
-	a.now.Store(new(alarmSet))
+	a.current.Store(new(alarmSet))
 	a.load()
 	return a
 }
@@ -81,11 +81,11 @@ func (a *alarms) load() {
 		}
 	}
 	slices.SortFunc(next.list, func(x, y alarm.Alarm) int { return strings.Compare(x.Row(), y.Row()) })
-	if slices.Equal(a.now.Load().list, next.list) {
+	if slices.Equal(a.current.Load().list, next.list) {
 		// Nothing has changed. Do not rebuild the gauge, because a concurrent scrape could see it empty.
 		return
 	}
-	before := a.now.Swap(next)
+	before := a.current.Swap(next)
 	a.gauge.Reset()
 	for _, m := range next.members() {
 		a.gauge.WithLabelValues(member.FormatID(m.MemberID), m.Alarm.String()).Set(1)
@@ -102,8 +102,8 @@ func (a *alarms) load() {
 	}
 }
 
-// suspects reports whether there is a CORRUPT alarm for the given member. An alarm for member 0 applies to all members.
-func (s *alarmSet) suspects(id uint64) bool {
+// hasCorruptAlarm reports whether there is a CORRUPT alarm for the given member. An alarm for member 0 applies to all members.
+func (s *alarmSet) hasCorruptAlarm(id uint64) bool {
 	return s.corrupt && slices.ContainsFunc(s.list, func(a alarm.Alarm) bool {
 		return a.Kind == alarm.Corrupt && (a.Member == id || a.Member == 0)
 	})
@@ -111,7 +111,7 @@ func (s *alarmSet) suspects(id uint64) bool {
 
 // quotaReached reports whether a NOSPACE alarm is raised, for the store or for a group.
 func (a *alarms) quotaReached() bool {
-	now := a.now.Load()
+	now := a.current.Load()
 	return now.noSpace || now.groups != 0
 }
 
@@ -173,7 +173,7 @@ func (a *alarms) raise(ctx context.Context, al alarm.Alarm) bool {
 	case <-ctx.Done():
 		return false
 	}
-	if slices.Contains(a.now.Load().list, al) {
+	if slices.Contains(a.current.Load().list, al) {
 		return true
 	}
 	_, err := a.change(ctx, true, al)
@@ -205,7 +205,7 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 			return nil, toGRPC(err)
 		}
 		s.alarms.load() // The callback that refreshes the cache might not have run yet.
-		for _, m := range s.alarms.now.Load().members() {
+		for _, m := range s.alarms.current.Load().members() {
 			if r.Alarm == pb.AlarmType_NONE || m.Alarm == r.Alarm {
 				resp.Alarms = append(resp.Alarms, m)
 			}

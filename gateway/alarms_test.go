@@ -29,7 +29,7 @@ func requireRefusal(t *testing.T, want, err error) {
 
 // suspect makes s see a CORRUPT alarm that names its member.
 func suspect(s *Server) {
-	s.alarms.now.Store(&alarmSet{corrupt: true, list: []alarm.Alarm{{Kind: alarm.Corrupt, Member: s.memberID}}})
+	s.alarms.current.Store(&alarmSet{corrupt: true, list: []alarm.Alarm{{Kind: alarm.Corrupt, Member: s.memberID}}})
 }
 
 // The members' hashes are compared after each compaction. If the comparison returns an error, the server retries it
@@ -145,7 +145,7 @@ func TestCorrupt(t *testing.T) {
 			changes, err := backuppb.NewBackupClient(cc).Changes(t.Context(), &backuppb.ChangesRequest{})
 			require.NoError(t, err)
 			_, err = changes.Recv()
-			requireRefusal(t, errSuspectSource, err)
+			requireRefusal(t, errCorruptSource, err)
 		}
 	}
 	requireReads(nil)
@@ -326,7 +326,7 @@ func TestGroupQuotaCountsItsOwnBytes(t *testing.T) {
 			s, _ := serve(t, Config{Routes: routes, QuotaBytes: 50_000, GroupQuotaBytes: map[string]int64{"events": 10_000}}, store)
 			store.changed = s.RecordsChanged
 			_, err := s.writer.do(within(t), &toTxn(&pb.TxnRequest{Success: c.success, Failure: c.failure}).txn, evaluate.TableVersion{})
-			require.Equal(t, c.want, s.alarms.now.Load().list)
+			require.Equal(t, c.want, s.alarms.current.Load().list)
 			require.Equal(t, c.want == nil, err == nil, "%v", err)
 		})
 	}

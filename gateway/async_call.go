@@ -69,7 +69,7 @@ func (c *asyncCall) prepare() (ok bool) {
 		if err != nil || s.users.CheckRequest(c.ctx, by, c.req) != nil {
 			return false
 		}
-		c.proposal.Caller, c.proposal.Op, c.proposal.Checked = c, op, by.TableVersion()
+		c.proposal.UserData, c.proposal.Op, c.proposal.TableVersion = c, op, by.TableVersion()
 	}
 	if s.cfg.Admission != nil {
 		c.visit = s.cfg.Admission.Arrive(c.call.Method(), c.req)

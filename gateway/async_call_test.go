@@ -240,10 +240,10 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	r.requireTaken(t, 1)
 
 	// Check that writes obey the CORRUPT and NOSPACE alarms.
-	alarms := s.alarms.now.Load()
-	s.alarms.now.Store(&alarmSet{corrupt: true})
+	alarms := s.alarms.current.Load()
+	s.alarms.current.Store(&alarmSet{corrupt: true})
 	requireRPC(t, rpctypes.ErrGRPCCorrupt, put(ctx, "k"))
-	s.alarms.now.Store(alarms)
+	s.alarms.current.Store(alarms)
 	var err error
 	for n := 0; err == nil; n++ {
 		require.Less(t, n, 1000)
@@ -256,7 +256,7 @@ func TestAsyncCallsAreChecked(t *testing.T) {
 	_, err = r.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("0")})
 	require.NoError(t, err)
 	r.requireTaken(t, 1)
-	_, err = s.alarms.change(ctx, false, s.alarms.now.Load().list[0])
+	_, err = s.alarms.change(ctx, false, s.alarms.current.Load().list[0])
 	require.NoError(t, err)
 	s.cfg.QuotaBytes = -1
 

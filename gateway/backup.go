@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// backupChunk is the maximum number of file bytes in one message.
-	backupChunk = 128 << 10
+	// backupChunkBytes is the maximum number of file bytes in one message.
+	backupChunkBytes = 128 << 10
 	// maxAnnouncedFiles is the maximum number of files whose names and checksums are listed in one message.
 	maxAnnouncedFiles = 1000
 	// maxAnnouncedBytes limits how much file data is read to compute the checksums for one message. The limit is
@@ -40,7 +40,7 @@ func (s *backupServer) Create(stream backupStream) error {
 		return err
 	}
 	start := s.clock.Now()
-	b := &backupSender{stream: stream, buf: make([]byte, backupChunk)}
+	b := &backupSender{stream: stream, buf: make([]byte, backupChunkBytes)}
 	err = s.backup(by, b)
 	if err != nil {
 		s.log.Warn("cannot send a backup to a client", slog.Int64("bytes_sent", b.sent), slog.Any("error", err))
@@ -144,7 +144,7 @@ func (b *backupSender) send(f member.CheckpointFile) (err error) {
 		if err := b.mayContinue(); err != nil {
 			return err
 		}
-		n, err := io.ReadFull(file, b.buf[:min(left, backupChunk)])
+		n, err := io.ReadFull(file, b.buf[:min(left, backupChunkBytes)])
 		if err != nil {
 			return fmt.Errorf("cannot read the remaining %d bytes of file %s: %w", left, f.Name, err)
 		}

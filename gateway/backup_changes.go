@@ -21,8 +21,8 @@ func (s *backupServer) Changes(r *backuppb.ChangesRequest, stream changesStream)
 	if err != nil {
 		return err
 	}
-	if s.isSuspect() {
-		return errSuspectSource
+	if s.isSelfCorrupt() {
+		return errCorruptSource
 	}
 	after := backup.Mark{Revision: r.After.GetRevision(), Sum: r.After.GetSum(), Lineage: r.After.GetLineage()}
 	if r.CheckOnly {
@@ -48,7 +48,7 @@ func (s *backupServer) source() *backuppb.Head {
 }
 
 func (s *backupServer) activeAlarms() (alarms []string) {
-	for _, a := range s.alarms.now.Load().members() {
+	for _, a := range s.alarms.current.Load().members() {
 		alarms = append(alarms, a.String())
 	}
 	return alarms
@@ -61,7 +61,7 @@ type changesSender struct {
 }
 
 func (c changesSender) Write(p []byte) (int, error) {
-	for chunk := range slices.Chunk(p, backupChunk) {
+	for chunk := range slices.Chunk(p, backupChunkBytes) {
 		if err := c.mayContinue(); err != nil {
 			return 0, err
 		}
@@ -74,5 +74,5 @@ func (c changesSender) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// errSuspectSource has the code Unavailable, so that "backup follow" tries another member.
-var errSuspectSource = status.Error(codes.Unavailable, "pebbledash: this member's data may be corrupt (alarm CORRUPT)")
+// errCorruptSource has the code Unavailable, so that "backup follow" tries another member.
+var errCorruptSource = status.Error(codes.Unavailable, "pebbledash: this member's data may be corrupt (alarm CORRUPT)")

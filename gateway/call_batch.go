@@ -118,7 +118,7 @@ func (w *writer) Finished(proposals []*group.Proposal) {
 	var reuse reusedAnswers
 	now := w.clock.Now()
 	for _, p := range proposals {
-		c := p.Caller.(*asyncCall)
+		c := p.UserData.(*asyncCall)
 		if c.settled.Swap(true) {
 			continue
 		}
@@ -126,7 +126,7 @@ func (w *writer) Finished(proposals []*group.Proposal) {
 		took := now.Sub(c.began)
 		res, err := p.Outcome()
 		switch {
-		case member.MustRetry(err):
+		case member.NeedsRetry(err):
 			go c.finishBlocking()
 		case c.traced != nil, took >= w.cfg.SlowRequest, res.Bytes() > maxAsyncBytes:
 			// This call needs extra work: a trace, a log line or a large response. Use a new goroutine, so that the

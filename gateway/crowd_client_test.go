@@ -510,7 +510,7 @@ func (c *crowd) visit(client string, dice *rand.Rand, workers []*worker) {
 	pause := func(most time.Duration) { <-clock.Real{}.After(time.Duration(dice.Int64N(int64(most)))) }
 	silent := time.Second
 	if c.allowStalls && dice.IntN(4) == 0 {
-		silent = 3 * maxHold / 2 // A stall longer than maxHold makes lists lose their seats.
+		silent = 3 * maxSeatHoldTime / 2 // A stall longer than maxSeatHoldTime makes lists lose their seats.
 	}
 	pause(1500 * time.Millisecond)
 	switch dice.IntN(6) {

@@ -58,7 +58,7 @@ type crowd struct {
 	// plain is set if TLS and authentication are disabled. The server then sends values from memory without
 	// copying them.
 	plain bool
-	// allowStalls is set in long test runs. Clients may then stop reading for longer than maxHold.
+	// allowStalls is set in long test runs. Clients may then stop reading for longer than maxSeatHoldTime.
 	allowStalls bool
 
 	// latest is the greatest revision that any client has seen.
@@ -119,7 +119,7 @@ func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 			s.RecordsChanged(table)
 		}
 	}, func(cfg *member.Config) {
-		cfg.Dir, cfg.Routes, cfg.Events, cfg.Through, cfg.Registerer = filepath.Join(t.TempDir(), "data"), routes, hub, hub.CachingReader, c.metrics
+		cfg.Dir, cfg.Routes, cfg.Events, cfg.WrapReader, cfg.Registerer = filepath.Join(t.TempDir(), "data"), routes, hub, hub.CachingReader, c.metrics
 	})
 	hub.Start(m, m.Closed())
 	by := Transport(os.Getenv("PEBBLEDASH_GRPC_TRANSPORT"))
@@ -132,7 +132,7 @@ func newCrowd(t *testing.T, clients []string, plain bool) *crowd {
 	}
 	c.server, c.addr = serve(t, Config{
 		Transport: by, Hub: hub, Admission: limiter, Routes: routes, Registerer: c.metrics, Gatherer: c.metrics,
-		TLS: secure, CommonNames: true, BcryptCost: bcrypt.MinCost, StreamWorkers: 16,
+		TLS: secure, ClientCertAuth: true, BcryptCost: bcrypt.MinCost, StreamWorkers: 16,
 		Logger: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError})),
 	}, m)
 	server.Store(c.server)

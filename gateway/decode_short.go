@@ -46,9 +46,9 @@ func decodeShort(method string, b []byte, put *pb.PutRequest) (req any, err erro
 	return req, proto.Unmarshal(b, req.(proto.Message)) // Unmarshal resets the message first.
 }
 
-// unmarshalSharing implements transport.Config.Sharing. It tries to decode b into v without copying, and reports
+// unmarshalNoCopy implements transport.Config.DecodeNoCopy. It tries to decode b into v without copying, and reports
 // whether it succeeded.
-func (c *codec) unmarshalSharing(b []byte, v any) bool {
+func (c *codec) unmarshalNoCopy(b []byte, v any) bool {
 	f := fieldDecoder{b: b}
 	switch r := v.(type) {
 	case *pb.PutRequest:

@@ -51,7 +51,7 @@ func FuzzDecodeShort(f *testing.F) {
 		c := new(codec)
 		for _, into := range []proto.Message{new(pb.PutRequest), new(pb.TxnRequest), new(pb.RangeRequest)} {
 			want := proto.Clone(into)
-			if c.unmarshalSharing(b, into) {
+			if c.unmarshalNoCopy(b, into) {
 				require.NoError(t, proto.Unmarshal(b, want))
 			}
 			require.True(t, proto.Equal(want, into), "%v\n%v", want, into)
@@ -80,7 +80,7 @@ func TestDecodeLong(t *testing.T) {
 		b, err := proto.Marshal(m)
 		require.NoError(t, err)
 		into := m.ProtoReflect().New().Interface()
-		require.True(t, new(codec).unmarshalSharing(b, into))
+		require.True(t, new(codec).unmarshalNoCopy(b, into))
 		require.True(t, proto.Equal(m, into))
 		b[len(b)-1] = 1
 		require.False(t, proto.Equal(m, into))

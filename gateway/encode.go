@@ -15,8 +15,8 @@ import (
 // freed as soon as it is sent.
 
 const (
-	// listChunk is the size of the buffers into which a list response is encoded.
-	listChunk = 64 << 10
+	// listChunkBytes is the size of the buffers into which a list response is encoded.
+	listChunkBytes = 64 << 10
 	// minAliasBytes is a size threshold. A value of at least this size is passed to gRPC without a copy. All responses
 	// that come from the same cached list then share the value's memory.
 	minAliasBytes = 1 << 10
@@ -104,7 +104,7 @@ func (w *listWriter) ensureRoom() {
 	if cap(w.b)-len(w.b) < maxVarintFieldBytes {
 		w.flush()
 		// Add maxVarintFieldBytes of slack, so that the last few bytes of the list do not trigger another flush.
-		w.chunk = w.pool.Get(min(w.bytesLeft+maxVarintFieldBytes, listChunk))
+		w.chunk = w.pool.Get(min(w.bytesLeft+maxVarintFieldBytes, listChunkBytes))
 		w.b = (*w.chunk)[:0]
 	}
 }

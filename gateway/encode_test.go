@@ -51,7 +51,7 @@ func TestEncodeRange(t *testing.T) {
 		}
 		switch m.(type) {
 		case *pb.RangeResponse, *pb.RangeStreamResponse:
-			require.LessOrEqual(t, len(buffers), 1+len(want)/(listChunk-maxVarintFieldBytes)+2*len(want)/minAliasBytes)
+			require.LessOrEqual(t, len(buffers), 1+len(want)/(listChunkBytes-maxVarintFieldBytes)+2*len(want)/minAliasBytes)
 		}
 		buffers.Free()
 	}
@@ -62,7 +62,7 @@ func TestEncodeRange(t *testing.T) {
 				ClusterId: rnd.Uint64(), MemberId: uint64(number()), Revision: number(), RaftTerm: uint64(number()),
 			}
 		}
-		most := []int{0, 1, 100, 5000, 2 * listChunk}[rnd.IntN(5)]
+		most := []int{0, 1, 100, 5000, 2 * listChunkBytes}[rnd.IntN(5)]
 		for range rnd.IntN(30) {
 			r.Kvs = append(r.Kvs, &mvccpb.KeyValue{
 				Key: bytes(min(most, 300)), Value: bytes(most),
@@ -88,7 +88,7 @@ func TestEncodeRange(t *testing.T) {
 	check(&pb.RangeStreamResponse{RangeResponse: &pb.RangeResponse{}})
 	check(&pb.RangeStreamResponse{})
 	check(&pb.PutResponse{PrevKv: &mvccpb.KeyValue{Value: make([]byte, 3000)}})
-	for n := listChunk - 40; n < listChunk+40; n++ {
+	for n := listChunkBytes - 40; n < listChunkBytes+40; n++ {
 		check(&pb.RangeResponse{Kvs: []*mvccpb.KeyValue{{Key: make([]byte, n)}}, Count: 1})
 	}
 }

@@ -207,7 +207,7 @@ func (f *fakeStore) Status() member.Status {
 
 func (f *fakeStore) TimeOf(uint64) (time.Time, bool) { return clock.Real{}.Now(), true }
 func (f *fakeStore) TokenKeys(uint64) [][]byte       { return [][]byte{[]byte("key")} }
-func (f *fakeStore) HaveTokenKeys() bool             { return true }
+func (f *fakeStore) SupportsTokenKeys() bool         { return true }
 
 func (f *fakeStore) Leader() uint64  { return f.leader.Load() }
 func (f *fakeStore) Term() uint64    { return fakeTerm }

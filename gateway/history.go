@@ -95,7 +95,7 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 			return theirs(begin(&historypb.Head{
 				ClusterId: s.clusterID, MemberId: s.memberID,
 				Revision: h.Revision, From: h.From, To: h.To, Since: h.Since, SinceTime: toMillis(h.SinceTime),
-				Partly: h.Partly, NotKept: h.NotKept,
+				Partly: h.PartlyDisabled, NotKept: h.NotKept,
 			}))
 		},
 		func(v *member.PastVersion) error { return theirs(emit(fromVersion(v))) })
@@ -137,14 +137,14 @@ func (s *Server) AcquireHistorySlot(ctx context.Context) (done func(), err error
 }
 
 func (s *historyServer) acquireSlot(ctx context.Context) (done func(), err error) {
-	if s.isSuspect() {
+	if s.isSelfCorrupt() {
 		return nil, rpctypes.ErrGRPCCorrupt
 	}
 	timer := s.clock.NewTimer(maxHistoryWait)
 	defer timer.Stop()
 	select {
 	case s.running <- struct{}{}:
-		if s.isSuspect() { // The alarm may have been raised during the wait.
+		if s.isSelfCorrupt() { // The alarm may have been raised during the wait.
 			<-s.running
 			return nil, rpctypes.ErrGRPCCorrupt
 		}
@@ -170,7 +170,7 @@ func toVersions(r *historypb.VersionsRequest) (*member.VersionsRequest, error) {
 				"kube-apiserver's --etcd-prefix plus a slash, such as /registry/")
 		}
 	}
-	to := &member.VersionsRequest{Key: r.Key, End: r.RangeEnd, Namespace: r.Namespace, Serializable: r.Serializable, Changed: r.Changed}
+	to := &member.VersionsRequest{Key: r.Key, End: r.RangeEnd, Namespace: r.Namespace, Serializable: r.Serializable, ChangedOnly: r.Changed}
 	var errs [2]error
 	to.From, errs[0] = toMoment(r.From)
 	to.To, errs[1] = toMoment(r.To)

@@ -127,7 +127,7 @@ func (s *Server) serveGRPCOverHTTP(w http.ResponseWriter, r *http.Request) {
 // ignoresCommonName reports whether r is a JSON request whose client certificate has a common name. Over gRPC that name
 // would identify the user, but the JSON API ignores it.
 func (s *Server) ignoresCommonName(r *http.Request) bool {
-	if r.TLS == nil || !s.cfg.CommonNames || s.cfg.DisableJSON || !strings.HasPrefix(r.URL.Path, jsonapi.Path) || !s.users.Current().Enabled() {
+	if r.TLS == nil || !s.cfg.ClientCertAuth || s.cfg.DisableJSON || !strings.HasPrefix(r.URL.Path, jsonapi.Path) || !s.users.Current().Enabled() {
 		return false
 	}
 	return slices.ContainsFunc(r.TLS.VerifiedChains, func(chain []*x509.Certificate) bool {

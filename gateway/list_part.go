@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
-// firstPart is the size of a list's first buffer. Most lists are short.
-const firstPart = 4 << 10
+// firstPartBytes is the size of a list's first buffer. Most lists are short.
+const firstPartBytes = 4 << 10
 
 // listPart holds a part of a list, encoded as the key-value fields of a RangeResponse. To create one, set only pool and
 // maxBytes.
@@ -44,7 +44,7 @@ func (p *listPart) grow(n int) {
 		return
 	}
 	// A list that outgrows its first buffer is usually long, so grow by a large factor.
-	size := max(n, min(16*cap(p.b), p.maxBytes), firstPart)
+	size := max(n, min(16*cap(p.b), p.maxBytes), firstPartBytes)
 	buffer := p.pool.Get(size)
 	b := append((*buffer)[:0], p.b...)
 	if p.buffer != nil {

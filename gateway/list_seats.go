@@ -13,9 +13,9 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
-// maxHold limits how long a list keeps its seats while its answer is sent, so that a stalled client cannot block
+// maxSeatHoldTime limits how long a list keeps its seats while its answer is sent, so that a stalled client cannot block
 // others.
-const maxHold = 10 * time.Second
+const maxSeatHoldTime = 10 * time.Second
 
 // heldVisit holds a request's admission seats. Several goroutines may try to release the seats, and only the first
 // attempt takes effect.
@@ -43,34 +43,34 @@ type heldAnswer struct {
 
 var _ wireMessage = (*heldAnswer)(nil)
 
-// holdUntilSent encodes r, and keeps v's seats until r is sent or maxHold has passed.
+// holdUntilSent encodes r, and keeps v's seats until r is sent or maxSeatHoldTime has passed.
 func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit) *heldAnswer {
 	h := &heldAnswer{heldVisit: heldVisit{visit: v}}
 	h.buffers, _ = encodeRange(r, pool)
 	// To learn when the answer has been sent, append an empty buffer. gRPC returns this buffer to its pool after
-	// sending, and that pool (markPool) then releases the seats.
+	// sending, and that pool (sentNotifyPool) then releases the seats.
 	mark := pool.Get(bufferpool.MinBytes) // Ask for MinBytes, because gRPC does not recycle tiny buffers.
 	*mark = (*mark)[:0]
-	h.buffers = append(h.buffers, mem.NewBuffer(mark, &markPool{h, pool}))
-	// Release the seats after maxHold at the latest. This timer is essential if the connection breaks, because gRPC
+	h.buffers = append(h.buffers, mem.NewBuffer(mark, &sentNotifyPool{h, pool}))
+	// Release the seats after maxSeatHoldTime at the latest. This timer is essential if the connection breaks, because gRPC
 	// then never returns the buffer.
-	h.timer = time.AfterFunc(maxHold, h.leave)
+	h.timer = time.AfterFunc(maxSeatHoldTime, h.leave)
 	return h
 }
 
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// markPool is a buffer pool that detects when a list's answer has been sent. Only the answer's last buffer belongs to
+// sentNotifyPool is a buffer pool that detects when a list's answer has been sent. Only the answer's last buffer belongs to
 // this pool. gRPC returns that buffer with Put after sending it, and Put then releases the list's seats.
-type markPool struct {
+type sentNotifyPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool
 }
 
-func (p *markPool) Get(length int) *[]byte { return p.pool.Get(length) }
+func (p *sentNotifyPool) Get(length int) *[]byte { return p.pool.Get(length) }
 
-func (p *markPool) Put(b *[]byte) {
+func (p *sentNotifyPool) Put(b *[]byte) {
 	p.pool.Put(b)
 	p.answer.timer.Stop()
 	p.answer.leave()
@@ -83,7 +83,7 @@ func (p *markPool) Put(b *[]byte) {
 type heldStream struct {
 	grpc.ServerStream
 	heldVisit
-	share              cpuShare
+	cpu                cpuSlot
 	count, keys, bytes int64
 }
 
@@ -94,22 +94,22 @@ func (s *heldStream) SendMsg(m any) error {
 		s.bytes += c.bytes
 		s.count = max(s.count, c.count) // Only the last chunk has the count.
 	}
-	s.share.release()
+	s.cpu.release()
 	err := s.ServerStream.SendMsg(m)
 	if err == nil {
-		err = s.share.acquire(s.Context())
+		err = s.cpu.acquire(s.Context())
 	}
 	return err
 }
 
-// cpuShare tracks whether a list holds a CPU slot. See [admission.Visit.AcquireProcessor].
-type cpuShare struct {
+// cpuSlot tracks whether a list holds a CPU slot. See [admission.Visit.AcquireProcessor].
+type cpuSlot struct {
 	visit   *admission.Visit
 	hasSlot bool
 }
 
 // release frees the list's CPU slot, if it holds one.
-func (s *cpuShare) release() {
+func (s *cpuSlot) release() {
 	if s.hasSlot {
 		s.hasSlot = false
 		s.visit.ReleaseProcessor()
@@ -118,7 +118,7 @@ func (s *cpuShare) release() {
 
 // acquire makes sure that a wide list holds a CPU slot, and waits for a free slot if necessary. Other lists need no
 // slot.
-func (s *cpuShare) acquire(ctx context.Context) error {
+func (s *cpuSlot) acquire(ctx context.Context) error {
 	if s.hasSlot || !s.visit.IsWideList() {
 		return nil
 	}

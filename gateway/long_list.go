@@ -42,12 +42,12 @@ func mayBeLong(r *pb.RangeRequest) bool {
 
 // longList is a Range response that is sent while it is still being read from the store.
 type longList struct {
-	sender *admitter
-	ctx    context.Context //nolint:containedctx // It is the call's context.
-	share  *cpuShare
-	guard  stallGuard
-	part   listPart
-	out    *transport.LongMessage
+	admitter *admitter
+	ctx      context.Context //nolint:containedctx // It is the call's context.
+	cpu      *cpuSlot
+	guard    stallGuard
+	part     listPart
+	out      *transport.LongMessage
 	// bytesLeft is exactly how many bytes of key-value pairs and padding must still be sent.
 	bytesLeft int64
 	// keysLeft counts the keys that have not been read yet.
@@ -62,15 +62,15 @@ type longList struct {
 }
 
 // sendLongList reads the range r from the store, and sends it to the client in parts.
-func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, share *cpuShare) (*longList, error) {
+func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, share *cpuSlot) (*longList, error) {
 	l := &longList{
-		sender: a, ctx: ctx, share: share, guard: a.stalls.newGuard(pb.KV_Range_FullMethodName),
+		admitter: a, ctx: ctx, cpu: share, guard: a.stalls.newGuard(pb.KV_Range_FullMethodName),
 		part: listPart{pool: &a.codec.buffers, maxBytes: streamChunkBytes},
 	}
 	defer l.part.drop()
 	op := toRange(r)
 	err := a.guardRead(ctx, r.Serializable, rangeReadRule(r), func(checked evaluate.TableVersion) error {
-		_, err := a.store.RangeStream(ctx, &op, r.Serializable, checked, &evaluate.Walk{Begin: l.begin, Take: l.take})
+		_, err := a.store.RangeStream(ctx, &op, r.Serializable, checked, &evaluate.Walk{Begin: l.begin, Take: l.add})
 		return err
 	})
 	switch {
@@ -88,21 +88,21 @@ func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, share *
 
 // begin starts the answer by sending its total length to the client.
 func (l *longList) begin(e evaluate.Extent) (err error) {
-	l.end = listEnd{l.sender.header(e.Revision), e.Count > e.Keys, e.Count}
-	l.part.grow(firstPart)
+	l.end = listEnd{l.admitter.header(e.Revision), e.Count > e.Keys, e.Count}
+	l.part.grow(firstPartBytes)
 	l.part.b = appendAnswerHeader(l.part.b, l.end.header)
 	l.bytesLeft, l.keysLeft = e.Bytes+minPadding, e.Keys
 	size := len(l.part.b) + int(l.bytesLeft) + len(l.appendSuffix(nil))
-	l.paddingTooLarge = size > grpcDefaultLimit && int64(size)-minPadding-e.Keys*evaluate.MaxExcess <= grpcDefaultLimit
+	l.paddingTooLarge = size > grpcDefaultLimit && int64(size)-minPadding-e.Keys*evaluate.MaxOverestimatePerKey <= grpcDefaultLimit
 	if l.paddingTooLarge {
 		return errPaddingExceedsLimit
 	}
-	l.sender.codec.sent.Add(int64(size))
+	l.admitter.codec.sent.Add(int64(size))
 	l.out, err = transport.SendLong(l.ctx, size)
 	return err
 }
 
-func (l *longList) take(kv *mvccpb.KeyValue) error {
+func (l *longList) add(kv *mvccpb.KeyValue) error {
 	l.bytesLeft -= int64(pbencode.SizeField(pbencode.SizeKV(kv)))
 	l.keysLeft--
 	if l.part.add(kv) {
@@ -123,12 +123,12 @@ func (l *longList) send() error {
 		return nil
 	}
 	if !l.out.Ready() {
-		l.share.release()
-		began := l.sender.clock.Now()
+		l.cpu.release()
+		began := l.admitter.clock.Now()
 		err := l.guard.waitReady(l.out)
-		l.waitTime += l.sender.clock.Since(began)
+		l.waitTime += l.admitter.clock.Since(began)
 		if err == nil {
-			err = l.share.acquire(l.ctx)
+			err = l.cpu.acquire(l.ctx)
 		}
 		if err != nil {
 			b.Free()
@@ -148,7 +148,7 @@ func (l *longList) finish() error {
 		return errListChanged
 	}
 	for l.bytesLeft > 0 {
-		n := min(l.bytesLeft, paddingPart)
+		n := min(l.bytesLeft, maxPaddingPartBytes)
 		if l.bytesLeft-n == 1 {
 			n--
 		}
@@ -179,8 +179,8 @@ func (l *longList) appendSuffix(b []byte) []byte {
 const (
 	// minPadding is the minimum size of padding (see [appendPadding]): one field with a one-byte value.
 	minPadding = 2
-	// paddingPart bounds the bytes that one call of [appendPadding] appends.
-	paddingPart = 16 << 10
+	// maxPaddingPartBytes bounds the bytes that one call of [appendPadding] appends.
+	maxPaddingPartBytes = 16 << 10
 )
 
 // appendPadding appends n bytes of padding in the form of extra Count fields. A protobuf decoder keeps only the last

@@ -137,7 +137,7 @@ func TestPaddingFits(t *testing.T) {
 	kvs[0].Value = kvs[0].Value[proto.Size(want)-grpcDefaultLimit:]
 	require.Equal(t, grpcDefaultLimit, proto.Size(want))
 	kv := pb.NewKVClient(dial(t, addr))
-	for excess := range int64(evaluate.MaxExcess + 1) {
+	for excess := range int64(evaluate.MaxOverestimatePerKey + 1) {
 		store.extent.Bytes = excess * int64(len(kvs))
 		for _, kv := range kvs {
 			store.extent.Bytes += int64(pbencode.SizeField(proto.Size(kv)))

@@ -99,7 +99,7 @@ func TestCertificateOfAProxy(t *testing.T) {
 	serverTLS, clientTLS := certify(t)
 	serverTLS.ClientAuth, serverTLS.ClientCAs = tls.RequireAndVerifyClientCert, clientTLS.RootCAs
 	clientTLS.Certificates = serverTLS.Certificates
-	s, addr := serve(t, Config{TLS: serverTLS, CommonNames: true, BcryptCost: bcrypt.MinCost}, newFakeStore())
+	s, addr := serve(t, Config{TLS: serverTLS, ClientCertAuth: true, BcryptCost: bcrypt.MinCost}, newFakeStore())
 	conn := dial(t, addr, grpc.WithTransportCredentials(credentials.NewTLS(clientTLS)))
 	client := pb.NewAuthClient(conn)
 	_, err := client.UserAdd(within(t), &pb.AuthUserAddRequest{Name: "gateway", Password: "unused"})

@@ -21,8 +21,8 @@ import (
 type maintenanceServer struct {
 	*serviceBase
 	pb.UnsafeMaintenanceServer
-	stalls       *stallMonitor
-	defragmented sync.Once
+	stalls        *stallMonitor
+	defragLogOnce sync.Once
 }
 
 // Status returns the state of this member.
@@ -48,7 +48,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	if st.Leader == 0 {
 		resp.Errors = append(resp.Errors, rpctypes.ErrorDesc(rpctypes.ErrGRPCNoLeader))
 	}
-	for _, a := range s.alarms.now.Load().members() {
+	for _, a := range s.alarms.current.Load().members() {
 		resp.Errors = append(resp.Errors, a.String())
 	}
 	return resp, nil
@@ -59,7 +59,7 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	if err := s.checkPermission(ctx, users.Admin); err != nil {
 		return nil, err
 	}
-	s.defragmented.Do(func() {
+	s.defragLogOnce.Do(func() {
 		s.log.Info("the store needs no defragmentation; Defragment only waits until the last compaction has finished")
 	})
 	// Wait until the last compaction has freed its space. Recovery scripts compact, defragment and then disarm the

@@ -56,8 +56,8 @@ type methodMetrics struct {
 	// readOnlyTxn measures the duration of read-only transactions, separately from other transactions.
 	readOnlyTxn *requestSeconds
 	// resources counts requests by Kubernetes resource. It is nil if the method's requests have no keys.
-	resources []prometheus.Counter
-	routed    *route.Resources
+	resources     []prometheus.Counter
+	resourceIndex *route.Resources
 }
 
 type requestSeconds struct{ failed, succeeded prometheus.Observer }
@@ -213,7 +213,7 @@ func (m *serverMetrics) addMethods(cfg *Config, g grpcServer) {
 				}
 			}
 			if service == "etcdserverpb.KV" && slices.Contains(keyedMethods, method.Name) {
-				mm.routed = routed
+				mm.resourceIndex = routed
 				for _, name := range routed.Names() {
 					mm.resources = append(mm.resources, byResource.WithLabelValues(method.Name, name))
 				}
@@ -273,7 +273,7 @@ func (m *serverMetrics) countVersion(version string, stream bool) {
 // countResource increments the request counter of one resource. The first key in req determines the resource.
 func (m *methodMetrics) countResource(req any) {
 	if m.resources != nil {
-		m.resources[m.routed.Of(firstKey(req))].Inc()
+		m.resources[m.resourceIndex.Of(firstKey(req))].Inc()
 	}
 }
 

@@ -47,9 +47,9 @@ type migrationServer struct {
 	mirrors chan struct{}
 }
 
-// retry checks that the client is an administrator, and then calls fn with the current migration records. If fn fails
+// withMigrationRecords checks that the client is an administrator, and then calls fn with the current migration records. If fn fails
 // because the records have changed meanwhile, retry reads them again and repeats the call.
-func (s *migrationServer) retry(ctx context.Context, fn func(context.Context, migrations) error) error {
+func (s *migrationServer) withMigrationRecords(ctx context.Context, fn func(context.Context, migrations) error) error {
 	if err := s.users.CheckLatest(ctx, users.Admin); err != nil {
 		return toGRPC(err)
 	}
@@ -76,7 +76,7 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 	if from.ClusterId == s.clusterID {
 		return nil, status.Error(codes.InvalidArgument, "pebbledash: the source of the migration is this cluster itself")
 	}
-	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
+	err := s.withMigrationRecords(ctx, func(ctx context.Context, m migrations) error {
 		switch {
 		case m.running == nil:
 			// Check that this cluster is empty before starting the migration. A running migration blocks client writes,
@@ -283,7 +283,7 @@ func appendMirrored(op *evaluate.Mirror, revisions []*migrationpb.Revision) {
 // Finish copies the source cluster's users and ends the migration.
 func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishRequest) (*migrationpb.FinishResponse, error) {
 	var revision int64
-	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
+	err := s.withMigrationRecords(ctx, func(ctx context.Context, m migrations) error {
 		if m.running == nil && m.finished != nil && m.finished.ClusterID == r.ClusterId && m.finished.Revision == r.Revision {
 			return nil // An earlier call finished the migration, but its answer was lost.
 		}
@@ -354,7 +354,7 @@ func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.R
 
 // Abort ends the migration, and keeps the data that was copied.
 func (s *migrationServer) Abort(ctx context.Context, _ *migrationpb.AbortRequest) (*migrationpb.AbortResponse, error) {
-	err := s.retry(ctx, func(ctx context.Context, m migrations) error {
+	err := s.withMigrationRecords(ctx, func(ctx context.Context, m migrations) error {
 		if m.running == nil {
 			return evaluate.ErrNotMirroring
 		}

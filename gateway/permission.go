@@ -20,7 +20,7 @@ func newAuthority(cfg *Config, store Store, stopping <-chan struct{}) *users.Aut
 		newTokens, _ = auth.NewTokensFactory(auth.TokenConfig{Spec: "simple", Clock: cfg.Clock})
 	}
 	return users.New(users.Config{
-		Store: store, Tokens: newTokens(store.Status().MemberID, store), CommonNames: cfg.CommonNames,
+		Store: store, Tokens: newTokens(store.Status().MemberID, store), ClientCertAuth: cfg.ClientCertAuth,
 		BcryptCost: cfg.BcryptCost, Stopping: stopping, Logger: cfg.Logger, Clock: cfg.Clock,
 	})
 }

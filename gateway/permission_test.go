@@ -34,7 +34,7 @@ func (s *loginStore) LinearizableRecords(ctx context.Context, table string) (int
 // so that admission control can tell clients apart. It must not carry the client's certificate or token.
 func TestBasicLoginHasTheClientsAddress(t *testing.T) {
 	store := &loginStore{fakeStore: newFakeStore()}
-	s, addr := serve(t, Config{BcryptCost: bcrypt.MinCost, CommonNames: true}, store)
+	s, addr := serve(t, Config{BcryptCost: bcrypt.MinCost, ClientCertAuth: true}, store)
 	populate(t, s, pb.NewAuthClient(dial(t, addr)))
 
 	chain := []*x509.Certificate{{Subject: pkix.Name{CommonName: "root"}}}

@@ -29,7 +29,7 @@ func (p probeTarget) HasLeader() bool { return p.store.Leader() != 0 }
 func (p probeTarget) IsLearner() bool { return p.store.Status().IsLearner }
 
 func (p probeTarget) Alarms() (names []string) {
-	for _, a := range p.alarms.now.Load().members() {
+	for _, a := range p.alarms.current.Load().members() {
 		names = append(names, a.Alarm.String())
 	}
 	return names

@@ -49,7 +49,7 @@ func (w *writer) cost(op evaluate.Op, groups mvcc.GroupSet) int64 {
 // refusal returns an error if an alarm or a quota forbids a write. It also returns the alarm to raise, if any. It does
 // not block.
 func (w *writer) refusal(op evaluate.Op) (raise *alarm.Alarm, err error) {
-	n, now := w.cost(op, allGroups), w.alarms.now.Load()
+	n, now := w.cost(op, allGroups), w.alarms.current.Load()
 	switch {
 	case now.corrupt: // The alarm may have been raised while the write waited for a seat.
 		return nil, rpctypes.ErrGRPCCorrupt

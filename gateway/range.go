@@ -45,7 +45,7 @@ func (s *kvServer) read(ctx context.Context, op evaluate.Op, serializable bool, 
 // status errors.
 func (s *serviceBase) guardRead(ctx context.Context, serializable bool, may users.Rule, read func(evaluate.TableVersion) error) error {
 	// The alarm may have been raised while the read waited for a seat or a CPU slot.
-	if s.isSuspect() {
+	if s.isSelfCorrupt() {
 		return rpctypes.ErrGRPCCorrupt
 	}
 	by, err := s.users.Identify(ctx)
@@ -66,7 +66,7 @@ func (s *kvServer) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 }
 
 func (s *kvServer) sendChunks(r *pb.RangeRequest, stream grpc.ServerStream) error {
-	if s.isSuspect() {
+	if s.isSelfCorrupt() {
 		return rpctypes.ErrGRPCCorrupt
 	}
 	if err := checkRangeStream(r); err != nil {

@@ -9,13 +9,13 @@ import (
 
 // refusalLog logs the requests that were refused because of a limit. It throttles its log lines.
 type refusalLog struct {
-	log   *slog.Logger
-	clock clock.Clock
-	lines throttle.Throttle
+	log         *slog.Logger
+	clock       clock.Clock
+	logThrottle throttle.Throttle
 }
 
 func (l *refusalLog) add(reason string, detail slog.Attr) {
-	if skipped, ok := l.lines.Allow(l.clock.Now()); ok {
+	if skipped, ok := l.logThrottle.Allow(l.clock.Now()); ok {
 		l.log.Warn("a request was refused", slog.String("reason", reason), detail, slog.Int("suppressed", skipped))
 	}
 }

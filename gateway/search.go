@@ -61,7 +61,7 @@ func (s *searchServer) run(ctx context.Context, r *searchpb.FindRequest, visible
 	if s.cfg.Search == nil {
 		return nil, unimplemented("search is not enabled on this server")
 	}
-	if s.isSuspect() {
+	if s.isSelfCorrupt() {
 		return nil, rpctypes.ErrGRPCCorrupt
 	}
 	return s.cfg.Search(ctx, r, visible)

@@ -64,8 +64,8 @@ type Server struct {
 	reader *batchReader
 	stalls *stallMonitor
 
-	slowCalls     throttle.Throttle
-	leaderStreams leaderStreams
+	slowLogThrottle throttle.Throttle
+	leaderStreams   leaderStreams
 
 	stopOnce sync.Once
 	// lifetime is cancelled when the server begins to stop.
@@ -133,8 +133,8 @@ func (s *Server) newGRPCServer() grpcServer {
 		Credentials:       s.mux,
 		HandshakeTimeout:  s.cfg.HandshakeTimeout,
 		Codec:             s.codec,
-		Sharing:           s.codec.unmarshalSharing,
-		Short:             s.codec.appendShort,
+		DecodeNoCopy:      s.codec.unmarshalNoCopy,
+		EncodeShort:       s.codec.appendShort,
 		Tap:               s.tap,
 		Unary:             s.unary,
 		Stream:            s.stream,

@@ -33,10 +33,12 @@ func (s *serviceBase) isStopping() bool {
 }
 
 // IsCorrupt reports whether a CORRUPT alarm is raised, for any member.
-func (s *serviceBase) IsCorrupt() bool { return s.alarms.now.Load().corrupt }
+func (s *serviceBase) IsCorrupt() bool { return s.alarms.current.Load().corrupt }
 
-// isSuspect reports whether a CORRUPT alarm names this member. Such a member refuses reads.
-func (s *serviceBase) isSuspect() bool { return s.alarms.now.Load().suspects(s.memberID) }
+// isSelfCorrupt reports whether a CORRUPT alarm names this member. Such a member refuses reads.
+func (s *serviceBase) isSelfCorrupt() bool {
+	return s.alarms.current.Load().hasCorruptAlarm(s.memberID)
+}
 
 // streamFailed logs and counts the failure of a stream, unless the client has merely disconnected.
 func (s *serviceBase) streamFailed(ctx context.Context, err error, failures interface{ Inc() }) {

@@ -20,7 +20,7 @@ func (s *Server) logSlow(method string, req any, took time.Duration, err error) 
 		return // These calls are slow by design: they wait for other clients.
 	}
 	// Logging every call would make an overloaded server even slower.
-	suppressed, ok := s.slowCalls.Allow(s.clock.Now())
+	suppressed, ok := s.slowLogThrottle.Allow(s.clock.Now())
 	if !ok {
 		return
 	}

@@ -50,8 +50,8 @@ type snapshotSender struct {
 	mayContinue func() error
 }
 
-// snapshotSum is the length of the checksum at the end of a snapshot.
-const snapshotSum = 32
+// snapshotChecksumBytes is the length of the checksum at the end of a snapshot.
+const snapshotChecksumBytes = 32
 
 // Write implements io.Writer. It always copies p, because a send that has timed out might still be reading the data
 // after Write returns.
@@ -59,7 +59,7 @@ func (s *snapshotSender) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {
 		room := snapshotChunk - len(s.buf)
-		if body := s.left - snapshotSum - int64(len(s.buf)); body > 0 {
+		if body := s.left - snapshotChecksumBytes - int64(len(s.buf)); body > 0 {
 			room = int(min(int64(room), body))
 		}
 		take := min(room, len(p))
@@ -86,6 +86,6 @@ func (s *snapshotSender) flush() error {
 	s.left -= int64(len(blob))
 	// As in etcd, RemainingBytes does not include the checksum.
 	return s.stream.Send(&pb.SnapshotResponse{
-		RemainingBytes: uint64(max(s.left-snapshotSum, 0)), Blob: blob, Version: s.version,
+		RemainingBytes: uint64(max(s.left-snapshotChecksumBytes, 0)), Blob: blob, Version: s.version,
 	})
 }

@@ -122,7 +122,9 @@ func TestSnapshotFails(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			store := newFakeStore()
-			store.snapshot = func(begin func(int64) io.Writer) error { return c.write(begin(3*snapshotChunk + snapshotSum)) }
+			store.snapshot = func(begin func(int64) io.Writer) error {
+				return c.write(begin(3*snapshotChunk + snapshotChecksumBytes))
+			}
 			s := New(Config{}, store)
 			t.Cleanup(s.Close)
 			sink := &snapshotSink{fail: c.fail}

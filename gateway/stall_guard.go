@@ -40,16 +40,16 @@ var errStalled = status.Error(codes.DeadlineExceeded, "pebbledash: the client ha
 
 // stallMonitor counts and logs the calls that are ended because their client has stalled.
 type stallMonitor struct {
-	log     *slog.Logger
-	clock   clock.Clock
-	stalled prometheus.Counter
-	lines   throttle.Throttle
+	log         *slog.Logger
+	clock       clock.Clock
+	stalled     prometheus.Counter
+	logThrottle throttle.Throttle
 }
 
 // count records that a call of the given method was ended because its client stalled.
 func (m *stallMonitor) count(method string) {
 	m.stalled.Inc()
-	if skipped, ok := m.lines.Allow(m.clock.Now()); ok {
+	if skipped, ok := m.logThrottle.Allow(m.clock.Now()); ok {
 		m.log.Warn("ended a call because its client stopped reading or sending",
 			slog.String("method", method), slog.Int("suppressed", skipped))
 	}

@@ -42,13 +42,13 @@ func TestStalledClientReleasesStore(t *testing.T) {
 		return evaluate.Result{Revision: fakeRevision}, nil
 	}
 	store.snapshot = func(begin func(int64) io.Writer) error {
-		w := begin(int64(chunks*len(chunk)) + snapshotSum)
+		w := begin(int64(chunks*len(chunk)) + snapshotChecksumBytes)
 		for range chunks {
 			if err := next(func() error { _, err := w.Write(chunk); return err }); err != nil {
 				return err
 			}
 		}
-		_, err := w.Write(make([]byte, snapshotSum))
+		_, err := w.Write(make([]byte, snapshotChecksumBytes))
 		return err
 	}
 	s, addr := serve(t, Config{Clock: manual, StreamChunkBytes: len(chunk)}, store)

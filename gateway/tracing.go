@@ -127,11 +127,11 @@ func (c *tracedCall) end(err error) {
 	}
 	now := c.clock.Now()
 	for _, s := range childSpans {
-		from, ok := c.first(s.from)
+		from, ok := c.firstStepTime(s.from)
 		if !ok {
 			continue
 		}
-		to, ok := c.first(s.to)
+		to, ok := c.firstStepTime(s.to)
 		if !ok {
 			to = now
 		}
@@ -172,7 +172,7 @@ func canonicalCodeName(code string) string {
 	return b.String()
 }
 
-func (c *tracedCall) first(steps []tracing.Step) (at time.Time, ok bool) {
+func (c *tracedCall) firstStepTime(steps []tracing.Step) (at time.Time, ok bool) {
 	for _, s := range steps {
 		if at, ok = c.marks.At(s); ok {
 			return at, true

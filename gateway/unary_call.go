@@ -91,9 +91,9 @@ func servedByLearner(req any) bool {
 func (s *Server) refusedWhenCorrupt(req any) bool {
 	switch r := req.(type) {
 	case *pb.RangeRequest:
-		return s.isSuspect()
+		return s.isSelfCorrupt()
 	case *pb.TxnRequest:
-		return s.isSuspect() || !isReadOnly(r)
+		return s.isSelfCorrupt() || !isReadOnly(r)
 	case *pb.PutRequest, *pb.DeleteRangeRequest, *pb.CompactionRequest, *pb.LeaseGrantRequest, *pb.LeaseRevokeRequest:
 		return true
 	}

@@ -48,16 +48,16 @@ type watchServer struct {
 
 	// interval is the time between periodic progress notifications.
 	interval time.Duration
-	// largeResponse is a semaphore that lets one stream at a time build a large response in memory without first
+	// unmeasuredSlot is a semaphore that lets one stream at a time build a large response in memory without first
 	// computing its size. Meanwhile, other streams use a slower method that limits their memory use (see
 	// watch_large.go).
-	largeResponse chan struct{}
-	// measuredBytes is a memory budget for large responses. A stream computes the size of its response, and acquires
+	unmeasuredSlot chan struct{}
+	// measuredBudget is a memory budget for large responses. A stream computes the size of its response, and acquires
 	// that many bytes before building the response.
-	measuredBytes *semaphore.Weighted
-	// previousBytes is a second memory budget, for responses that are large because they include previous values
+	measuredBudget *semaphore.Weighted
+	// prevKVBudget is a second memory budget, for responses that are large because they include previous values
 	// (PrevKv). The budgets are separate so that these responses cannot delay other large responses.
-	previousBytes *semaphore.Weighted
+	prevKVBudget *semaphore.Weighted
 
 	// mu guards streams. No other lock is taken while mu is held.
 	mu      sync.Mutex
@@ -67,9 +67,9 @@ type watchServer struct {
 // init initializes s.streams, the semaphores and the progress interval. s.cfg and s.log must already be set.
 func (s *watchServer) init() {
 	s.streams = map[*watchStream]struct{}{}
-	s.largeResponse = make(chan struct{}, 1)
-	s.measuredBytes = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes))
-	s.previousBytes = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes / previousShare))
+	s.unmeasuredSlot = make(chan struct{}, 1)
+	s.measuredBudget = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes))
+	s.prevKVBudget = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes / prevKVBudgetDivisor))
 	if s.interval = s.cfg.WatchProgressInterval; s.interval < minProgressInterval {
 		s.log.Warn("the progress notification interval is too short; using the minimum",
 			slog.Duration("interval", s.interval), slog.Duration("minimum", minProgressInterval))
@@ -125,7 +125,7 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 	s.add(ws)
 	defer s.remove(ws)
 	defer context.AfterFunc(rpc.Context(), ws.wake)()
-	ws.connect()
+	ws.initTransport()
 	err := ws.serve(rpc.Context())
 	if ws.ticker != nil {
 		ws.ticker.Stop()

@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/watchcache"
 )
 
-// aliasBytes is the minimum size of an event that is passed to gRPC without a copy.
-const aliasBytes = 4 << 10
+// minAliasEventBytes is the minimum size of an event that is passed to gRPC without a copy.
+const minAliasEventBytes = 4 << 10
 
 // eventsMessage is a WatchResponse made of already encoded events, which all watchers share. The message may be reused
 // after it is sent.
@@ -31,8 +31,8 @@ const (
 	headCluster, headMember, headRevision, headTerm = 1 << 3, 2 << 3, 3 << 3, 4 << 3
 )
 
-// sizeBare returns the encoded size of the message without its events.
-func (m *eventsMessage) sizeBare() int {
+// sizeWithoutEvents returns the encoded size of the message without its events.
+func (m *eventsMessage) sizeWithoutEvents() int {
 	n := pbencode.SizeField(sizeHeader(&m.header)) + pbencode.SizeNum(uint64(m.id))
 	if m.fragment {
 		n += 2
@@ -42,10 +42,10 @@ func (m *eventsMessage) sizeBare() int {
 
 // WireBuffers implements wireMessage.
 func (m *eventsMessage) WireBuffers() mem.BufferSlice {
-	size, aliased := m.sizeBare(), 0
+	size, aliased := m.sizeWithoutEvents(), 0
 	for _, ev := range m.events {
 		size += pbencode.SizeField(len(ev))
-		if len(ev) >= aliasBytes {
+		if len(ev) >= minAliasEventBytes {
 			aliased += len(ev)
 		}
 	}
@@ -68,10 +68,10 @@ func (m *eventsMessage) WireBuffers() mem.BufferSlice {
 			from = len(b)
 		}
 	}
-	b = m.appendBare(b)
+	b = m.appendWithoutEvents(b)
 	for _, ev := range m.events {
 		b = pbencode.AppendHead(b, respEvents, len(ev))
-		if len(ev) < aliasBytes {
+		if len(ev) < minAliasEventBytes {
 			b = append(b, ev...)
 			continue
 		}
@@ -83,14 +83,14 @@ func (m *eventsMessage) WireBuffers() mem.BufferSlice {
 }
 
 func (m *eventsMessage) appendTo(b []byte) []byte {
-	b = m.appendBare(b)
+	b = m.appendWithoutEvents(b)
 	for _, ev := range m.events {
 		b = appendEvent(b, ev)
 	}
 	return b
 }
 
-func (m *eventsMessage) appendBare(b []byte) []byte {
+func (m *eventsMessage) appendWithoutEvents(b []byte) []byte {
 	b = appendAnswerHeader(b, &m.header)
 	b = pbencode.AppendNum(b, respID, uint64(m.id))
 	if m.fragment {
@@ -103,7 +103,7 @@ func (m *eventsMessage) appendBare(b []byte) []byte {
 // has only one event.
 func (m *eventsMessage) sendFragments(limit int, send func(any) error) error {
 	m.fragment = false
-	total := m.sizeBare()
+	total := m.sizeWithoutEvents()
 	for _, ev := range m.events {
 		total += pbencode.SizeField(len(ev))
 	}
@@ -113,7 +113,7 @@ func (m *eventsMessage) sendFragments(limit int, send func(any) error) error {
 	events := m.events
 	defer func() { m.events = events }()
 	m.fragment = true
-	bare := m.sizeBare()
+	bare := m.sizeWithoutEvents()
 	for from, to := 0, 0; from < len(events); from = to {
 		for size := bare; to < len(events); to++ {
 			size += pbencode.SizeField(len(events[to]))

@@ -36,7 +36,7 @@ func randomKV(rnd *rand.Rand) *mvccpb.KeyValue {
 	}
 	return &mvccpb.KeyValue{
 		Key: bytes(0, 1, 60, 200), CreateRevision: num(), ModRevision: num(), Version: num(), Lease: num(),
-		Value: bytes(0, 1, 127, 128, 1000, aliasBytes-1, aliasBytes, 20_000),
+		Value: bytes(0, 1, 127, 128, 1000, minAliasEventBytes-1, minAliasEventBytes, 20_000),
 	}
 }
 

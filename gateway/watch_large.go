@@ -34,9 +34,9 @@ const (
 	// Large responses are assembled in buffers of at least responseBufferBytes each.
 	responseBufferBytes = 1 << 20
 
-	// previousShare sets the memory budget for responses with large previous values (PrevKv). The budget is
+	// prevKVBudgetDivisor sets the memory budget for responses with large previous values (PrevKv). The budget is
 	// Config.MaxWatchResponseBytes divided by this number.
-	previousShare = 4
+	prevKVBudgetDivisor = 4
 
 	reasonLargeRevision = "pebbledash: the events of one revision do not fit in a watch response: list the keys again, " +
 		"or enable the watch's fragment option"
@@ -86,7 +86,7 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchcache.Delivery) (compacted int64, err error) {
 	m := eventsMessage{id: w.id, fragment: true}
 	ws.server.fillHeader(&m.header, d.Revision)
-	limit, bare := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeBare()
+	limit, bare := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeWithoutEvents()
 	size := bare
 	client := guardedStream{ws.rpc, ws.stallGuard()}
 	compacted, err = ws.events.ReadLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
@@ -138,33 +138,33 @@ func (ws *watchStream) sendWhole(ctx context.Context, w *watch, d *watchcache.De
 	head := &eventsMessage{id: w.id}
 	s.fillHeader(&head.header, d.Revision)
 	select {
-	case s.largeResponse <- struct{}{}:
-		defer func() { <-s.largeResponse }()
+	case s.unmeasuredSlot <- struct{}{}:
+		defer func() { <-s.unmeasuredSlot }()
 		return ws.sendAssembled(ctx, w, d, head)
 	default:
 	}
-	size := head.sizeBare()
+	size := head.sizeWithoutEvents()
 	compacted, err = ws.events.PeekLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
 		if size += pbencode.SizeField(len(ev)); size > s.cfg.MaxWatchResponseBytes {
 			return errLargeResponse
 		}
 		return nil
 	}))
-	if err != nil || size == head.sizeBare() {
+	if err != nil || size == head.sizeWithoutEvents() {
 		return compacted, err
 	}
 	switch {
-	case len(d.Events) > 0 && s.previousBytes.TryAcquire(int64(size)):
+	case len(d.Events) > 0 && s.prevKVBudget.TryAcquire(int64(size)):
 		// Build this response in memory, because its size can change: a compaction may remove its previous values
 		// (PrevKv) at any time. Sending in parts would then fail, because the size is sent first.
-		defer s.previousBytes.Release(int64(size))
+		defer s.prevKVBudget.Release(int64(size))
 	case transport.CanSendLong(ctx):
 		return ws.sendInParts(ctx, w, d, head, size)
 	default:
-		if err := s.measuredBytes.Acquire(ctx, int64(size)); err != nil {
+		if err := s.measuredBudget.Acquire(ctx, int64(size)); err != nil {
 			return 0, err
 		}
-		defer s.measuredBytes.Release(int64(size))
+		defer s.measuredBudget.Release(int64(size))
 	}
 	return ws.sendAssembled(ctx, w, d, head)
 }
@@ -175,7 +175,7 @@ func (ws *watchStream) sendInParts(
 	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage, size int,
 ) (compacted int64, err error) {
 	var out *transport.LongMessage
-	client, part, left := ws.stallGuard(), head.appendBare(nil), size
+	client, part, left := ws.stallGuard(), head.appendWithoutEvents(nil), size
 	send := func() (err error) {
 		// Start the gRPC message only when its first part is ready. If reading the events fails before then, the watch
 		// can be cancelled without leaving a half-sent message.
@@ -220,7 +220,7 @@ func (ws *watchStream) sendAssembled(
 	ctx context.Context, w *watch, d *watchcache.Delivery, head *eventsMessage,
 ) (compacted int64, err error) {
 	r := &wholeResponse{}
-	r.add(head.sizeBare(), head.appendBare)
+	r.add(head.sizeWithoutEvents(), head.appendWithoutEvents)
 	bare, held := r.size, ws.server.metrics.largeWatchBytes
 	defer func() { held.Sub(float64(r.size - bare)) }()
 	compacted, err = ws.events.ReadLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
@@ -242,7 +242,7 @@ func (ws *watchStream) sendAssembled(
 // reading.
 func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error {
 	left := len(r.parts)
-	r.taken = make(chan struct{}, left)
+	r.freed = make(chan struct{}, left)
 	sent := make(chan error, 1)
 	go func() { sent <- ws.send(r) }()
 	began, allowance := ws.server.clock.Now(), maxStall
@@ -255,7 +255,7 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 				return err
 			}
 			sent = nil
-		case <-r.taken:
+		case <-r.freed:
 			left--
 			now := ws.server.clock.Now()
 			allowance = nextStallBudget(allowance, now.Sub(began))
@@ -278,8 +278,8 @@ func (ws *watchStream) sendAndWait(ctx context.Context, r *wholeResponse) error 
 type wholeResponse struct {
 	parts [][]byte
 	size  int
-	// taken receives a value each time gRPC frees one of the buffers in wholeResponse.parts.
-	taken chan struct{}
+	// freed receives a value each time gRPC frees one of the buffers in wholeResponse.parts.
+	freed chan struct{}
 }
 
 var _ wireMessage = (*wholeResponse)(nil)
@@ -315,5 +315,5 @@ func (*wholeResponse) Get(length int) *[]byte {
 // Put implements mem.BufferPool. It signals that gRPC has finished with one buffer of the response.
 func (r *wholeResponse) Put(b *[]byte) {
 	*b = nil
-	r.taken <- struct{}{}
+	r.freed <- struct{}{}
 }

@@ -208,7 +208,7 @@ func TestSlowReaderOfPreviousValuesDelaysNoOtherWatch(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := tightPrevious(t)
 			w.stallOnPrevious(largePreviousKeys)
-			w.stallOnPrevious(largePreviousKeys / previousShare)
+			w.stallOnPrevious(largePreviousKeys / prevKVBudgetDivisor)
 			var err error
 			w.stream, err = pb.NewWatchClient(dial(t, w.addr)).Watch(within(t), options...)
 			require.NoError(t, err)

@@ -78,7 +78,7 @@ func (rw *resourceWatches) wantProgress(root []byte, revision int64) {
 	for w, ws := range rw.byRoot[string(root)] {
 		if w.progress.raiseWantedRev(revision) {
 			ws.progressWanted.Store(true)
-			ws.events.Poke()
+			ws.events.Notify()
 		}
 	}
 }
@@ -131,7 +131,7 @@ func (rw *resourceWatches) remove(w *watch) {
 func (ws *watchStream) pushProgress(idle bool) error {
 	// The loop below visits every watch, which is costly. So a busy stream usually skips the loop: with N watches, it
 	// runs the loop about once in N calls of pushProgress.
-	if !ws.progressWanted.Load() || !idle && ws.turn%uint(len(ws.progressWatches)+1) != 0 {
+	if !ws.progressWanted.Load() || !idle && ws.passes%uint(len(ws.progressWatches)+1) != 0 {
 		return nil
 	}
 	// NB: clear the flag first, so that a request that arrives during the loop is not lost.

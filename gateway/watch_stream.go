@@ -25,8 +25,8 @@ type watchStream struct {
 	// underlying is the call's gRPC stream, for use with ws.arrivals. It is nil if ws.arrivals is nil, or if the client
 	// has finished sending.
 	underlying *serverStream
-	// arrivals is used to receive requests without blocking. It is nil if the transport does not support this.
-	arrivals transport.AsyncReceiver
+	// asyncReceiver is used to receive requests without blocking. It is nil if the transport does not support this.
+	asyncReceiver transport.AsyncReceiver
 	// requests and recvErr carry the results of the goroutine ws.receive, which runs only if ws.arrivals is nil.
 	requests chan *pb.WatchRequest
 	recvErr  chan error
@@ -37,8 +37,8 @@ type watchStream struct {
 	woken atomic.Bool
 	// progressWanted is set while kube-apiserver may be waiting for a progress notification; see pushProgress.
 	progressWanted atomic.Bool
-	// turn counts the calls of handlePending.
-	turn    uint
+	// passes counts the calls of handlePending.
+	passes  uint
 	events  *watchcache.Stream
 	watches map[int64]*watch
 	nextID  int64
@@ -59,12 +59,12 @@ type watchStream struct {
 // wake wakes the stream's goroutine, which then calls ws.handlePending. Any goroutine may call wake.
 func (ws *watchStream) wake() {
 	ws.woken.Store(true)
-	ws.events.Poke()
+	ws.events.Notify()
 }
 
-// connect arranges for ws.wake to be called when a request arrives. If possible, it also lets the stream share socket
+// initTransport arranges for ws.wake to be called when a request arrives. If possible, it also lets the stream share socket
 // writes with other streams.
-func (ws *watchStream) connect() {
+func (ws *watchStream) initTransport() {
 	if rpc, ok := ws.rpc.(*grpc.GenericServerStream[pb.WatchRequest, pb.WatchResponse]); ok {
 		if below, ok := rpc.ServerStream.(*serverStream); ok {
 			if ws.corker, _ = below.ServerStream.(transport.Corker); ws.corker != nil {
@@ -72,7 +72,7 @@ func (ws *watchStream) connect() {
 				ws.events.OnFanOut(ws.corker.Cork)
 			}
 			if arrivals, ok := below.ServerStream.(transport.AsyncReceiver); ok {
-				ws.underlying, ws.arrivals = below, arrivals
+				ws.underlying, ws.asyncReceiver = below, arrivals
 				arrivals.OnArrival(ws.wake)
 				return
 			}
@@ -93,7 +93,7 @@ func (ws *watchStream) next(ctx context.Context) (*pb.WatchRequest, error) {
 		}
 	}
 	r := new(pb.WatchRequest)
-	ok, err := ws.arrivals.TryRecvMsg(r)
+	ok, err := ws.asyncReceiver.TryRecvMsg(r)
 	switch {
 	case ok:
 		ws.underlying.received(r)
@@ -192,7 +192,7 @@ const deliveriesPerTick = 16
 // handlePending handles new requests and periodic progress notifications. It fails if the RPC has ended or the server
 // is stopping.
 func (ws *watchStream) handlePending(ctx context.Context) error {
-	if ws.turn++; ws.ticks != nil && ws.turn%deliveriesPerTick == 0 {
+	if ws.passes++; ws.ticks != nil && ws.passes%deliveriesPerTick == 0 {
 		select {
 		case <-ws.ticks:
 			if err := ws.tick(); err != nil {

@@ -29,7 +29,7 @@ const startTimeout = 3 * time.Minute
 // Server is a running kube-apiserver.
 type Server struct {
 	url, token string
-	files      *certs.Authority
+	ca         *certs.Authority
 	client     *http.Client
 	cmd        *exec.Cmd
 	exited     chan struct{}
@@ -46,7 +46,7 @@ func Start(ctx context.Context, binary, dir string, store process.Cluster) (*Ser
 		return nil, err
 	}
 	host, port, _ := net.SplitHostPort(addresses[0])
-	s := &Server{url: "https://" + addresses[0], token: rand.Text(), files: files}
+	s := &Server{url: "https://" + addresses[0], token: rand.Text(), ca: files}
 	s.client = &http.Client{Transport: &http.Transport{TLSClientConfig: files.Anonymous(), ForceAttemptHTTP2: true}}
 	err = errors.Join(files.Issue("server", "kube-apiserver", host), os.WriteFile(files.Path("tokens"), []byte(s.token+",admin,admin,system:masters\n"), 0o600))
 	if err != nil {

@@ -59,7 +59,7 @@ func (s *Server) List(ctx context.Context, _ int) error {
 // Kubectl runs "kubectl get configmaps".
 func (s *Server) Kubectl(ctx context.Context, _ int) error {
 	out, err := exec.CommandContext(ctx, "kubectl", "get", "configmaps", "--namespace=bench", "--kubeconfig=/dev/null", "--server="+s.url,
-		"--token="+s.token, "--certificate-authority="+s.files.Path("ca.crt"), "--cache-dir="+s.files.Path("cache")).CombinedOutput()
+		"--token="+s.token, "--certificate-authority="+s.ca.Path("ca.crt"), "--cache-dir="+s.ca.Path("cache")).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("kubectl failed: %w: %s", err, out)
 	}

@@ -43,7 +43,7 @@ const (
 // Lease returns version v of the lease of node i.
 func Lease(i, v int) []byte {
 	same := rand.New(rand.NewPCG(uint64(i), 2))
-	return exactly(LeaseBytes, fmt.Appendf(nil,
+	return padOrTruncate(LeaseBytes, fmt.Appendf(nil,
 		`{"kind":"Lease","apiVersion":"coordination.k8s.io/v1","metadata":{"name":"node-%d","namespace":"kube-node-lease","uid":"%s","creationTimestamp":"%s","ownerReferences":[{"apiVersion":"v1","kind":"Node","name":"node-%d","uid":"%s"}]},"spec":{"holderIdentity":"node-%d","leaseDurationSeconds":40,"renewTime":"%s"}}`,
 		i, uid(same), epoch.Format(time.RFC3339), i, uid(same), i, epoch.Add(time.Duration(v)*10*time.Second).Format(time.RFC3339Nano)))
 }
@@ -52,7 +52,7 @@ func Lease(i, v int) []byte {
 func Event(i int) []byte {
 	same := rand.New(rand.NewPCG(uint64(i), 3))
 	now := epoch.Add(time.Duration(i) * time.Second).Format(time.RFC3339)
-	return exactly(EventBytes, fmt.Appendf(nil,
+	return padOrTruncate(EventBytes, fmt.Appendf(nil,
 		`{"kind":"Event","apiVersion":"v1","metadata":{"name":"web-%d.%016x","namespace":"namespace-%d","uid":"%s","creationTimestamp":"%s"},"involvedObject":{"kind":"Pod","namespace":"namespace-%d","name":"web-%d","uid":"%s","apiVersion":"v1","fieldPath":"spec.containers{web}"},"reason":"Pulled","message":"Container image \"registry.example.com/team/web\" already present on machine","source":{"component":"kubelet","host":"node-%d"},"firstTimestamp":"%s","lastTimestamp":"%s","count":1,"type":"Normal","reportingComponent":"kubelet","reportingInstance":"node-%d"}`,
 		i, same.Uint64(), i%50, uid(same), now, i%50, i, uid(same), i, now, now, i))
 }
@@ -68,8 +68,8 @@ func uid(r *rand.Rand) string {
 	return fmt.Sprintf("%08x-%04x-4%03x-%04x-%012x", a>>32, a>>16&0xffff, a&0xfff, b>>48, b&0xffffffffffff)
 }
 
-// exactly returns b, truncated or padded with spaces to the given size.
-func exactly(size int, b []byte) []byte {
+// padOrTruncate returns b, truncated or padded with spaces to the given size.
+func padOrTruncate(size int, b []byte) []byte {
 	for len(b) < size {
 		b = append(b, ' ')
 	}

@@ -58,7 +58,7 @@ func Run(ctx context.Context, cfg Config) error {
 	defer process.CloseAll(conns)
 	var next, done atomic.Int64
 	if cfg.Progress != nil {
-		go tell(ctx, cfg, &done)
+		go reportProgress(ctx, cfg, &done)
 	}
 	all, sending := errgroup.WithContext(ctx)
 	for i := range clients {
@@ -115,7 +115,7 @@ func send(ctx context.Context, kv pb.KVClient, cfg Config, b Batch, random io.Re
 	return err
 }
 
-func tell(ctx context.Context, cfg Config, done *atomic.Int64) {
+func reportProgress(ctx context.Context, cfg Config, done *atomic.Int64) {
 	ticker := time.NewTicker(progressInterval)
 	defer ticker.Stop()
 	for {

@@ -12,20 +12,20 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/kubeclient"
 )
 
-// ledger holds the latencies and failures of the benchmark's API calls. It is safe for concurrent use.
-type ledger struct {
+// callStats holds the latencies and failures of the benchmark's API calls. It is safe for concurrent use.
+type callStats struct {
 	mu       sync.Mutex
 	calls    map[string][]time.Duration // latencies of the calls that did not fail, by kind
 	failures map[string]int             // by kind and error text
 	failed   int
 }
 
-func newLedger() *ledger {
-	return &ledger{calls: map[string][]time.Duration{}, failures: map[string]int{}}
+func newCallStats() *callStats {
+	return &callStats{calls: map[string][]time.Duration{}, failures: map[string]int{}}
 }
 
 // add records a call. A conflict is not a failure, because any update can race with another write.
-func (l *ledger) add(kind string, took time.Duration, err error) {
+func (l *callStats) add(kind string, took time.Duration, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err == nil || kubeclient.HasCode(err, 409) {
@@ -42,7 +42,7 @@ func (l *ledger) add(kind string, took time.Duration, err error) {
 	l.failed++
 }
 
-func (l *ledger) counts() (answered, failed int) {
+func (l *callStats) counts() (answered, failed int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, calls := range l.calls {
@@ -52,7 +52,7 @@ func (l *ledger) counts() (answered, failed int) {
 }
 
 // latencies returns the sorted latencies of each kind of call.
-func (l *ledger) latencies() map[string][]time.Duration {
+func (l *callStats) latencies() map[string][]time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	sorted := map[string][]time.Duration{}

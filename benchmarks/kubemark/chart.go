@@ -11,12 +11,12 @@ import (
 
 // A chart's dimensions, in SVG units.
 const (
-	chartWidth  = 540.0
-	chartHeight = 210.0
-	marginLeft  = 48.0
-	marginRight = 16.0
-	marginTop   = 24.0
-	marginLow   = 22.0
+	chartWidth   = 540.0
+	chartHeight  = 210.0
+	marginLeft   = 48.0
+	marginRight  = 16.0
+	marginTop    = 24.0
+	marginBottom = 22.0
 	// ticks is the approximate number of grid lines.
 	ticks = 6
 )
@@ -41,12 +41,12 @@ func lines(title string, curves []curve, kind svg.Kind, bound float64) string {
 			xs, ys = append(xs, p[0]), append(ys, p[1])
 		}
 	}
-	bottom := chartHeight - marginLow
+	bottom := chartHeight - marginBottom
 	x := svg.NewScale(xs, marginLeft, chartWidth-marginRight, kind)
 	y := svg.NewScale(ys, bottom, marginTop, svg.Linear)
 	s := newChart(title, chartHeight)
-	s.Across(x, ticks, marginTop, bottom)
-	s.Up(y, ticks, marginLeft, chartWidth-marginRight)
+	s.XAxis(x, ticks, marginTop, bottom)
+	s.YAxis(y, ticks, marginLeft, chartWidth-marginRight)
 	if !math.IsNaN(bound) {
 		s.Line(x.At(bound), marginTop, x.At(bound), bottom, "bound", "")
 	}
@@ -71,8 +71,8 @@ func dots(title string, stores, names []string, rows map[string]map[string]float
 	}
 	bottom := marginTop + row*float64(max(len(names), 1))
 	x := svg.NewScale(values, nameWidth, chartWidth-marginRight, svg.Log)
-	s := newChart(title, bottom+marginLow)
-	s.Across(x, ticks, marginTop, bottom)
+	s := newChart(title, bottom+marginBottom)
+	s.XAxis(x, ticks, marginTop, bottom)
 	s.Line(x.At(bound), marginTop, x.At(bound), bottom, "bound", "")
 	for i, name := range names {
 		y := marginTop + (float64(i)+0.5)*row

@@ -24,10 +24,10 @@ type child struct {
 	dir          string // shared by all children; holds the logs
 	data         string // the folder with the process's data, or "" if it has none
 
-	cmd  *exec.Cmd
-	gone chan struct{}
-	// use measures the process's CPU, memory and disk usage. This field is replaced each time the process starts.
-	use atomic.Pointer[process.Server]
+	cmd    *exec.Cmd
+	exited chan struct{}
+	// meter measures the process's CPU, memory and disk usage. This field is replaced each time the process starts.
+	meter atomic.Pointer[process.Server]
 }
 
 // stopGrace is the time between SIGTERM and SIGKILL.
@@ -44,10 +44,10 @@ func (c *child) start() error {
 	c.cmd.Env = append(process.Environ(), "HOME="+c.dir)
 	// Use a separate process group, so that Ctrl-C does not reach the child. The parent stops its children in order.
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	if c.gone, err = process.Launch(c.cmd); err != nil {
+	if c.exited, err = process.Launch(c.cmd); err != nil {
 		return fmt.Errorf("cannot start %s: %w", c.name, err)
 	}
-	c.use.Store(process.Attach(c.cmd, c.data))
+	c.meter.Store(process.Attach(c.cmd, c.data))
 	return nil
 }
 
@@ -56,7 +56,7 @@ func (c *child) log() string { return filepath.Join(c.dir, c.name+".log") }
 // alive returns an error if the process has exited by itself. The error includes the end of the process's log.
 func (c *child) alive() error {
 	select {
-	case <-c.gone:
+	case <-c.exited:
 		return fmt.Errorf("%s exited unexpectedly (%v); last log lines:\n%s",
 			c.name, c.cmd.ProcessState, process.LogTail(c.log()))
 	default:
@@ -71,7 +71,7 @@ func (c *child) stop() error {
 	}
 	err := c.cmd.Process.Signal(syscall.SIGTERM)
 	select {
-	case <-c.gone:
+	case <-c.exited:
 	case <-time.After(stopGrace):
 		err = errors.Join(err, fmt.Errorf("%s did not exit within %v of SIGTERM", c.name, stopGrace), c.kill())
 	}
@@ -87,7 +87,7 @@ func (c *child) kill() error {
 		return nil
 	}
 	err := c.cmd.Process.Kill()
-	<-c.gone
+	<-c.exited
 	if errors.Is(err, os.ErrProcessDone) {
 		return nil
 	}

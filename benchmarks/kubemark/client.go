@@ -20,10 +20,10 @@ const callTimeout = time.Minute
 // client talks to kube-apiserver on connections of its own. It counts failed calls, and does not retry them.
 type client struct {
 	kubeclient.Client
-	ledger *ledger
+	callStats *callStats
 }
 
-func newClient(c *cluster, l *ledger) *client {
+func newClient(c *cluster, l *callStats) *client {
 	return &client{kubeclient.New(apiURL, c.token, c.creds.Certificate()), l}
 }
 
@@ -37,7 +37,7 @@ func (c *client) do(ctx context.Context, kind, method, path string, body, answer
 	began := time.Now()
 	err := c.exchange(timed, method, path, body, answer)
 	if ctx.Err() == nil { // Calls that this program cancelled do not count.
-		c.ledger.add(kind, time.Since(began), err)
+		c.callStats.add(kind, time.Since(began), err)
 	}
 	return err
 }

@@ -149,7 +149,7 @@ func (c *cluster) stop() error {
 
 // waitAPI returns when kube-apiserver serves.
 func (c *cluster) waitAPI(ctx context.Context) error {
-	admin := newClient(c, newLedger())
+	admin := newClient(c, newCallStats())
 	return c.apiserver.wait(ctx, startTimeout, func(ctx context.Context) bool {
 		return admin.Status(ctx, "/readyz") == http.StatusOK
 	})
@@ -157,7 +157,7 @@ func (c *cluster) waitAPI(ctx context.Context) error {
 
 // waitNodes waits until the given number of nodes is ready, and reports progress.
 func (c *cluster) waitNodes(ctx context.Context, nodes int, tell func(ready int)) error {
-	admin := newClient(c, newLedger())
+	admin := newClient(c, newCallStats())
 	hollow := c.others[slices.IndexFunc(c.others, func(p *child) bool { return p.name == hollowNodes })]
 	return hollow.wait(ctx, startTimeout, func(ctx context.Context) bool {
 		ready, err := admin.readyNodes(ctx)

@@ -14,7 +14,7 @@ var figures = []struct {
 	title string
 	of    func(*result) float64
 }{
-	{"API calls/s, of all clients", func(r *result) float64 { return together(r.requests).Count() / r.took.Seconds() }},
+	{"API calls/s, of all clients", func(r *result) float64 { return sumHistograms(r.requests).Count() / r.took.Seconds() }},
 	{"calls/s of the load", func(r *result) float64 { return float64(r.answered) / r.took.Seconds() }},
 	{"calls of the load that failed", func(r *result) float64 { return float64(r.failed) }},
 	{"pod start p50 s", func(r *result) float64 { return seconds(r.startup, 0.5) }},
@@ -24,11 +24,11 @@ var figures = []struct {
 	{"idle processors during it", func(r *result) float64 { return r.steadyIdle }},
 	{"watch lag p50 ms", func(r *result) float64 { return 1000 * seconds(r.lag, 0.5) }},
 	{"watch lag p99 ms", func(r *result) float64 { return 1000 * seconds(r.lag, 0.99) }},
-	{"store requests/s", func(r *result) float64 { return together(r.storage).Count() / r.took.Seconds() }},
-	{"store request p50 ms", func(r *result) float64 { return 1000 * together(r.storage).Quantile(0.5) }},
-	{"store request p99 ms", func(r *result) float64 { return 1000 * together(r.storage).Quantile(0.99) }},
+	{"store requests/s", func(r *result) float64 { return sumHistograms(r.storage).Count() / r.took.Seconds() }},
+	{"store request p50 ms", func(r *result) float64 { return 1000 * sumHistograms(r.storage).Quantile(0.5) }},
+	{"store request p99 ms", func(r *result) float64 { return 1000 * sumHistograms(r.storage).Quantile(0.99) }},
 	{"store CPU s/s", func(r *result) float64 { return r.storeUsed.CPU.Seconds() / r.took.Seconds() }},
-	{"store CPU µs/request", func(r *result) float64 { return perCall(r.storeUsed.CPU, together(r.storage).Count()) }},
+	{"store CPU µs/request", func(r *result) float64 { return perCall(r.storeUsed.CPU, sumHistograms(r.storage).Count()) }},
 	{"store peak RSS MiB", func(r *result) float64 { return mib(r.peakBytes) }},
 	{"store written MiB", func(r *result) float64 { return mib(r.storeUsed.WrittenBytes) }},
 	{"store disk MiB", func(r *result) float64 { return mib(r.diskBytes) }},

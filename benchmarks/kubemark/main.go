@@ -77,7 +77,7 @@ func run(p *plan) (err error) {
 				return err
 			}
 			r, err := runTurn(ctx, p, store, dir, func(text string) {
-				progress.say(fmt.Sprintf("%s, turn %d of %d: %s", store, n+1, p.turns, text))
+				progress.show(fmt.Sprintf("%s, turn %d of %d: %s", store, n+1, p.turns, text))
 			})
 			progress.done()
 			if err != nil {

@@ -14,9 +14,9 @@ import (
 	"time"
 )
 
-// changePatience is how long to retry a membership change. The store refuses such a change if a learner is catching up
+// memberChangeTimeout is how long to retry a membership change. The store refuses such a change if a learner is catching up
 // or if a member has only just connected.
-const changePatience = 2 * time.Minute
+const memberChangeTimeout = 2 * time.Minute
 
 // tool runs an external program, such as etcdctl, and returns its standard output.
 func tool(ctx context.Context, binary string, args ...string) ([]byte, error) {
@@ -31,9 +31,9 @@ func (s *store) etcdctl(ctx context.Context, endpoints []string, args ...string)
 	return tool(ctx, s.binaries["etcdctl"], append([]string{"--endpoints=" + strings.Join(endpoints, ",")}, args...)...)
 }
 
-// patiently runs an etcdctl command, and retries it until it succeeds or the changePatience timeout expires.
-func (s *store) patiently(ctx context.Context, endpoints []string, args ...string) error {
-	ctx, cancel := context.WithTimeout(ctx, changePatience)
+// etcdctlWithRetry runs an etcdctl command, and retries it until it succeeds or the memberChangeTimeout timeout expires.
+func (s *store) etcdctlWithRetry(ctx context.Context, endpoints []string, args ...string) error {
+	ctx, cancel := context.WithTimeout(ctx, memberChangeTimeout)
 	defer cancel()
 	for {
 		_, err := s.etcdctl(ctx, endpoints, args...)
@@ -78,7 +78,7 @@ func (s *store) removeMember(ctx context.Context, endpoints []string, name strin
 }
 
 func (s *store) addLearner(ctx context.Context, endpoints []string, i int) error {
-	return s.patiently(ctx, endpoints, "member", "add", memberName(i), "--learner", "--peer-urls="+memberURL(peerPort, i))
+	return s.etcdctlWithRetry(ctx, endpoints, "member", "add", memberName(i), "--learner", "--peer-urls="+memberURL(peerPort, i))
 }
 
 // promote promotes the only learner to a voter.
@@ -87,7 +87,7 @@ func (s *store) promote(ctx context.Context, endpoints []string, name string) er
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	return s.patiently(ctx, endpoints, "member", "promote", id)
+	return s.etcdctlWithRetry(ctx, endpoints, "member", "promote", id)
 }
 
 func (s *store) saveSnapshot(ctx context.Context, file string) error {

@@ -36,7 +36,7 @@ type step struct {
 // step runs and times one step of an operation.
 func (t *turn) step(name string, do func() error) error {
 	t.settleFailures()
-	_, failed := t.ledger.counts()
+	_, failed := t.callStats.counts()
 	began := time.Now()
 	err := do()
 	// A step's failure count is the total at its end minus the total at its start. Store the negated starting total
@@ -69,7 +69,7 @@ func (t *turn) inOrder(all ...plannedStep) error {
 // REQUIRES: it is called once per step, when the next step begins or the load ends.
 func (t *turn) settleFailures() {
 	if n := len(t.result.steps); n > 0 {
-		_, failed := t.ledger.counts()
+		_, failed := t.callStats.counts()
 		t.result.steps[n-1].failed += failed
 	}
 }
@@ -77,14 +77,14 @@ func (t *turn) settleFailures() {
 // operate runs the operation chosen with the -during flag, such as a rolling restart. The operation begins a quarter of
 // the way through the steady load.
 func (t *turn) operate(ctx context.Context) error {
-	if t.plan.during == "" {
+	if t.plan.operationName == "" {
 		return nil
 	}
 	if !pause(ctx, t.plan.steady/4) {
 		return ctx.Err()
 	}
-	if err := operations[t.plan.during].run(ctx, t); err != nil {
-		return fmt.Errorf("%s: %w", t.plan.during, err)
+	if err := operations[t.plan.operationName].run(ctx, t); err != nil {
+		return fmt.Errorf("%s: %w", t.plan.operationName, err)
 	}
 	return nil
 }
@@ -93,8 +93,8 @@ func rollingRestart(ctx context.Context, t *turn) error {
 	s := t.cluster.store
 	for i, m := range s.members {
 		if err := t.inOrder(
-			plannedStep{m.name + " ends", func() error { return s.end(i) }},
-			plannedStep{m.name + " serves again", func() error { return s.begin(ctx, i) }},
+			plannedStep{m.name + " ends", func() error { return s.stopMember(i) }},
+			plannedStep{m.name + " serves again", func() error { return s.startMember(ctx, i) }},
 		); err != nil {
 			return err
 		}
@@ -110,7 +110,7 @@ func replaceMember(ctx context.Context, t *turn) error {
 	const gone = 2
 	others := s.urls[:gone]
 	if err := t.step("the last member is lost with its data", func() error {
-		if err := s.end(gone); err != nil {
+		if err := s.stopMember(gone); err != nil {
 			return err
 		}
 		return os.RemoveAll(s.members[gone].data)
@@ -166,7 +166,7 @@ func restoreSnapshot(ctx context.Context, t *turn) error {
 				return err
 			}
 			for i := range s.members {
-				if err := s.end(i); err != nil {
+				if err := s.stopMember(i); err != nil {
 					return err
 				}
 			}

@@ -15,21 +15,21 @@ import (
 // plot is a time series to draw.
 type plot struct {
 	title string
-	of    func(moment) float64
+	value func(seriesPoint) float64
 }
 
 var plots = []plot{
-	{"store CPU, cores", func(m moment) float64 { return m.storeCores }},
-	{"store RSS, MiB", func(m moment) float64 { return m.storeMiB }},
-	{"kube-apiserver CPU, cores", func(m moment) float64 { return m.apiCores }},
-	{"pods running", func(m moment) float64 { return m.pods }},
-	{"calls/s of the load", func(m moment) float64 { return m.callsPerSecond }},
+	{"store CPU, cores", func(m seriesPoint) float64 { return m.storeCores }},
+	{"store RSS, MiB", func(m seriesPoint) float64 { return m.storeMiB }},
+	{"kube-apiserver CPU, cores", func(m seriesPoint) float64 { return m.apiCores }},
+	{"pods running", func(m seriesPoint) float64 { return m.pods }},
+	{"calls/s of the load", func(m seriesPoint) float64 { return m.callsPerSecond }},
 }
 
-func (p plot) values(series []moment) []float64 {
+func (p plot) values(series []seriesPoint) []float64 {
 	var all []float64
 	for _, m := range series {
-		all = append(all, p.of(m))
+		all = append(all, p.value(m))
 	}
 	return all
 }
@@ -71,7 +71,7 @@ func (r *report) timePlot(p plot) string {
 		for _, turn := range r.results[store] {
 			c := curve{color: svg.ColorOf(store)}
 			for _, m := range turn.series {
-				c.points = append(c.points, [2]float64{m.at.Seconds(), p.of(m)})
+				c.points = append(c.points, [2]float64{m.at.Seconds(), p.value(m)})
 			}
 			curves = append(curves, c)
 		}

@@ -20,9 +20,9 @@ type plan struct {
 
 	nodes, pods, members, turns, watchers int
 
-	rate   float64
-	steady time.Duration
-	during string // the name of the operation to run during the load, or ""; see the operations map
+	rate          float64
+	steady        time.Duration
+	operationName string // the name of the operation to run during the load, or ""; see the operations map
 
 	name, dir    string // the run's name, and the directory in which its folder is created
 	save, commit string
@@ -48,7 +48,7 @@ func parse(args []string) (*plan, error) {
 	f.IntVar(&p.watchers, "watchers", 50, "the number of watchers that measure watch lag")
 	f.Float64Var(&p.rate, "rate", 0, "pods created per second; 0 means -pods/50, limited to between 2 and 10")
 	f.DurationVar(&p.steady, "for", 0, "how long the steady load runs once all pods are running; 0 means 1s per 5 pods, limited to between 15s and 60s")
-	f.StringVar(&p.during, "during", "", "an operation to run on the store during the load: "+strings.Join(slices.Sorted(maps.Keys(operations)), ", "))
+	f.StringVar(&p.operationName, "during", "", "an operation to run on the store during the load: "+strings.Join(slices.Sorted(maps.Keys(operations)), ", "))
 	f.StringVar(&p.name, "name", "kubemark", "name of this run, and of its folder in -dir")
 	f.StringVar(&p.dir, "dir", "data/kubemark", "the parent folder of all runs; must be on a disk")
 	f.StringVar(&p.save, "save", "", "folder to keep the results in")
@@ -75,7 +75,7 @@ const podsPerNode = 100
 
 func (p *plan) check(f *flag.FlagSet) error {
 	names := append([]string{"kube-apiserver", "kube-controller-manager", "kube-scheduler", hollowNodes}, p.stores...)
-	if p.during != "" {
+	if p.operationName != "" {
 		names = append(names, "etcdctl", "etcdutl")
 	}
 	for _, name := range names {
@@ -83,7 +83,7 @@ func (p *plan) check(f *flag.FlagSet) error {
 			return fmt.Errorf("missing -bin %s=PATH; run.sh sets it for you", name)
 		}
 	}
-	op := operations[p.during]
+	op := operations[p.operationName]
 	switch {
 	case f.NArg() > 0:
 		return fmt.Errorf("unexpected argument %q", f.Arg(0))
@@ -93,10 +93,10 @@ func (p *plan) check(f *flag.FlagSet) error {
 		return fmt.Errorf("-pods=%d is too many for -nodes: each node can run at most %d pods", p.pods, podsPerNode)
 	case p.members != 1 && p.members != 3:
 		return errors.New("-members must be 1 or 3")
-	case p.during != "" && op.members == 0:
-		return fmt.Errorf("unknown operation in -during=%s; see -help", p.during)
-	case p.during != "" && op.members != p.members:
-		return fmt.Errorf("-during=%s requires -members=%d", p.during, op.members)
+	case p.operationName != "" && op.members == 0:
+		return fmt.Errorf("unknown operation in -during=%s; see -help", p.operationName)
+	case p.operationName != "" && op.members != p.members:
+		return fmt.Errorf("-during=%s requires -members=%d", p.operationName, op.members)
 	}
 	dir, err := filepath.Abs(filepath.Join(p.dir, p.name))
 	if err != nil {

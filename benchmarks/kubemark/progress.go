@@ -37,7 +37,7 @@ func newProgress() *progress {
 // minLineInterval is the minimum time between two lines if stderr is not a terminal.
 const minLineInterval = 10 * time.Second
 
-func (p *progress) say(text string) {
+func (p *progress) show(text string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	elapsed := time.Since(p.began).Round(time.Second)

@@ -30,7 +30,7 @@ const maxRows = 30
 
 func (r *report) write(w io.Writer) error {
 	parts := []func(io.Writer) error{
-		r.about.Write, r.writeFigures, r.writeSLOs, r.writeRequests, r.writeOwn, r.writeStorage, r.writeGroups,
+		r.about.Write, r.writeFigures, r.writeSLOs, r.writeRequests, r.writeCallLatencies, r.writeStorage, r.writeGroups,
 		r.writeSteps, r.writeFailures, r.writeSparks,
 	}
 	for _, part := range parts {
@@ -102,9 +102,9 @@ func (r *report) merged(store string, of func(*result) map[string]exposition.His
 	return all
 }
 
-func requestsOf(t *result) map[string]exposition.Histogram { return t.requests }
-func sliOf(t *result) map[string]exposition.Histogram      { return t.sli }
-func storageIn(t *result) map[string]exposition.Histogram  { return t.storage }
+func requestsOf(t *result) map[string]exposition.Histogram          { return t.requests }
+func sliOf(t *result) map[string]exposition.Histogram               { return t.sli }
+func storageHistogramsOf(t *result) map[string]exposition.Histogram { return t.storage }
 
 // latencies returns kube-apiserver's latencies by kind of request, merged over all repetitions. The most frequent kind
 // comes first.
@@ -186,11 +186,11 @@ func (r *report) writeRequests(w io.Writer) error {
 	return table(w, "kube-apiserver: requests, by its "+requestHistogram, r.perStore([]string{""}, "n", "p50 ms", "p99 ms"), rows)
 }
 
-func (r *report) writeOwn(w io.Writer) error {
+func (r *report) writeCallLatencies(w io.Writer) error {
 	kinds := map[string]bool{}
 	for _, store := range r.plan.stores {
 		for _, turn := range r.results[store] {
-			for kind := range turn.own {
+			for kind := range turn.callLatencies {
 				kinds[kind] = true
 			}
 		}
@@ -199,7 +199,7 @@ func (r *report) writeOwn(w io.Writer) error {
 	for _, kind := range slices.Sorted(maps.Keys(kinds)) {
 		row := []string{kind}
 		for _, store := range r.plan.stores {
-			took := r.durations(store, func(t *result) []time.Duration { return t.own[kind] })
+			took := r.durations(store, func(t *result) []time.Duration { return t.callLatencies[kind] })
 			row = append(row, fmt.Sprint(len(took)), millis(seconds(took, 0.5)), millis(seconds(took, 0.99)))
 		}
 		rows = append(rows, row)
@@ -211,7 +211,7 @@ func (r *report) writeStorage(w io.Writer) error {
 	all := map[string]map[string]exposition.Histogram{}
 	counts := map[string]float64{}
 	for _, store := range r.plan.stores {
-		all[store] = r.merged(store, storageIn)
+		all[store] = r.merged(store, storageHistogramsOf)
 		for kind, h := range all[store] {
 			counts[kind] += h.Count()
 		}
@@ -252,7 +252,7 @@ func (r *report) writeGroups(w io.Writer) error {
 }
 
 func (r *report) writeSteps(w io.Writer) error {
-	if r.plan.during == "" {
+	if r.plan.operationName == "" {
 		return nil
 	}
 	var rows [][]string
@@ -263,7 +263,7 @@ func (r *report) writeSteps(w io.Writer) error {
 			}
 		}
 	}
-	return table(w, r.plan.during+" under load (failed: calls of the load until the next step)",
+	return table(w, r.plan.operationName+" under load (failed: calls of the load until the next step)",
 		[]string{"", "", "", "took s", "failed"}, rows)
 }
 

@@ -25,13 +25,13 @@ func aResult(scale float64) *result {
 	return &result{
 		took: time.Second, storeUsed: process.Usage{CPU: time.Duration(10 * scale * float64(time.Second))},
 		requests: requests, sli: requests,
-		storage: map[string]exposition.Histogram{"create pods": h},
-		own:     map[string][]time.Duration{"create pods": {time.Second, 2 * time.Second}},
-		startup: []time.Duration{time.Second, 7 * time.Second}, lag: []time.Duration{time.Millisecond},
+		storage:       map[string]exposition.Histogram{"create pods": h},
+		callLatencies: map[string][]time.Duration{"create pods": {time.Second, 2 * time.Second}},
+		startup:       []time.Duration{time.Second, 7 * time.Second}, lag: []time.Duration{time.Millisecond},
 		fillStartup: []time.Duration{time.Second},
 		groups:      map[string]float64{"pods": 3},
 		failures:    map[string]int{"create pods: 500 <no>": 2},
-		series:      []moment{{at: time.Second, storeCores: 0.5, pods: 10}, {at: 2 * time.Second, storeCores: 1, pods: 20}},
+		series:      []seriesPoint{{at: time.Second, storeCores: 0.5, pods: 10}, {at: 2 * time.Second, storeCores: 1, pods: 20}},
 	}
 }
 
@@ -73,7 +73,7 @@ func TestNothingMeasured(t *testing.T) {
 
 	r := aReport()
 	for _, turn := range r.results["etcd"] {
-		turn.own, turn.lag, turn.storage = nil, nil, nil
+		turn.callLatencies, turn.lag, turn.storage = nil, nil, nil
 	}
 	var out bytes.Buffer
 	require.NoError(t, r.write(&out))
@@ -84,7 +84,7 @@ func TestNothingMeasured(t *testing.T) {
 
 func TestReportOfSteps(t *testing.T) {
 	r := aReport()
-	r.plan.during = "grow"
+	r.plan.operationName = "grow"
 	r.results["etcd"][1].steps = []step{{"m2 starts", 500 * time.Millisecond, 3}}
 	var out bytes.Buffer
 	require.NoError(t, r.writeSteps(&out))
@@ -94,9 +94,9 @@ func TestReportOfSteps(t *testing.T) {
 // TestSteps checks that each failed call is attributed to the right step. It records failures before, during,
 // between and after the steps.
 func TestSteps(t *testing.T) {
-	turn := &turn{ledger: newLedger(), result: &result{}}
+	turn := &turn{callStats: newCallStats(), result: &result{}}
 	fail := func() error {
-		turn.ledger.add("get", 0, errors.New("no"))
+		turn.callStats.add("get", 0, errors.New("no"))
 		return nil
 	}
 	_ = fail()
@@ -148,7 +148,7 @@ func TestSentAt(t *testing.T) {
 func TestPodWatcher(t *testing.T) {
 	w, now := newPodWatcher(), time.Now()
 	note := func(kind, uid, phase string, after time.Duration) {
-		w.note(kind, aPod(uid, phase), now.Add(after))
+		w.handleEvent(kind, aPod(uid, phase), now.Add(after))
 	}
 	note("ADDED", "a", "Pending", 0)
 	note("ADDED", "b", "Pending", time.Second)
@@ -211,10 +211,10 @@ func TestDeploymentsHoldAllPods(t *testing.T) {
 func TestNoteCopiesLags(t *testing.T) {
 	watchers := &lagWatchers{lags: []time.Duration{2, 1}}
 	turn := &turn{
-		plan: &plan{}, cluster: &cluster{store: &store{dir: t.TempDir()}}, ledger: newLedger(),
+		plan: &plan{}, cluster: &cluster{store: &store{dir: t.TempDir()}}, callStats: newCallStats(),
 		load: &load{watch: newPodWatcher(), lag: watchers}, result: &result{},
 	}
-	require.NoError(t, turn.note(reading{}, reading{}))
+	require.NoError(t, turn.recordDeltas(reading{}, reading{}))
 	require.Equal(t, []time.Duration{1, 2}, turn.result.lag)
 	require.Equal(t, []time.Duration{2, 1}, watchers.lags)
 }

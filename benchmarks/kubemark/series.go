@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/benchmarks/process"
 )
 
-// moment holds the measurements for one second of a run.
-type moment struct {
+// seriesPoint holds the measurements for one second of a run.
+type seriesPoint struct {
 	// at is the time since the load began.
 	at time.Duration
 	// storeCores and apiCores are the CPU usage of the store and of kube-apiserver, in cores.
@@ -25,21 +25,21 @@ const sampleInterval = time.Second
 
 // sampleUntil takes samples until ctx ends. It skips values that cannot be read, such as during a member's
 // restart.
-func (t *turn) sampleUntil(ctx context.Context) (series []moment) {
+func (t *turn) sampleUntil(ctx context.Context) (series []seriesPoint) {
 	began := time.Now()
 	last, lastStore, lastAPI, lastCalls := began, process.Usage{}, process.Usage{}, 0
 	for first := true; ; first = false {
 		store, err := t.cluster.store.usage()
-		api, err2 := t.cluster.apiserver.use.Load().Usage()
+		api, err2 := t.cluster.apiserver.meter.Load().Usage()
 		resident, err3 := t.cluster.store.residentBytes()
-		answered, _ := t.ledger.counts()
+		answered, _ := t.callStats.counts()
 		now := time.Now()
 		if err == nil && err2 == nil && err3 == nil {
 			if api.CPU < lastAPI.CPU {
 				lastAPI.CPU = 0 // kube-apiserver has restarted
 			}
 			if by := now.Sub(last).Seconds(); !first && by > 0 {
-				series = append(series, moment{
+				series = append(series, seriesPoint{
 					at:             now.Sub(began),
 					storeCores:     (store.CPU - lastStore.CPU).Seconds() / by,
 					apiCores:       (api.CPU - lastAPI.CPU).Seconds() / by,

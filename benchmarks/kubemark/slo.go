@@ -30,7 +30,7 @@ func requestOf(labels map[string]string) string {
 	// kube-apiserver uses the verb DELETE for both single objects and collections. No SLO covers the deletion of a
 	// collection.
 	if verb == "DELETE" && labels["scope"] != "resource" {
-		verb = deleteMany
+		verb = verbDeleteCollection
 	}
 	if sub := labels["subresource"]; sub != "" {
 		resource += "/" + sub
@@ -38,7 +38,7 @@ func requestOf(labels map[string]string) string {
 	return strings.Join([]string{verb, resource, labels["scope"]}, "\t")
 }
 
-const deleteMany = "DELETECOLLECTION"
+const verbDeleteCollection = "DELETECOLLECTION"
 
 func parseRequest(key string) request {
 	parts := strings.SplitN(key, "\t", 3)
@@ -48,7 +48,7 @@ func parseRequest(key string) request {
 // slo returns the name of the Kubernetes SLO that covers r, or "" if there is none.
 func (r request) slo() string {
 	switch {
-	case r.verb == deleteMany:
+	case r.verb == verbDeleteCollection:
 		return ""
 	case r.verb == "GET" || r.verb == "LIST" && r.scope == "resource":
 		return "reads of one object"

@@ -144,8 +144,8 @@ func fetch(ctx context.Context, url string) (io.ReadCloser, error) {
 	return resp.Body, nil
 }
 
-// begin starts member i, and waits until it serves requests.
-func (s *store) begin(ctx context.Context, i int) error {
+// startMember starts member i, and waits until it serves requests.
+func (s *store) startMember(ctx context.Context, i int) error {
 	if err := s.launch(i); err != nil {
 		return err
 	}
@@ -158,16 +158,16 @@ func (s *store) launch(i int) error {
 	return s.members[i].start()
 }
 
-// end shuts down member i, and records its resource usage. The usage during the shutdown is not counted.
-func (s *store) end(i int) error {
+// stopMember shuts down member i, and records its resource usage. The usage during the shutdown is not counted.
+func (s *store) stopMember(i int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	m := s.members[i]
-	used, err := m.use.Load().Usage()
+	used, err := m.meter.Load().Usage()
 	if err != nil {
 		return err
 	}
-	peak, err := m.use.Load().PeakBytes()
+	peak, err := m.meter.Load().PeakBytes()
 	if err != nil {
 		return err
 	}
@@ -186,7 +186,7 @@ func (s *store) usage() (process.Usage, error) {
 	defer s.mu.Unlock()
 	sum := s.stoppedUsage
 	for _, m := range s.members {
-		u, err := m.use.Load().Usage()
+		u, err := m.meter.Load().Usage()
 		if err != nil {
 			return sum, err
 		}
@@ -199,19 +199,19 @@ func (s *store) usage() (process.Usage, error) {
 // peakBytes returns the sum of the members' peak resident memory.
 func (s *store) peakBytes() (int64, error) {
 	return s.sum(func(i int) (int64, error) {
-		peak, err := s.members[i].use.Load().PeakBytes()
+		peak, err := s.members[i].meter.Load().PeakBytes()
 		return max(peak, s.stoppedPeak[i]), err
 	})
 }
 
 // residentBytes returns the sum of the members' current resident memory.
 func (s *store) residentBytes() (int64, error) {
-	return s.sum(func(i int) (int64, error) { return s.members[i].use.Load().RSSBytes() })
+	return s.sum(func(i int) (int64, error) { return s.members[i].meter.Load().RSSBytes() })
 }
 
 // diskBytes returns the total size of the data directories.
 func (s *store) diskBytes() (int64, error) {
-	return s.sum(func(i int) (int64, error) { return s.members[i].use.Load().DiskBytes() })
+	return s.sum(func(i int) (int64, error) { return s.members[i].meter.Load().DiskBytes() })
 }
 
 func (s *store) sum(of func(i int) (int64, error)) (int64, error) {

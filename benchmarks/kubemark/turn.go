@@ -16,13 +16,13 @@ import (
 
 // turn is one run of the benchmark's whole workload against one of the compared stores.
 type turn struct {
-	plan    *plan
-	cluster *cluster
-	ledger  *ledger
-	load    *load
-	say     func(string)
-	before  reading // the metrics at the start of the load, or after the latest restart of kube-apiserver
-	result  *result
+	plan       *plan
+	cluster    *cluster
+	callStats  *callStats
+	load       *load
+	showStatus func(string)
+	before     reading // the metrics at the start of the load, or after the latest restart of kube-apiserver
+	result     *result
 }
 
 // result holds the measurements of one run of the load on one store.
@@ -39,12 +39,12 @@ type result struct {
 	sli map[string]exposition.Histogram
 	// storage holds the durations of requests to the store, by operation and resource.
 	storage              map[string]exposition.Histogram
-	own                  map[string][]time.Duration // sorted latencies of the load's calls, by kind
+	callLatencies        map[string][]time.Duration // sorted latencies of the load's calls, by kind
 	startup, lag         []time.Duration            // pod startup times and watch lags, sorted
 	groups               map[string]float64         // evaluated requests per second, by raft group
 	fillStartup          []time.Duration            // sorted startup times of the initial pods
 	fillIdle, steadyIdle float64                    // average number of idle CPUs before and during the steady load
-	series               []moment
+	series               []seriesPoint
 	failures             map[string]int
 	steps                []step // the steps of the maintenance operation, such as a rolling restart
 }
@@ -59,11 +59,11 @@ func runTurn(ctx context.Context, p *plan, storeName, dir string, say func(strin
 	if err != nil {
 		return nil, err
 	}
-	t := &turn{plan: p, cluster: c, ledger: newLedger(), say: say, result: &result{}}
+	t := &turn{plan: p, cluster: c, callStats: newCallStats(), showStatus: say, result: &result{}}
 	t.result.start = time.Since(began)
 	t.load = &load{pods: p.pods, rate: p.rate, watch: newPodWatcher(), lag: &lagWatchers{}}
 	for range clients {
-		t.load.clients = append(t.load.clients, newClient(c, t.ledger))
+		t.load.clients = append(t.load.clients, newClient(c, t.callStats))
 	}
 	if err := t.measure(ctx); err != nil {
 		return nil, errors.Join(err, c.alive())
@@ -83,7 +83,7 @@ func (t *turn) measure(ctx context.Context) error {
 		return err
 	}
 	watchers.Go(func() {
-		if err := t.load.watch.run(ctx, newClient(t.cluster, t.ledger)); err != nil && ctx.Err() == nil {
+		if err := t.load.watch.run(ctx, newClient(t.cluster, t.callStats)); err != nil && ctx.Err() == nil {
 			cancel(err) // The load cannot track pods without this watch.
 		}
 	})
@@ -97,7 +97,7 @@ func (t *turn) measure(ctx context.Context) error {
 		return err
 	}
 	sampling, stop := context.WithCancel(ctx)
-	sampled := make(chan []moment, 1)
+	sampled := make(chan []seriesPoint, 1)
 	go func() { sampled <- t.sampleUntil(sampling) }()
 	err = t.phases(ctx)
 	stop()
@@ -109,14 +109,14 @@ func (t *turn) measure(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return t.note(t.before, after)
+	return t.recordDeltas(t.before, after)
 }
 
 // phases runs the load: it creates the pods, runs the steady load, and deletes the namespaces.
 func (t *turn) phases(ctx context.Context) error {
 	began := time.Now()
 	progress := func(what string) func(done, all int) {
-		return func(done, all int) { t.say(fmt.Sprintf("%s %s", bar(done, all), what)) }
+		return func(done, all int) { t.showStatus(fmt.Sprintf("%s %s", bar(done, all), what)) }
 	}
 	idle := idleMeter()
 	if err := t.load.fill(ctx, progress("pods run")); err != nil {
@@ -140,8 +140,8 @@ func (t *turn) phases(ctx context.Context) error {
 	ticking, stop := context.WithCancel(ctx)
 	go func() {
 		for pause(ticking, 250*time.Millisecond) {
-			answered, failed := t.ledger.counts()
-			t.say(fmt.Sprintf("%s load: %d calls, %d failed, %d pods run", bar(int(time.Since(steady)), int(t.plan.steady)),
+			answered, failed := t.callStats.counts()
+			t.showStatus(fmt.Sprintf("%s load: %d calls, %d failed, %d pods run", bar(int(time.Since(steady)), int(t.plan.steady)),
 				answered, failed, t.load.watch.running.Load()))
 		}
 	}()
@@ -194,29 +194,29 @@ func (t *turn) read(ctx context.Context) (r reading, err error) {
 	if r.store, err = t.cluster.store.usage(); err != nil {
 		return r, err
 	}
-	if r.api, err = t.cluster.apiserver.use.Load().Usage(); err != nil {
+	if r.api, err = t.cluster.apiserver.meter.Load().Usage(); err != nil {
 		return r, err
 	}
-	r.answered, _ = t.ledger.counts()
+	r.answered, _ = t.callStats.counts()
 	r.at = time.Now()
 	return r, nil
 }
 
-// note computes how the counters changed between two readings, and stores the differences in t.result.
-func (t *turn) note(before, after reading) error {
+// recordDeltas computes how the counters changed between two readings, and stores the differences in t.result.
+func (t *turn) recordDeltas(before, after reading) error {
 	r := t.result
 	r.took = after.at.Sub(before.at)
 	r.storeUsed, r.apiUsed = after.store.Since(before.store), after.api.Since(before.api)
 	r.answered = after.answered - before.answered
-	_, r.failed = t.ledger.counts()
+	_, r.failed = t.callStats.counts()
 	r.requests = delta(before.samples, after.samples, requestHistogram, requestOf)
 	r.sli = delta(before.samples, after.samples, sliHistogram, requestOf)
-	r.storage = delta(before.samples, after.samples, storeHistogram, storageOf)
-	r.own, r.failures = t.ledger.latencies(), t.ledger.failures
+	r.storage = delta(before.samples, after.samples, storeHistogram, storeRequestOf)
+	r.callLatencies, r.failures = t.callStats.latencies(), t.callStats.failures
 	r.startup, r.lag = t.load.watch.startups(), t.load.lag.sorted()
 	r.groups = map[string]float64{}
 	// Skip the per-group request rates if a maintenance operation ran, because a restart resets a member's counters.
-	if t.plan.during == "" {
+	if t.plan.operationName == "" {
 		for group, n := range after.groups {
 			r.groups[group] = (n - before.groups[group]) / r.took.Seconds()
 		}
@@ -244,12 +244,12 @@ func delta(
 	return d
 }
 
-// storageOf joins the metric labels "operation" and "resource". The result names a kind of request to the store.
-func storageOf(labels map[string]string) string {
+// storeRequestOf joins the metric labels "operation" and "resource". The result names a kind of request to the store.
+func storeRequestOf(labels map[string]string) string {
 	return labels["operation"] + " " + labels["resource"]
 }
 
-func together(all map[string]exposition.Histogram) exposition.Histogram {
+func sumHistograms(all map[string]exposition.Histogram) exposition.Histogram {
 	var sum exposition.Histogram
 	for _, h := range all {
 		sum = sum.Plus(h)

@@ -112,7 +112,7 @@ func (w *podWatcher) watch(ctx context.Context, c *client, revision string) (str
 			return revision, err
 		}
 		revision = p.Metadata.ResourceVersion
-		w.note(e.Type, p, time.Now())
+		w.handleEvent(e.Type, p, time.Now())
 	}
 }
 
@@ -123,9 +123,9 @@ func (w *podWatcher) replace(pods []pod, now time.Time) {
 		uid := p.Metadata.UID
 		there[uid] = true
 		if _, waiting := w.seen[uid]; !waiting && !w.counted[uid] {
-			w.note("ADDED", p, now)
+			w.handleEvent("ADDED", p, now)
 		} else {
-			w.note("MODIFIED", p, now)
+			w.handleEvent("MODIFIED", p, now)
 		}
 	}
 	maps.DeleteFunc(w.seen, func(uid string, _ time.Time) bool { return !there[uid] })
@@ -133,7 +133,7 @@ func (w *podWatcher) replace(pods []pod, now time.Time) {
 	w.running.Store(int64(len(w.counted)))
 }
 
-func (w *podWatcher) note(kind string, p pod, now time.Time) {
+func (w *podWatcher) handleEvent(kind string, p pod, now time.Time) {
 	uid := p.Metadata.UID
 	switch kind {
 	case "ADDED":

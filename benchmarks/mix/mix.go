@@ -47,7 +47,7 @@ type run struct {
 	eventLease          atomic.Int64
 	refused, unanswered atomic.Int64
 	mu                  sync.Mutex // guards the field below
-	made                []*object  // the pods created during the run and not yet deleted
+	createdPods         []*object  // the pods created during the run and not yet deleted
 
 	cancel context.CancelCauseFunc
 }
@@ -176,23 +176,23 @@ func (r *run) send(ctx context.Context, begin, from, end time.Time) error {
 		do := r.kinds()[k.kind]
 		all.Go(func() {
 			openloop.Run(ctx, k.perSecond, uint64(n), begin, end, func(i int, due time.Time) {
-				r.note(ctx, k.kind, due, do(answers, i, due))
+				r.recordOutcome(ctx, k.kind, due, do(answers, i, due))
 			})
 		})
 	}
-	if err := openloop.Until(ctx, from); err != nil {
+	if err := openloop.SleepUntil(ctx, from); err != nil {
 		return err
 	}
 	if err := r.cfg.Begin(); err != nil {
 		return err
 	}
-	if err := openloop.Until(ctx, from.Add(r.cfg.Measure/2)); err != nil {
+	if err := openloop.SleepUntil(ctx, from.Add(r.cfg.Measure/2)); err != nil {
 		return err
 	}
 	if err := r.compact(ctx); err != nil {
 		return err
 	}
-	if err := openloop.Until(ctx, end); err != nil {
+	if err := openloop.SleepUntil(ctx, end); err != nil {
 		return err
 	}
 	err := r.cfg.End()
@@ -209,8 +209,8 @@ func (r *run) outstanding() (missing, open int) {
 	return missing, open
 }
 
-// note records the outcome of a request. Successful progress requests are recorded by the watcher instead.
-func (r *run) note(ctx context.Context, kind Kind, due time.Time, err error) {
+// recordOutcome records the outcome of a request. Successful progress requests are recorded by the watcher instead.
+func (r *run) recordOutcome(ctx context.Context, kind Kind, due time.Time, err error) {
 	switch {
 	case err == nil && kind == Progress, errors.Is(err, errNotSent):
 	case err == nil:

@@ -11,7 +11,7 @@ const (
 	Delete   Kind = "pod delete"
 	Event    Kind = "event create"
 	Get      Kind = "get"
-	Bare     Kind = "revision"
+	Revision Kind = "revision"
 	Progress Kind = "progress"
 	List     Kind = "list of 500"
 	Grant    Kind = "lease grant"
@@ -28,15 +28,15 @@ const (
 	observedNodes   = 100
 	observedSeconds = 17 * 60
 
-	observedUpdates   = 1663
-	observedConflicts = 352
-	observedCreates   = 300
-	observedEvents    = 1500
-	observedGets      = 5108
-	observedBares     = 2057
-	observedProgress  = 1621
-	observedLists     = 303
-	observedGrants    = 214
+	observedUpdates       = 1663
+	observedConflicts     = 352
+	observedCreates       = 300
+	observedEvents        = 1500
+	observedGets          = 5108
+	observedRevisionReads = 2057
+	observedProgress      = 1621
+	observedLists         = 303
+	observedGrants        = 214
 
 	// nodePeriod is the number of seconds between renewals of a node's lease.
 	nodePeriod = 10
@@ -62,7 +62,7 @@ func rates(nodes int) []rate {
 		{Delete, each(observedCreates)},
 		{Event, each(observedEvents)},
 		{Get, each(observedGets)},
-		{Bare, max(minPerSecond, each(observedBares))},
+		{Revision, max(minPerSecond, each(observedRevisionReads))},
 		{Progress, max(minPerSecond, each(observedProgress))},
 		{List, each(observedLists)},
 		{Grant, each(observedGrants)},

@@ -23,8 +23,8 @@ type KindReport struct {
 	Latencies []time.Duration
 }
 
-// Singles returns the sorted latencies of all requests except lists.
-func (r *Report) Singles() []time.Duration {
+// NonListLatencies returns the sorted latencies of all requests except lists.
+func (r *Report) NonListLatencies() []time.Duration {
 	var all []time.Duration
 	for _, k := range r.Kinds {
 		if k.Kind != List && k.Kind != Watched {
@@ -35,8 +35,8 @@ func (r *Report) Singles() []time.Duration {
 	return all
 }
 
-// Of returns the latencies of one kind of request.
-func (r *Report) Of(k Kind) []time.Duration {
+// LatenciesOf returns the latencies of one kind of request.
+func (r *Report) LatenciesOf(k Kind) []time.Duration {
 	for _, one := range r.Kinds {
 		if one.Kind == k {
 			return one.Latencies

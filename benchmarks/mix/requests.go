@@ -28,7 +28,7 @@ func (r *run) kinds() map[Kind]func(ctx context.Context, i int, due time.Time) e
 			one := r.resources[[]string{pods, nodes, leases}[i%3]]
 			return get(ctx, one, one.objects[i%len(one.objects)].key)
 		},
-		Bare: func(ctx context.Context, i int, _ time.Time) error {
+		Revision: func(ctx context.Context, i int, _ time.Time) error {
 			one := r.resources[[]string{pods, nodes, leases, events}[i%4]]
 			return get(ctx, one, []byte("/registry/"+one.name))
 		},
@@ -93,7 +93,7 @@ func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time
 		}
 		if t.Succeeded {
 			o.mod = t.Header.Revision
-			r.watchers[one.name].wroteAt(o.mod, due)
+			r.watchers[one.name].recordWrite(o.mod, due)
 			return nil
 		}
 		kvs := t.Responses[0].GetResponseRange().GetKvs()
@@ -113,7 +113,7 @@ func (r *run) create(ctx context.Context, i int, due time.Time) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.made = append(r.made, &object{key: key, mod: mod})
+	r.createdPods = append(r.createdPods, &object{key: key, mod: mod})
 	return nil
 }
 
@@ -125,7 +125,7 @@ func (r *run) put(ctx context.Context, one *resource, key, value []byte, lease i
 	if !t.Succeeded {
 		return 0, fmt.Errorf("key %s already exists", key)
 	}
-	r.watchers[one.name].wroteAt(t.Header.Revision, due)
+	r.watchers[one.name].recordWrite(t.Header.Revision, due)
 	return t.Header.Revision, nil
 }
 
@@ -135,12 +135,12 @@ var errNotSent = errors.New("mix: no request was sent")
 // delete removes the oldest of the pods created during the run. It returns errNotSent if none is left.
 func (r *run) delete(ctx context.Context, _ int, due time.Time) error {
 	r.mu.Lock()
-	if len(r.made) == 0 {
+	if len(r.createdPods) == 0 {
 		r.mu.Unlock()
 		return errNotSent
 	}
-	o := r.made[0]
-	r.made = r.made[1:]
+	o := r.createdPods[0]
+	r.createdPods = r.createdPods[1:]
 	r.mu.Unlock()
 	one := r.resources[pods]
 	t, err := one.kv.Txn(ctx, requests.Delete(o.key, o.mod))
@@ -150,7 +150,7 @@ func (r *run) delete(ctx context.Context, _ int, due time.Time) error {
 	if !t.Succeeded {
 		return fmt.Errorf("key %s was modified by another client", o.key)
 	}
-	r.watchers[one.name].wroteAt(t.Header.Revision, due)
+	r.watchers[one.name].recordWrite(t.Header.Revision, due)
 	return nil
 }
 

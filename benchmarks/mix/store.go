@@ -31,8 +31,8 @@ type resource struct {
 	kv   pb.KVClient
 	// objects are the initial objects.
 	objects []*object
-	// made counts the objects created since the start.
-	made atomic.Int64
+	// numCreated counts the objects created since the start.
+	numCreated atomic.Int64
 }
 
 // object holds the client's state for one Kubernetes object that the benchmark updates repeatedly.
@@ -52,7 +52,7 @@ func (r *resource) key(i int) []byte { return fmt.Appendf(nil, "%snamespace/%08d
 
 // newKey returns an unused key.
 func (r *resource) newKey() []byte {
-	return fmt.Appendf(nil, "%smade/%08d", r.prefix(), r.made.Add(1))
+	return fmt.Appendf(nil, "%smade/%08d", r.prefix(), r.numCreated.Add(1))
 }
 
 // populate puts n objects and learns their revisions.

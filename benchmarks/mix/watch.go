@@ -81,7 +81,7 @@ func (w *watcher) follow() error {
 			// A response without events is a progress notification. Count it as the answer to all pending progress
 			// requests, because they all ask for the same thing: the current revision.
 			for _, due := range w.progressDue {
-				w.progress.Took(due, now.Sub(due))
+				w.progress.Record(due, now.Sub(due))
 			}
 			w.progressDue = nil
 		}
@@ -97,7 +97,7 @@ func (w *watcher) askProgress(dueTime time.Time) error {
 	return w.stream.SendMsg(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
 }
 
-func (w *watcher) wroteAt(revision int64, due time.Time) {
+func (w *watcher) recordWrite(revision int64, due time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.writeDue[revision] = due
@@ -109,7 +109,7 @@ func (w *watcher) match(r *openloop.Recorder) {
 	defer w.mu.Unlock()
 	for revision, due := range w.writeDue {
 		if at, ok := w.eventArrival[revision]; ok {
-			r.Took(due, at.Sub(due))
+			r.Record(due, at.Sub(due))
 		}
 	}
 }

@@ -81,10 +81,10 @@ type Recorder struct {
 func NewRecorder(from, to time.Time) *Recorder { return &Recorder{from: from, to: to} }
 
 // Done records that the response to a request has just arrived. The request was scheduled to be sent at dueTime.
-func (r *Recorder) Done(dueTime time.Time) { r.Took(dueTime, time.Since(dueTime)) }
+func (r *Recorder) Done(dueTime time.Time) { r.Record(dueTime, time.Since(dueTime)) }
 
-// Took stores the latency of a request that was scheduled to be sent at dueTime.
-func (r *Recorder) Took(dueTime time.Time, took time.Duration) {
+// Record stores the latency of a request that was scheduled to be sent at dueTime.
+func (r *Recorder) Record(dueTime time.Time, took time.Duration) {
 	if dueTime.Before(r.from) || !dueTime.Before(r.to) {
 		return
 	}

@@ -87,7 +87,7 @@ func TestRecorder(t *testing.T) {
 	from := time.Now()
 	r := NewRecorder(from, from.Add(time.Minute))
 	for due, took := range map[time.Duration]time.Duration{-1: 2, 0: 7, time.Minute - 1: 5, time.Minute: 3} {
-		r.Took(from.Add(due), took)
+		r.Record(from.Add(due), took)
 	}
 	require.Equal(t, []time.Duration{5, 7}, r.Latencies())
 }

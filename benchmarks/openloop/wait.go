@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Until is like Sleep, but waits until t.
-func Until(ctx context.Context, t time.Time) error { return Sleep(ctx, time.Until(t)) }
+// SleepUntil is like Sleep, but waits until t.
+func SleepUntil(ctx context.Context, t time.Time) error { return Sleep(ctx, time.Until(t)) }
 
 // Sleep waits for the duration d. If ctx is done first, Sleep returns context.Cause(ctx).
 func Sleep(ctx context.Context, d time.Duration) error {

@@ -181,7 +181,7 @@ func renew(ctx context.Context, c *client) error {
 		lease := value(leaseBytes)
 		next := time.Now().Add(period * time.Duration(i) / nodes)
 		for next.Before(c.to) {
-			if err := openloop.Until(ctx, next); err != nil {
+			if err := openloop.SleepUntil(ctx, next); err != nil {
 				return err
 			}
 			began := time.Now()

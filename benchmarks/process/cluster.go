@@ -27,9 +27,9 @@ func Start(ctx context.Context, binary, dir string, n int, args ...string) (Clus
 		return nil, err
 	}
 	var initial []string
-	places := make([]place, n)
+	places := make([]memberConfig, n)
 	for i := range places {
-		places[i] = place{name: fmt.Sprintf("m%d", i+1), client: addrs[2*i], peer: addrs[2*i+1]}
+		places[i] = memberConfig{name: fmt.Sprintf("m%d", i+1), client: addrs[2*i], peer: addrs[2*i+1]}
 		initial = append(initial, places[i].name+"=http://"+places[i].peer)
 	}
 	servers, errs := make(Cluster, n), make([]error, n)
@@ -41,7 +41,7 @@ func Start(ctx context.Context, binary, dir string, n int, args ...string) (Clus
 		if err := os.MkdirAll(filepath.Join(folder, "data"), 0o700); err != nil {
 			return nil, err
 		}
-		servers[i] = &Server{Address: at.client, binary: binary, at: at, args: args, dir: folder}
+		servers[i] = &Server{Address: at.client, binary: binary, member: at, args: args, dir: folder}
 		all.Go(func() { errs[i] = servers[i].Start(ctx) })
 	}
 	all.Wait()
@@ -84,11 +84,11 @@ func (c Cluster) Leader(ctx context.Context) (*Server, error) {
 	}
 }
 
-// Started returns the longest startup time of any member.
-func (c Cluster) Started() time.Duration {
+// StartupTime returns the longest startup time of any member.
+func (c Cluster) StartupTime() time.Duration {
 	var longest time.Duration
 	for _, s := range c {
-		longest = max(longest, s.Started)
+		longest = max(longest, s.StartupTime)
 	}
 	return longest
 }

@@ -33,11 +33,11 @@ const (
 type Server struct {
 	// Address is the host:port on which the server accepts clients.
 	Address string
-	// Started is the time from the start of the process until it answered its first linearizable read.
-	Started time.Duration
+	// StartupTime is the time from the start of the process until it answered its first linearizable read.
+	StartupTime time.Duration
 
 	binary string
-	at     place
+	member memberConfig
 	args   []string
 
 	cmd    *exec.Cmd
@@ -46,8 +46,8 @@ type Server struct {
 	killed bool // set by Kill, until the server is started again
 }
 
-// place holds a member's name, its addresses, and its --initial-cluster.
-type place struct{ name, client, peer, initial string }
+// memberConfig holds a member's name, its addresses, and its --initial-cluster.
+type memberConfig struct{ name, client, peer, initial string }
 
 // Start starts the server, and returns once the server responds. The server keeps any data from earlier runs, and
 // appends its output to s.dir/log.
@@ -57,7 +57,7 @@ func (s *Server) Start(ctx context.Context) error {
 		return err
 	}
 	defer log.Close()
-	cmd := exec.Command(s.binary, append(arguments(s.binary, s.dir, s.at), s.args...)...)
+	cmd := exec.Command(s.binary, append(arguments(s.binary, s.dir, s.member), s.args...)...)
 	cmd.Dir = s.dir
 	cmd.Env = Environ()
 	cmd.Stdout, cmd.Stderr = log, log
@@ -71,7 +71,7 @@ func (s *Server) Start(ctx context.Context) error {
 		err = fmt.Errorf("%s does not respond: %w; last log lines:\n%s", s.binary, err, LogTail(s.log()))
 		return errors.Join(err, s.Kill())
 	}
-	s.Started = time.Since(begin)
+	s.StartupTime = time.Since(begin)
 	return nil
 }
 
@@ -85,7 +85,7 @@ func IsKine(binary string) bool { return strings.HasPrefix(filepath.Base(binary)
 func IsEtcd(binary string) bool { return strings.HasPrefix(filepath.Base(binary), "etcd") }
 
 // arguments returns the flags for a program's addresses and data directory.
-func arguments(binary, dir string, at place) []string {
+func arguments(binary, dir string, at memberConfig) []string {
 	data := filepath.Join(dir, "data")
 	if IsKine(binary) {
 		// _sync=FULL makes kine as durable as etcd and Pebbledash. By default kine does not sync each commit.

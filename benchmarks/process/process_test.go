@@ -70,7 +70,7 @@ func TestStartQuotesTheLog(t *testing.T) {
 }
 
 func TestArguments(t *testing.T) {
-	at := place{name: "m1", client: "127.0.0.1:1", peer: "127.0.0.1:2", initial: "m1=http://127.0.0.1:2"}
+	at := memberConfig{name: "m1", client: "127.0.0.1:1", peer: "127.0.0.1:2", initial: "m1=http://127.0.0.1:2"}
 	require.Contains(t, arguments("/x/etcd-v3.7.3", "/d", at), "--data-dir=/d/data")
 	kine := arguments("/x/kine-v0.17.5", "/d", at)
 	require.Contains(t, kine, "--listen-address=127.0.0.1:1")
@@ -84,7 +84,7 @@ func TestRestart(t *testing.T) {
 	dir := t.TempDir()
 	bin := filepath.Join(dir, "server")
 	require.NoError(t, os.WriteFile(bin, []byte("#!/bin/sh\necho started $1; exec sleep 60\n"), 0o700))
-	s := &Server{binary: bin, at: place{name: "m1", client: "127.0.0.1:1"}, dir: dir}
+	s := &Server{binary: bin, member: memberConfig{name: "m1", client: "127.0.0.1:1"}, dir: dir}
 	starts := func() int { return strings.Count(LogTail(filepath.Join(dir, "log")), "started --name=m1") }
 	for i := range 2 {
 		ctx, cancel := context.WithCancel(t.Context())

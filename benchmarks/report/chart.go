@@ -90,7 +90,7 @@ func (c *chart) dots() string {
 		}
 	}
 	const ticks = 5
-	s.Across(x, ticks, first, bottom)
+	s.XAxis(x, ticks, first, bottom)
 	if len(c.lines) > manyLines {
 		for _, t := range x.Ticks(ticks) {
 			s.Text(x.At(t), first-6, "middle", "tick", svg.Short(t))
@@ -132,8 +132,8 @@ func (c *chart) curves(below string) string {
 	}
 	x := svg.NewScale(xs, axisWidth, s.Width-16, svg.Log)
 	y := svg.NewScale(c.values(), bottom, 10, svg.Log)
-	s.Across(x, 6, 10, bottom)
-	s.Up(y, 6, axisWidth, s.Width-16)
+	s.XAxis(x, 6, 10, bottom)
+	s.YAxis(y, 6, axisWidth, s.Width-16)
 	s.Line(axisWidth, bottom, s.Width-16, bottom, "axis", "")
 	s.Line(axisWidth, 10, axisWidth, bottom, "axis", "")
 	s.Text((axisWidth+s.Width-16)/2, s.Height-6, "middle", "tick", below)
@@ -165,8 +165,8 @@ func (c *chart) sortNumeric() {
 	})
 }
 
-// nameNumbers appends a unit, such as "keys", to each row name that is a bare number.
-func (c *chart) nameNumbers(unit string) {
+// appendUnit appends a unit, such as "keys", to each row name that is a bare number.
+func (c *chart) appendUnit(unit string) {
 	for i, l := range c.lines {
 		if _, err := strconv.ParseFloat(l.name, 64); err == nil {
 			c.lines[i].name += " " + unit

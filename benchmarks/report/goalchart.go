@@ -13,7 +13,7 @@ func goalDots(verdicts []Verdict) string {
 	var shares []float64
 	longest := 0
 	for _, v := range verdicts {
-		longest = max(longest, utf8.RuneCountInString(v.What+v.Wanted())+2)
+		longest = max(longest, utf8.RuneCountInString(v.Title+v.BoundText())+2)
 		if !v.Unknown() {
 			shares = append(shares, v.share())
 		}
@@ -24,13 +24,13 @@ func goalDots(verdicts []Verdict) string {
 	bottom := s.Height - axisHeight
 	x := svg.NewScale(append(shares, 0.3, 3), left, s.Width-70, svg.Log)
 	s.Rect(left, 18, x.At(1)-left, bottom-18, "good")
-	s.Across(x, 6, 18, bottom)
+	s.XAxis(x, 6, 18, bottom)
 	s.Line(x.At(1), 18, x.At(1), bottom, "axis", "")
 	s.Text(x.At(1)-6, 12, "end", "tick", "met")
 	s.Text(x.At(1)+6, 12, "start", "tick", "not met: share of what is wanted")
 	for i, v := range verdicts {
 		y := 18 + (float64(i)+0.5)*row
-		s.Text(left-8, y+4, "end", "name", v.What+"  "+v.Wanted())
+		s.Text(left-8, y+4, "end", "name", v.Title+"  "+v.BoundText())
 		if v.Unknown() {
 			s.Text(left+6, y+4, "start", "value", "not measured")
 			continue
@@ -39,7 +39,7 @@ func goalDots(verdicts []Verdict) string {
 		if v.Met() {
 			color = "#2e7d32"
 		}
-		s.Dot(x.At(v.share()), y, color, fmt.Sprintf("%s: %s, %s", v.What, v.Measured, v.Word()))
+		s.Dot(x.At(v.share()), y, color, fmt.Sprintf("%s: %s, %s", v.Title, v.Measured, v.Status()))
 		s.Text(x.At(v.share())+8, y+4, "start", "value", svg.Short(v.Measured.Median))
 	}
 	return s.Done("goals")

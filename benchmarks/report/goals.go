@@ -10,7 +10,7 @@ import (
 
 // Goal is a performance target.
 type Goal struct {
-	What string
+	Title string
 	// Modes lists the benchmark modes that measure the goal. Only the latest result among these modes counts.
 	Modes []string
 	// These fields select one number in the results: Sheet is the table, Row the row, Peer the server, and Metric the
@@ -23,76 +23,76 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself, without dividing it by a baseline.
 	Absolute bool
-	// Against is the name of the baseline row: the server is compared with its own result in that row. If the field is
+	// BaselineRow is the name of the baseline row: the server is compared with its own result in that row. If the field is
 	// empty, the baseline is the result of the server named "etcd".
-	Against string
+	BaselineRow string
 }
 
 const (
-	ours = "pebbledash"
-	// ourCluster is the name under which Pebbledash appears in benchmarks with several members.
-	ourCluster = "four-groups"
+	pebbledashPeer = "pebbledash"
+	// pebbledashClusterPeer is the name under which Pebbledash appears in benchmarks with several members.
+	pebbledashClusterPeer = "four-groups"
 )
 
-// single is the list of the benchmark modes that measure a single member.
-var single = []string{"full", "quick"}
+// singleMemberModes is the list of the benchmark modes that measure a single member.
+var singleMemberModes = []string{"full", "quick"}
 
 // Goals lists all goals.
 var Goals = []Goal{
-	{"p50 of a GET through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, GET", ours, "p50 ms", 2, false, true, ""},
-	{"p99 of a GET through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, GET", ours, "p99 ms", 6, false, true, ""},
-	{"p50 of a LIST through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, LIST", ours, "p50 ms", 2, false, true, ""},
-	{"p99 of a LIST through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, LIST", ours, "p99 ms", 6, false, true, ""},
-	{"p50 of a GET through kube-apiserver, three members, ms", []string{"apiserver"}, "apiserver-reads", "3, GET", ours, "p50 ms", 3, false, true, ""},
-	{"p99 of a GET through kube-apiserver, three members, ms", []string{"apiserver"}, "apiserver-reads", "3, GET", ours, "p99 ms", 10, false, true, ""},
-	{"p50 of a LIST through kube-apiserver, three members, ms", []string{"apiserver"}, "apiserver-reads", "3, LIST", ours, "p50 ms", 3, false, true, ""},
-	{"p99 of a LIST through kube-apiserver, three members, ms", []string{"apiserver"}, "apiserver-reads", "3, LIST", ours, "p99 ms", 10, false, true, ""},
-	{"CPU for an API call, 200 a second", []string{"apiserver"}, "apiserver-calls", "1", ours, "CPU µs/op", 0.5, false, false, ""},
-	{"CPU of a put of 256 B, 64 clients", single, "put256", "8/64", ours, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a put of 256 B, 512 clients", single, "put256", "32/512", ours, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a put of 1 KiB, 64 clients", single, "put1k", "8/64", ours, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a put of 1 KiB, 512 clients", single, "put1k", "32/512", ours, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a Kubernetes txn, 64 clients", single, "txn1k", "8/64", ours, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a Kubernetes txn, 512 clients", single, "txn1k", "32/512", ours, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a put of 256 B, three members, 64 clients", []string{"cluster"}, "put256-groups", "9/64", ourCluster, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a put of 256 B, three members, 512 clients", []string{"cluster"}, "put256-groups", "33/512", ourCluster, "CPU µs/op", 0.3, false, false, ""},
-	{"CPU of a put with four raft groups", []string{"growth"}, "growth-groups", "4", ours, "put CPU µs/op", 1.15, false, false, "1"},
-	{"bytes written for a put of 256 B, keys with many versions", single, "put256", "8/64", ours, "written B/op", 1, false, false, ""},
-	{"bytes written for a put of 1 KiB, keys with many versions", single, "put1k", "8/64", ours, "written B/op", 1, false, false, ""},
-	{"puts of 256 B a second, 512 clients", single, "put256", "32/512", ours, "ops/s", 1.8, true, false, ""},
-	{"the same, three members", []string{"cluster"}, "put256-groups", "33/512", ourCluster, "ops/s", 1.8, true, false, ""},
-	{"p50 of a put of 256 B, 64 clients", single, "put256", "8/64", ours, "p50 ms", 0.6, false, false, ""},
-	{"p99 of a put of 256 B, 64 clients", single, "put256", "8/64", ours, "p99 ms", 0.5, false, false, ""},
-	{"p50 of a put of 256 B, one client", single, "put256", "1/1", ours, "p50 ms", 0.7, false, false, ""},
-	{"CPU of a put of 256 B, one client", single, "put256", "1/1", ours, "CPU µs/op", 0.4, false, false, ""},
-	{"memory of a small store under load", single, "put256", "8/64", ours, "RSS MiB", 1.5, false, false, ""},
-	{"CPU of a put of 10 KiB", []string{"growth"}, "growth-bytes", "10240", ours, "put CPU µs/op", 0.8, false, false, ""},
-	{"CPU of a put of 100 KiB", []string{"growth"}, "growth-bytes", "102400", ours, "put CPU µs/op", 0.8, false, false, ""},
-	{"CPU of a put of 1 MiB", []string{"growth"}, "growth-bytes", "1048576", ours, "put CPU µs/op", 0.8, false, false, ""},
-	{"most nodes with a p99 of 100 ms", []string{"mix"}, "mix-most", "", ours, "nodes", 2.2, true, false, ""},
-	{"CPU of a linearizable get, 64 clients", single, "get1k", "8/64", ours, "CPU µs/op", 0.35, false, false, ""},
-	{"CPU of a linearizable get, 512 clients", single, "get1k", "32/512", ours, "CPU µs/op", 0.35, false, false, ""},
-	{"list of 100k × 1 KiB as a stream, time", []string{"lists"}, "lists", "100k × 1 KiB, stream", ours, "list ms", 0.4, false, false, ""},
-	{"list of 100k × 1 KiB, memory above idle", []string{"lists"}, "lists", "100k × 1 KiB, whole", ours, "above idle MiB", 0.3, false, false, ""},
-	{"the same in pages of 500, time", []string{"lists"}, "lists", "100k × 1 KiB, pages", ours, "list ms", 0.3, false, false, ""},
-	{"CPU of an event, 100 watchers, 100 puts a second", []string{"fanout"}, "fanout", "100, 100/s", ours, "CPU µs/event", 0.4, false, false, ""},
-	{"CPU of an event, 100 watchers, 300 puts a second", []string{"fanout"}, "fanout", "100, 300/s", ours, "CPU µs/event", 0.4, false, false, ""},
-	{"CPU of an event, 100 watchers, 1,000 puts a second", []string{"fanout"}, "fanout", "100, 1000/s", ours, "CPU µs/event", 0.4, false, false, ""},
-	{"CPU of an event, 1,000 watchers, 100 puts a second", []string{"fanout"}, "fanout", "1000, 100/s", ours, "CPU µs/event", 0.4, false, false, ""},
-	{"CPU of an event, 1,000 watchers, 300 puts a second", []string{"fanout"}, "fanout", "1000, 300/s", ours, "CPU µs/event", 0.4, false, false, ""},
-	{"CPU of an event, 1,000 watchers, 1,000 puts a second", []string{"fanout"}, "fanout", "1000, 1000/s", ours, "CPU µs/event", 0.3, false, false, ""},
-	{"worst put beside a compaction of 1M versions", []string{"compaction"}, "compaction", "1M versions", ours, "worst ms", 0.1, false, false, ""},
-	{"bytes written per byte put, compacting, random values", []string{"compaction"}, "steady", "random", ours, "written B/B", 0.5, false, false, ""},
-	{"the same, values like Kubernetes'", []string{"compaction"}, "steady", "like Kubernetes'", ours, "written B/B", 0.5, false, false, ""},
-	{"memory with 1M × 1 KiB", []string{"large"}, "large", "1M", ours, "idle RSS MiB", 0.3, false, false, ""},
-	{"restart to first answer, 1M × 1 KiB", []string{"large"}, "large", "1M", ours, "restart s", 0.1, false, false, ""},
-	{"memory with 10M × 1 KiB, MiB", []string{"large"}, "large", "10M", ours, "idle RSS MiB", 1024, false, true, ""},
-	{"restart to first answer, 10M × 1 KiB, s", []string{"large"}, "large", "10M", ours, "restart s", 2, false, true, ""},
-	{"next write after kill -9 of the leader, median", []string{"failover"}, "failover", "20", ours, "next write ms", 1, false, false, ""},
-	{"the same, worst of 20", []string{"failover"}, "failover", "20", ours, "worst ms", 1, false, false, ""},
-	{"finding a text that all 100,000 pods have, worst ms", []string{"console"}, "console", "find a text in all", ours, "worst ms", 1000, false, true, ""},
-	{"the console's changes in all namespaces, 100,000 pods, median ms", []string{"console"}, "console", "what changed at all", ours, "first answer ms", 300, false, true, ""},
-	{"memory for them, MiB", []string{"console"}, "console", "what changed at all", ours, "above idle MiB", 50, false, true, ""},
+	{"p50 of a GET through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, GET", pebbledashPeer, "p50 ms", 2, false, true, ""},
+	{"p99 of a GET through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, GET", pebbledashPeer, "p99 ms", 6, false, true, ""},
+	{"p50 of a LIST through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, LIST", pebbledashPeer, "p50 ms", 2, false, true, ""},
+	{"p99 of a LIST through kube-apiserver, one member, ms", []string{"apiserver"}, "apiserver-reads", "1, LIST", pebbledashPeer, "p99 ms", 6, false, true, ""},
+	{"p50 of a GET through kube-apiserver, three members, ms", []string{"apiserver"}, "apiserver-reads", "3, GET", pebbledashPeer, "p50 ms", 3, false, true, ""},
+	{"p99 of a GET through kube-apiserver, three members, ms", []string{"apiserver"}, "apiserver-reads", "3, GET", pebbledashPeer, "p99 ms", 10, false, true, ""},
+	{"p50 of a LIST through kube-apiserver, three members, ms", []string{"apiserver"}, "apiserver-reads", "3, LIST", pebbledashPeer, "p50 ms", 3, false, true, ""},
+	{"p99 of a LIST through kube-apiserver, three members, ms", []string{"apiserver"}, "apiserver-reads", "3, LIST", pebbledashPeer, "p99 ms", 10, false, true, ""},
+	{"CPU for an API call, 200 a second", []string{"apiserver"}, "apiserver-calls", "1", pebbledashPeer, "CPU µs/op", 0.5, false, false, ""},
+	{"CPU of a put of 256 B, 64 clients", singleMemberModes, "put256", "8/64", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
+	{"CPU of a put of 256 B, 512 clients", singleMemberModes, "put256", "32/512", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
+	{"CPU of a put of 1 KiB, 64 clients", singleMemberModes, "put1k", "8/64", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
+	{"CPU of a put of 1 KiB, 512 clients", singleMemberModes, "put1k", "32/512", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
+	{"CPU of a Kubernetes txn, 64 clients", singleMemberModes, "txn1k", "8/64", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
+	{"CPU of a Kubernetes txn, 512 clients", singleMemberModes, "txn1k", "32/512", pebbledashPeer, "CPU µs/op", 0.3, false, false, ""},
+	{"CPU of a put of 256 B, three members, 64 clients", []string{"cluster"}, "put256-groups", "9/64", pebbledashClusterPeer, "CPU µs/op", 0.3, false, false, ""},
+	{"CPU of a put of 256 B, three members, 512 clients", []string{"cluster"}, "put256-groups", "33/512", pebbledashClusterPeer, "CPU µs/op", 0.3, false, false, ""},
+	{"CPU of a put with four raft groups", []string{"growth"}, "growth-groups", "4", pebbledashPeer, "put CPU µs/op", 1.15, false, false, "1"},
+	{"bytes written for a put of 256 B, keys with many versions", singleMemberModes, "put256", "8/64", pebbledashPeer, "written B/op", 1, false, false, ""},
+	{"bytes written for a put of 1 KiB, keys with many versions", singleMemberModes, "put1k", "8/64", pebbledashPeer, "written B/op", 1, false, false, ""},
+	{"puts of 256 B a second, 512 clients", singleMemberModes, "put256", "32/512", pebbledashPeer, "ops/s", 1.8, true, false, ""},
+	{"the same, three members", []string{"cluster"}, "put256-groups", "33/512", pebbledashClusterPeer, "ops/s", 1.8, true, false, ""},
+	{"p50 of a put of 256 B, 64 clients", singleMemberModes, "put256", "8/64", pebbledashPeer, "p50 ms", 0.6, false, false, ""},
+	{"p99 of a put of 256 B, 64 clients", singleMemberModes, "put256", "8/64", pebbledashPeer, "p99 ms", 0.5, false, false, ""},
+	{"p50 of a put of 256 B, one client", singleMemberModes, "put256", "1/1", pebbledashPeer, "p50 ms", 0.7, false, false, ""},
+	{"CPU of a put of 256 B, one client", singleMemberModes, "put256", "1/1", pebbledashPeer, "CPU µs/op", 0.4, false, false, ""},
+	{"memory of a small store under load", singleMemberModes, "put256", "8/64", pebbledashPeer, "RSS MiB", 1.5, false, false, ""},
+	{"CPU of a put of 10 KiB", []string{"growth"}, "growth-bytes", "10240", pebbledashPeer, "put CPU µs/op", 0.8, false, false, ""},
+	{"CPU of a put of 100 KiB", []string{"growth"}, "growth-bytes", "102400", pebbledashPeer, "put CPU µs/op", 0.8, false, false, ""},
+	{"CPU of a put of 1 MiB", []string{"growth"}, "growth-bytes", "1048576", pebbledashPeer, "put CPU µs/op", 0.8, false, false, ""},
+	{"most nodes with a p99 of 100 ms", []string{"mix"}, "mix-most", "", pebbledashPeer, "nodes", 2.2, true, false, ""},
+	{"CPU of a linearizable get, 64 clients", singleMemberModes, "get1k", "8/64", pebbledashPeer, "CPU µs/op", 0.35, false, false, ""},
+	{"CPU of a linearizable get, 512 clients", singleMemberModes, "get1k", "32/512", pebbledashPeer, "CPU µs/op", 0.35, false, false, ""},
+	{"list of 100k × 1 KiB as a stream, time", []string{"lists"}, "lists", "100k × 1 KiB, stream", pebbledashPeer, "list ms", 0.4, false, false, ""},
+	{"list of 100k × 1 KiB, memory above idle", []string{"lists"}, "lists", "100k × 1 KiB, whole", pebbledashPeer, "above idle MiB", 0.3, false, false, ""},
+	{"the same in pages of 500, time", []string{"lists"}, "lists", "100k × 1 KiB, pages", pebbledashPeer, "list ms", 0.3, false, false, ""},
+	{"CPU of an event, 100 watchers, 100 puts a second", []string{"fanout"}, "fanout", "100, 100/s", pebbledashPeer, "CPU µs/event", 0.4, false, false, ""},
+	{"CPU of an event, 100 watchers, 300 puts a second", []string{"fanout"}, "fanout", "100, 300/s", pebbledashPeer, "CPU µs/event", 0.4, false, false, ""},
+	{"CPU of an event, 100 watchers, 1,000 puts a second", []string{"fanout"}, "fanout", "100, 1000/s", pebbledashPeer, "CPU µs/event", 0.4, false, false, ""},
+	{"CPU of an event, 1,000 watchers, 100 puts a second", []string{"fanout"}, "fanout", "1000, 100/s", pebbledashPeer, "CPU µs/event", 0.4, false, false, ""},
+	{"CPU of an event, 1,000 watchers, 300 puts a second", []string{"fanout"}, "fanout", "1000, 300/s", pebbledashPeer, "CPU µs/event", 0.4, false, false, ""},
+	{"CPU of an event, 1,000 watchers, 1,000 puts a second", []string{"fanout"}, "fanout", "1000, 1000/s", pebbledashPeer, "CPU µs/event", 0.3, false, false, ""},
+	{"worst put beside a compaction of 1M versions", []string{"compaction"}, "compaction", "1M versions", pebbledashPeer, "worst ms", 0.1, false, false, ""},
+	{"bytes written per byte put, compacting, random values", []string{"compaction"}, "steady", "random", pebbledashPeer, "written B/B", 0.5, false, false, ""},
+	{"the same, values like Kubernetes'", []string{"compaction"}, "steady", "like Kubernetes'", pebbledashPeer, "written B/B", 0.5, false, false, ""},
+	{"memory with 1M × 1 KiB", []string{"large"}, "large", "1M", pebbledashPeer, "idle RSS MiB", 0.3, false, false, ""},
+	{"restart to first answer, 1M × 1 KiB", []string{"large"}, "large", "1M", pebbledashPeer, "restart s", 0.1, false, false, ""},
+	{"memory with 10M × 1 KiB, MiB", []string{"large"}, "large", "10M", pebbledashPeer, "idle RSS MiB", 1024, false, true, ""},
+	{"restart to first answer, 10M × 1 KiB, s", []string{"large"}, "large", "10M", pebbledashPeer, "restart s", 2, false, true, ""},
+	{"next write after kill -9 of the leader, median", []string{"failover"}, "failover", "20", pebbledashPeer, "next write ms", 1, false, false, ""},
+	{"the same, worst of 20", []string{"failover"}, "failover", "20", pebbledashPeer, "worst ms", 1, false, false, ""},
+	{"finding a text that all 100,000 pods have, worst ms", []string{"console"}, "console", "find a text in all", pebbledashPeer, "worst ms", 1000, false, true, ""},
+	{"the console's changes in all namespaces, 100,000 pods, median ms", []string{"console"}, "console", "what changed at all", pebbledashPeer, "first answer ms", 300, false, true, ""},
+	{"memory for them, MiB", []string{"console"}, "console", "what changed at all", pebbledashPeer, "above idle MiB", 50, false, true, ""},
 }
 
 // measure returns the goal's values in f, one per repetition. It returns nil if f does not measure the goal.
@@ -106,7 +106,7 @@ func (g Goal) measure(f *record.File) []float64 {
 		case r.Sheet != g.Sheet:
 		case r.Row == g.Row && r.Peer == g.Peer:
 			mine = r.Values[g.Metric]
-		case g.Against == "" && r.Row == g.Row && r.Peer == "etcd", r.Row == g.Against && r.Peer == g.Peer && g.Against != "":
+		case g.BaselineRow == "" && r.Row == g.Row && r.Peer == "etcd", r.Row == g.BaselineRow && r.Peer == g.Peer && g.BaselineRow != "":
 			theirs = r.Values[g.Metric]
 		}
 	}

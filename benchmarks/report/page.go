@@ -31,13 +31,13 @@ var sections = []section{
 		[]string{"put256", "put1k", "put16k", "put100k", "put1m", "txn1k", "get1k", "get1k-serializable"},
 		[]string{"CPU µs/op", "ops/s", "p50 ms", "p99 ms", "RSS MiB", "written B/op"},
 	},
-	{"Whole turns, one member", "", []string{"whole"}, wholeMetrics},
+	{"Whole turns, one member", "", []string{"whole"}, totalsMetrics},
 	{
 		"Three members", "CPU, memory and bytes are sums over the members.",
 		[]string{"put256-groups", "put1k-groups", "txn1k-groups"},
 		[]string{"CPU µs/op", "ops/s", "p50 ms", "p99 ms", "RSS MiB", "written B/op"},
 	},
-	{"Whole turns, three members", "", []string{"whole-members"}, wholeMetrics},
+	{"Whole turns, three members", "", []string{"whole-members"}, totalsMetrics},
 	{
 		"What kube-apiserver sends", "Open loop, from when each request was due.",
 		[]string{"mix"},
@@ -92,7 +92,7 @@ func Metrics(sheet string) []string {
 	return metrics
 }
 
-var wholeMetrics = []string{"start ms", "CPU s", "written B/write", "disk MiB"}
+var totalsMetrics = []string{"start ms", "CPU s", "written B/write", "disk MiB"}
 
 var growthMetrics = []string{"put CPU µs/op", "put p50 ms", "get CPU µs/op", "get p50 ms"}
 
@@ -103,7 +103,7 @@ func Page(w io.Writer, dir string, files []*record.File) error {
 	out.WriteString(head)
 	verdicts := Judge(Goals, files)
 	fmt.Fprintf(out, "<h2>Figures to reach</h2><p>By the latest result that has each.</p><figure>%s</figure>\n", goalDots(verdicts))
-	for _, s := range withRest(files) {
+	for _, s := range allSections(files) {
 		writeSection(out, s, files)
 	}
 	if err := writeTexts(out, dir); err != nil {
@@ -114,8 +114,8 @@ func Page(w io.Writer, dir string, files []*record.File) error {
 	return err
 }
 
-// withRest returns the page's predefined sections, plus a section for each result table that they do not show.
-func withRest(files []*record.File) []section {
+// allSections returns the page's predefined sections, plus a section for each result table that they do not show.
+func allSections(files []*record.File) []section {
 	all := slices.Clone(sections)
 	has := func(sheet string) bool {
 		return slices.ContainsFunc(all, func(s section) bool { return slices.Contains(s.sheets, sheet) })
@@ -208,7 +208,7 @@ func writeSection(out *strings.Builder, s section, files []*record.File) {
 			c.sortNumeric()
 			drawing = c.curves(below)
 		} else {
-			c.nameNumbers(below)
+			c.appendUnit(below)
 			drawing = c.dots()
 		}
 		fmt.Fprintf(out, "<figure><figcaption>%s</figcaption>%s</figure>\n", html.EscapeString(c.title), drawing)

@@ -25,9 +25,9 @@ func file(name, mode, sheet, row, metric string, mine, theirs []float64) *record
 }
 
 var (
-	less     = Goal{"CPU", single, "put256", "8/64", ours, "CPU µs/op", 0.5, false, false, ""}
-	more     = Goal{"rate", single, "put256", "8/64", ours, "ops/s", 1.7, true, false, ""}
-	absolute = Goal{"memory", []string{"large"}, "large", "10M", ours, "idle RSS MiB", 1024, false, true, ""}
+	less     = Goal{"CPU", singleMemberModes, "put256", "8/64", pebbledashPeer, "CPU µs/op", 0.5, false, false, ""}
+	more     = Goal{"rate", singleMemberModes, "put256", "8/64", pebbledashPeer, "ops/s", 1.7, true, false, ""}
+	absolute = Goal{"memory", []string{"large"}, "large", "10M", pebbledashPeer, "idle RSS MiB", 1024, false, true, ""}
 )
 
 func TestJudge(t *testing.T) {
@@ -49,12 +49,12 @@ func TestJudge(t *testing.T) {
 		{"what is missing", less, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{math.NaN()}, []float64{100}), "not measured"},
 		{"alone", less, file("a", "full", "put256", "8/64", "CPU µs/op", []float64{1}, nil), "not measured"},
 	} {
-		require.Equal(t, c.want, Judge([]Goal{c.goal}, []*record.File{c.file})[0].Word(), c.name)
+		require.Equal(t, c.want, Judge([]Goal{c.goal}, []*record.File{c.file})[0].Status(), c.name)
 	}
 	groups := file("a", "full", "put256", "8/64", "CPU µs/op", []float64{60}, []float64{1000})
 	groups.Rows = append(groups.Rows, file("a", "full", "put256", "1/1", "CPU µs/op", []float64{100}, []float64{1000}).Rows...)
 	against := less
-	against.Against = "1/1"
+	against.BaselineRow = "1/1"
 	require.InDelta(t, 0.6, Judge([]Goal{against}, []*record.File{groups})[0].Measured.Median, 1e-9, "against another row")
 	// Judge uses the latest result that measures the goal, here file 2. File 3 is later, but measures another load.
 	files := []*record.File{
@@ -64,7 +64,7 @@ func TestJudge(t *testing.T) {
 	}
 	v := Judge([]Goal{less}, files)[0]
 	require.Equal(t, "2", v.File)
-	require.Equal(t, "NOT MET", v.Word())
+	require.Equal(t, "NOT MET", v.Status())
 	require.InDelta(t, 1.8, v.share(), 1e-9)
 
 	var text strings.Builder
@@ -86,8 +86,8 @@ func TestGoalsAreDrawn(t *testing.T) {
 				}
 			}
 		}
-		require.True(t, found, g.What)
-		require.Positive(t, g.Bound, g.What)
+		require.True(t, found, g.Title)
+		require.Positive(t, g.Bound, g.Title)
 	}
 }
 
@@ -170,6 +170,6 @@ func TestGoalsCompareWithEtcd(t *testing.T) {
 	twoBuilds := file("2", "quick", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{11})
 	twoBuilds.Last, twoBuilds.Rows[1].Peer = "before", "before"
 	require.Equal(t, "1", Judge([]Goal{less}, []*record.File{withEtcd, twoBuilds})[0].File)
-	withEtcd.Last = ours
+	withEtcd.Last = pebbledashPeer
 	require.True(t, Judge([]Goal{less}, []*record.File{withEtcd})[0].Met())
 }

@@ -30,8 +30,8 @@ func (v Verdict) Met() bool {
 // Unknown reports whether the goal was not measured.
 func (v Verdict) Unknown() bool { return math.IsNaN(v.Measured.Median) }
 
-// Word returns the verdict as a short text, such as "not measured".
-func (v Verdict) Word() string {
+// Status returns the verdict as a short text, such as "not measured".
+func (v Verdict) Status() string {
 	switch {
 	case v.Unknown():
 		return "not measured"
@@ -41,15 +41,15 @@ func (v Verdict) Word() string {
 	return "NOT MET"
 }
 
-// Wanted returns the bound as text, with its comparison sign.
-func (v Verdict) Wanted() string {
+// BoundText returns the bound as text, with its comparison sign.
+func (v Verdict) BoundText() string {
 	sign := "≤"
 	if v.AtLeast {
 		sign = "≥"
 	}
 	text := fmt.Sprintf("%s %v", sign, v.Bound)
-	if v.Against != "" {
-		text += " × that of " + v.Against
+	if v.BaselineRow != "" {
+		text += " × that of " + v.BaselineRow
 	} else if !v.Absolute {
 		text += " × etcd's"
 	}
@@ -77,7 +77,7 @@ func WriteGoals(w io.Writer, verdicts []Verdict) error {
 	fmt.Fprintln(table, "figure to reach\twanted\tmeasured\t\tfrom")
 	met, known := 0, 0
 	for _, v := range verdicts {
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", v.What, v.Wanted(), v.Measured, v.Word(), v.File)
+		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", v.Title, v.BoundText(), v.Measured, v.Status(), v.File)
 		if !v.Unknown() {
 			known++
 			if v.Met() {

@@ -43,16 +43,16 @@ func (c *Canvas) Rect(x, y, w, h float64, class string) {
 	fmt.Fprintf(&c.drawn, `<rect x="%.1f" y="%.1f" width="%.1f" height="%.1f" class="%s"/>`, x, y, w, h, class)
 }
 
-// Across draws about n vertical grid lines for a horizontal scale, with labels below them.
-func (c *Canvas) Across(x Scale, n int, top, bottom float64) {
+// XAxis draws about n vertical grid lines for a horizontal scale, with labels below them.
+func (c *Canvas) XAxis(x Scale, n int, top, bottom float64) {
 	for _, t := range x.Ticks(n) {
 		c.Line(x.At(t), top, x.At(t), bottom, "grid", "")
 		c.Text(x.At(t), bottom+15, "middle", "tick", Short(t))
 	}
 }
 
-// Up draws about n horizontal grid lines for a vertical scale, with labels on their left.
-func (c *Canvas) Up(y Scale, n int, left, right float64) {
+// YAxis draws about n horizontal grid lines for a vertical scale, with labels on their left.
+func (c *Canvas) YAxis(y Scale, n int, left, right float64) {
 	for _, t := range y.Ticks(n) {
 		c.Line(left, y.At(t), right, y.At(t), "grid", "")
 		c.Text(left-6, y.At(t)+3.5, "end", "tick", Short(t))

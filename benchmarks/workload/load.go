@@ -86,8 +86,8 @@ func Reads(loads []Load) bool {
 	return slices.ContainsFunc(loads, func(l Load) bool { return !l.Writes })
 }
 
-// Full reports whether the load needs the full etcd API, which kine lacks.
-func (l Load) Full() bool { return l.kind == put || l.kind == serializableGet }
+// NeedsFullAPI reports whether the load needs the full etcd API, which kine lacks.
+func (l Load) NeedsFullAPI() bool { return l.kind == put || l.kind == serializableGet }
 
 // folders returns a key prefix for each of the load's resources, such as "/registry/pods/benchmark/". The prefixes do
 // not include l.folder.

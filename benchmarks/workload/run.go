@@ -126,7 +126,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 		})
 	}()
 
-	elapsed, err := conduct(ctx, cfg, p)
+	elapsed, err := runPhases(ctx, cfg, p)
 	p.phase.Store(over)
 	if clientErr := <-done; clientErr != nil {
 		err = clientErr
@@ -135,8 +135,8 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	return Result{Ops: len(latencies), Elapsed: elapsed, Latencies: latencies}, err
 }
 
-// conduct takes a run through its warmup and its measurement. It returns how long the measurement lasted.
-func conduct(ctx context.Context, cfg Config, p *progress) (time.Duration, error) {
+// runPhases takes a run through its warmup and its measurement. It returns how long the measurement lasted.
+func runPhases(ctx context.Context, cfg Config, p *progress) (time.Duration, error) {
 	for range cfg.Shape.Clients {
 		select {
 		case <-p.firstResponse:

@@ -13,12 +13,12 @@ type Shape struct {
 	Leader bool
 }
 
-const toLeader = "@leader"
+const leaderSuffix = "@leader"
 
 func (s Shape) String() string {
 	text := fmt.Sprintf("%d/%d", s.Conns, s.Clients)
 	if s.Leader {
-		text += toLeader
+		text += leaderSuffix
 	}
 	return text
 }
@@ -29,7 +29,7 @@ func ParseShapes(text string) ([]Shape, error) {
 	var shapes []Shape
 	for one := range strings.SplitSeq(text, ",") {
 		var s Shape
-		counts, leader := strings.CutSuffix(one, toLeader)
+		counts, leader := strings.CutSuffix(one, leaderSuffix)
 		s.Leader = leader
 		if n, err := fmt.Sscanf(counts, "%d/%d", &s.Conns, &s.Clients); n != 2 || err != nil || s.String() != one ||
 			s.Conns < 1 || s.Clients < s.Conns {

@@ -47,7 +47,7 @@ func (l *Limiter) dump(to io.Writer) {
 	for _, r := range l.allResources() {
 		for c := range r.counts {
 			n := &r.counts[c]
-			if refused := n.rejectedAll(); n.dispatched.Load()+n.waiting.Load()+refused > 0 {
+			if refused := n.totalRejected(); n.dispatched.Load()+n.waiting.Load()+refused > 0 {
 				fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%d\n", Class(c), r.name,
 					n.executing.Load(), n.seats.Load(), n.waiting.Load(), n.dispatched.Load(), refused)
 			}
@@ -55,9 +55,9 @@ func (l *Limiter) dump(to io.Writer) {
 	}
 	fmt.Fprint(w, "\nResource\tKeys\tBytesOfOne\tKeysInPart\tBytesOfOneInPart\n")
 	for _, r := range l.allResources() {
-		if r.whole.keys.Load()+r.part.keys.Load() > 0 {
+		if r.wholeEstimate.keys.Load()+r.partialEstimate.keys.Load() > 0 {
 			fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\n", r.name,
-				r.whole.keys.Load(), r.whole.bytes.Load(), r.part.keys.Load(), r.part.bytes.Load())
+				r.wholeEstimate.keys.Load(), r.wholeEstimate.bytes.Load(), r.partialEstimate.keys.Load(), r.partialEstimate.bytes.Load())
 		}
 	}
 	_ = w.Flush() // An error only means that the client has disconnected.

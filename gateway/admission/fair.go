@@ -38,7 +38,7 @@ type waiter struct {
 	queue      *queue // nil after the request has left its queue
 	seats      int64
 	ticket     *Ticket
-	turn       queueCharge
+	charge     queueCharge
 	// seq numbers the requests in order of arrival. It breaks ties between queues.
 	seq uint64
 }
@@ -69,14 +69,14 @@ type fairQueues struct {
 	all [numQueues]queue
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
-	// now is the current virtual time, taken from the queue that was served last. An idle queue jumps forward to this
+	// virtualTime is the current virtual time, taken from the queue that was served last. An idle queue jumps forward to this
 	// time when it gets a request, so it cannot save up credit.
-	now time.Duration
-	// latest is the highest virtual time that any queue has reached.
-	latest time.Duration
-	// guess is a moving average of how long a request holds its seats.
-	guess    time.Duration
-	arrivals uint64
+	virtualTime time.Duration
+	// maxVirtualTime is the highest virtual time that any queue has reached.
+	maxVirtualTime time.Duration
+	// durationEstimate is a moving average of how long a request holds its seats.
+	durationEstimate time.Duration
+	arrivals         uint64
 }
 
 // queueCharge records the estimated cost that was charged to a queue for one request.
@@ -102,7 +102,7 @@ func (f *fairQueues) push(w *waiter, flow uint64) bool {
 	}
 	if q.length == 0 {
 		f.busy |= 1 << q.number
-		q.start = max(q.start, f.now)
+		q.start = max(q.start, f.virtualTime)
 	}
 	f.arrivals++
 	w.seq, w.queue, w.prev, w.next = f.arrivals, q, q.last, nil
@@ -132,21 +132,21 @@ func (f *fairQueues) first() *waiter {
 // dispatch removes w from its queue, and charges the queue for w's estimated cost.
 func (f *fairQueues) dispatch(w *waiter, at time.Time) {
 	q := w.queue
-	f.now = max(f.now, q.start)
+	f.virtualTime = max(f.virtualTime, q.start)
 	f.remove(w)
-	w.turn = queueCharge{queue: q, charged: time.Duration(w.seats) * min(f.guess, maxDurationEstimate), began: at}
+	w.charge = queueCharge{queue: q, charged: time.Duration(w.seats) * min(f.durationEstimate, maxDurationEstimate), began: at}
 	q.executing++
 	q.seats += w.seats
-	f.charge(q, w.turn.charged)
+	f.charge(q, w.charge.charged)
 	if f.busy == 0 {
 		// No request is waiting. Advance the virtual time, so that past usage no longer counts against any queue.
-		f.now = f.latest
+		f.virtualTime = f.maxVirtualTime
 	}
 }
 
 func (f *fairQueues) charge(q *queue, d time.Duration) {
 	q.start += d
-	f.latest = max(f.latest, q.start)
+	f.maxVirtualTime = max(f.maxVirtualTime, q.start)
 }
 
 // remove takes w out of its queue.
@@ -175,5 +175,5 @@ func (f *fairQueues) settle(t queueCharge, seats int64, now time.Time) {
 	t.queue.executing--
 	t.queue.seats -= seats
 	f.charge(t.queue, time.Duration(seats)*took-t.charged)
-	f.guess += (took - f.guess) / weight
+	f.durationEstimate += (took - f.durationEstimate) / weight
 }

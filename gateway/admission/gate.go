@@ -50,7 +50,7 @@ func seatsIn(state uint64) int64   { return int64(state & (oneWaiting - 1)) }
 
 // newGate returns a gate with the given number of seats. REQUIRES: limit > 0.
 func newGate(name string, limit int, clock clock.Clock) *gate {
-	return &gate{name: name, limit: int64(limit), clock: clock, fair: fairQueues{guess: initialDurationEstimate}}
+	return &gate{name: name, limit: int64(limit), clock: clock, fair: fairQueues{durationEstimate: initialDurationEstimate}}
 }
 
 // tryEnter takes seats without waiting. It returns false if too few are free or another request is waiting.

@@ -40,7 +40,7 @@ type Config struct {
 	MaxInflight, MaxMutatingInflight int
 	// Resources holds the seat limits of individual resources, such as pods. MaxInflight and MaxMutatingInflight still
 	// apply.
-	Resources route.Numbers
+	Resources route.ResourceSettings
 	// Prefix is kube-apiserver's --etcd-prefix. It defaults to /registry.
 	Prefix route.Prefix
 	// MaxWait limits how long a request may wait for a seat. 0 means defaultMaxWait.
@@ -55,8 +55,8 @@ type Config struct {
 
 // ParseResourceLimits parses a comma-separated list of limits for individual resources. Each has the form
 // resource#n or group/resource#n.
-func ParseResourceLimits(text string) (route.Numbers, error) {
-	return route.ParseNumbers(text, 1, maxLimit)
+func ParseResourceLimits(text string) (route.ResourceSettings, error) {
+	return route.ParseResourceSettings(text, 1, maxLimit)
 }
 
 // A reason explains why a request stopped waiting for seats, or was rejected without waiting.
@@ -76,13 +76,13 @@ var reasonNames = [numReasons]string{"queue-full", "bytes-full", "time-out", "ca
 
 // A Limiter decides when requests may run. All methods may be called concurrently.
 type Limiter struct {
-	maxWait    time.Duration
-	clock      clock.Clock
-	quota      func() bool
-	seed       maphash.Seed
-	prefix     route.Prefix
-	healthKey  string
-	leaseRoots []string
+	maxWait        time.Duration
+	clock          clock.Clock
+	quotaReachedFn func() bool
+	seed           maphash.Seed
+	prefix         route.Prefix
+	healthKey      string
+	leaseRoots     []string
 	// gates holds the concurrency limit of each request [Class], or nil for a class without a limit.
 	gates    [numClasses]*gate
 	maxWidth int
@@ -104,7 +104,7 @@ type Limiter struct {
 // New returns a limiter, or an error if the limits in cfg are invalid.
 func New(cfg Config) (*Limiter, error) {
 	l := &Limiter{
-		maxWait: cfg.MaxWait, clock: cfg.Clock, quota: cfg.QuotaReached, seed: maphash.MakeSeed(),
+		maxWait: cfg.MaxWait, clock: cfg.Clock, quotaReachedFn: cfg.QuotaReached, seed: maphash.MakeSeed(),
 		prefix: cmp.Or(cfg.Prefix, route.DefaultEtcdPrefix),
 		other:  &resource{name: otherName},
 	}
@@ -143,7 +143,7 @@ func New(cfg Config) (*Limiter, error) {
 		if path == otherName {
 			return nil, fmt.Errorf("admission: cannot set a limit for resource %q: the name is reserved", otherName)
 		}
-		if r := l.addResource(path, limit.N); r.gate == nil || r.gate.limit != int64(limit.N) {
+		if r := l.addResource(path, limit.Value); r.gate == nil || r.gate.limit != int64(limit.Value) {
 			return nil, fmt.Errorf("admission: resource %s has two different request limits", path)
 		}
 	}
@@ -151,7 +151,7 @@ func New(cfg Config) (*Limiter, error) {
 	return l, nil
 }
 
-func (l *Limiter) quotaReached() bool { return l.quota != nil && l.quota() }
+func (l *Limiter) quotaReached() bool { return l.quotaReachedFn != nil && l.quotaReachedFn() }
 
 // arrivalOf describes a request that has to wait.
 func (l *Limiter) arrivalOf(ctx context.Context, r *resource, req any) arrival {

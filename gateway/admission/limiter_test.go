@@ -245,7 +245,7 @@ func TestLimitsHold(t *testing.T) {
 			put("/registry/events/a"), get("/registry/minions/a"), put("/registry/pods/a"),
 			put(leaseKey), get("/registry/pods/a"), all("/registry/small/"),
 		}
-		l.resourceOf([]byte("/registry/small/")).whole.record(1, 1, 1)
+		l.resourceOf([]byte("/registry/small/")).wholeEstimate.record(1, 1, 1)
 		var all sync.WaitGroup
 		for i := range 6 {
 			for range 100 {
@@ -518,8 +518,8 @@ func TestNoOvertaking(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 80})
 		require.Equal(t, 10, l.maxWidth)
-		l.resourceOf([]byte("/registry/pods/")).whole.record(1000, 1000, 1<<30) // Make this list take the most seats possible.
-		l.resourceOf([]byte("/registry/nodes/")).whole.record(1, 1, 1)
+		l.resourceOf([]byte("/registry/pods/")).wholeEstimate.record(1000, 1000, 1<<30) // Make this list take the most seats possible.
+		l.resourceOf([]byte("/registry/nodes/")).wholeEstimate.record(1, 1, 1)
 		wide, narrow := all("/registry/pods/"), all("/registry/nodes/")
 		var inside []Visit
 		for range 3 {
@@ -562,8 +562,8 @@ func TestNoOvertaking(t *testing.T) {
 func TestGivingUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newLimiter(t, Config{MaxInflight: 80})
-		l.resourceOf([]byte("/registry/pods/")).whole.record(1000, 1000, 1<<30)
-		l.resourceOf([]byte("/registry/nodes/")).whole.record(1, 1, 1)
+		l.resourceOf([]byte("/registry/pods/")).wholeEstimate.record(1000, 1000, 1<<30)
+		l.resourceOf([]byte("/registry/nodes/")).wholeEstimate.record(1, 1, 1)
 		var inside []Visit
 		for range 35 { // Take 35 of the 40 seats that lists may use.
 			inside = append(inside, l.Arrive("", all("/registry/nodes/")))

@@ -76,7 +76,7 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 	for _, r := range c.allResources() {
 		for class := range r.counts {
 			n, labels := &r.counts[class], []string{Class(class).String(), r.name}
-			if n.dispatched.Load() == 0 && n.waiting.Load() == 0 && n.rejectedAll() == 0 {
+			if n.dispatched.Load() == 0 && n.waiting.Load() == 0 && n.totalRejected() == 0 {
 				continue
 			}
 			switch Class(class) {

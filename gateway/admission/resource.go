@@ -22,10 +22,10 @@ type resource struct {
 	name string
 	// gate enforces the resource's own limit. It is nil if the resource has no limit.
 	gate *gate
-	// whole is the size estimate for lists that cover the entire resource.
-	whole estimate
-	// part is the size estimate for lists that cover a subset of the resource, such as one namespace.
-	part estimate
+	// wholeEstimate is the size estimate for lists that cover the entire resource.
+	wholeEstimate estimate
+	// partialEstimate is the size estimate for lists that cover a subset of the resource, such as one namespace.
+	partialEstimate estimate
 
 	counts [numClasses]counts
 	// requestsAtSweep is the resource's total request count at the last Sweep. Limiter.mu guards it.
@@ -82,7 +82,7 @@ func (l *Limiter) Sweep() {
 		var requests, present int64
 		for class := range r.counts {
 			n := &r.counts[class]
-			requests += n.dispatched.Load() + n.rejectedAll()
+			requests += n.dispatched.Load() + n.totalRejected()
 			present += n.executing.Load() + n.waiting.Load()
 		}
 		idle := requests == r.requestsAtSweep && present == 0
@@ -112,7 +112,7 @@ func (l *Limiter) allResources() []*resource {
 	return append(list, l.other)
 }
 
-func (c *counts) rejectedAll() int64 {
+func (c *counts) totalRejected() int64 {
 	var sum int64
 	for why := range c.rejected {
 		sum += c.rejected[why].Load()

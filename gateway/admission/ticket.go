@@ -23,13 +23,13 @@ type Ticket struct {
 	timer clock.Timer
 
 	// mu guards the fields below until the request is admitted or refused. Lock order: take mu before gate.mu.
-	mu           sync.Mutex
-	visit        Visit
-	err          error
-	arrival      arrival
-	waiter       waiter
-	began        time.Time
-	queued, over bool
+	mu               sync.Mutex
+	visit            Visit
+	err              error
+	arrival          arrival
+	waiter           waiter
+	began            time.Time
+	queued, finished bool
 }
 
 // Wait blocks until the request is admitted or refused. On success the caller must call Leave. ctx must be the
@@ -42,7 +42,7 @@ func (v *Visit) Wait(ctx context.Context, req any) (err error) {
 	} else {
 		t = &Ticket{done: make(chan struct{}, 1), timer: l.clock.NewTimer(l.maxWait)}
 	}
-	t.visit, t.err, t.queued, t.over, *v = *v, nil, false, false, Visit{}
+	t.visit, t.err, t.queued, t.finished, *v = *v, nil, false, false, Visit{}
 	t.Enqueue(ctx, req, nil)
 	timedOut := false
 	select {
@@ -80,7 +80,7 @@ func (v *Visit) Ticket(caller any) *Ticket {
 func (t *Ticket) Enqueue(ctx context.Context, req any, notify func([]*Ticket)) {
 	var h Handoff
 	t.mu.Lock()
-	if v := &t.visit; !t.over {
+	if v := &t.visit; !t.finished {
 		t.notify, t.queued = notify, true
 		t.began, t.arrival = v.limiter.clock.Now(), v.limiter.arrivalOf(ctx, v.resource, req)
 		v.resource.counts[v.class].waiting.Add(1)
@@ -104,10 +104,10 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 	defer h.Notify()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.over {
+	if t.finished {
 		return false
 	}
-	t.over = true
+	t.finished = true
 	v := &t.visit
 	if !t.queued {
 		v.LeaveTo(&h)
@@ -120,7 +120,7 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 	v.recordWait(t.began, why)
 	// Remove the request from its queue. This fails if another goroutine has just given the request its seats. That
 	// goroutine will then see the cancellation and free the seats, in onSeated.
-	if g := v.gates[v.entered]; g.dequeue(&t.waiter, why, &h) {
+	if g := v.gates[v.numEntered]; g.dequeue(&t.waiter, why, &h) {
 		g.waitingBytes.Add(-t.arrival.bytes)
 		v.LeaveTo(&h)
 	}
@@ -132,14 +132,14 @@ func (t *Ticket) advanceLocked(h *Handoff) {
 	v := &t.visit
 	why := admitted
 	if !v.tryGates() {
-		t.waiter = waiter{ticket: t, seats: v.seats[v.entered]}
-		if why = v.gates[v.entered].enqueue(&t.waiter, &t.arrival, h); why == admitted {
+		t.waiter = waiter{ticket: t, seats: v.seats[v.numEntered]}
+		if why = v.gates[v.numEntered].enqueue(&t.waiter, &t.arrival, h); why == admitted {
 			return
 		}
 		v.LeaveTo(h)
 		t.err = rpctypes.ErrGRPCRequestTooManyRequests
 	}
-	t.over = true
+	t.finished = true
 	v.recordWait(t.began, why)
 	if t.done != nil {
 		t.done <- struct{}{}
@@ -154,10 +154,10 @@ func (t *Ticket) onSeated(h *Handoff) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	v := &t.visit
-	v.gates[v.entered].waitingBytes.Add(-t.arrival.bytes)
-	v.turns[v.entered] = t.waiter.turn
-	v.entered++
-	if t.over {
+	v.gates[v.numEntered].waitingBytes.Add(-t.arrival.bytes)
+	v.charges[v.numEntered] = t.waiter.charge
+	v.numEntered++
+	if t.finished {
 		v.LeaveTo(h)
 		return
 	}

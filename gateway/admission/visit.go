@@ -10,17 +10,17 @@ import (
 // A Visit holds one request's seats, from [Limiter.Arrive] to [Visit.Leave]. The Visit belongs to the code that serves
 // the request.
 type Visit struct {
-	limiter  *Limiter
-	resource *resource
-	list     *estimate
+	limiter      *Limiter
+	resource     *resource
+	listEstimate *estimate
 	// gates lists the concurrency limits that the request must pass, in order. The request holds seats at
 	// gates[:entered].
-	gates   [2]*gate
-	seats   [2]int64
-	turns   [2]queueCharge
-	count   uint8
-	entered uint8
-	class   Class
+	gates      [2]*gate
+	seats      [2]int64
+	charges    [2]queueCharge
+	numGates   uint8
+	numEntered uint8
+	class      Class
 	// admitted is set while the request counts as executing.
 	admitted bool
 	// width is the number of seats that the request takes. It is 1 if the request's class has no limit.
@@ -38,16 +38,16 @@ func (l *Limiter) Arrive(method string, req any) Visit {
 	width := 1
 	switch {
 	case c.list != nil:
-		v.list = l.estimateOf(c.key, v.resource)
-		width = v.list.width(c.list)
+		v.listEstimate = l.estimateOf(c.key, v.resource)
+		width = v.listEstimate.width(c.list)
 	case c.txn != nil:
 		width = l.txnWidth(c.txn, evaluate.MaxTxnDepth)
 	}
 	for _, g := range [...]*gate{v.resource.gate, l.gates[c.class]} {
 		if g != nil && c.class != Exempt {
 			v.width = int32(max(1, min(width, l.maxWidth, int(g.limit))))
-			v.gates[v.count], v.seats[v.count] = g, int64(v.width)
-			v.count++
+			v.gates[v.numGates], v.seats[v.numGates] = g, int64(v.width)
+			v.numGates++
 		}
 	}
 	v.tryGates()
@@ -58,13 +58,13 @@ func (l *Limiter) Arrive(method string, req any) Visit {
 func (v *Visit) Admitted() bool { return v.admitted }
 
 // IsList reports whether the request is a list. If so, the caller should pass the size of the answer to RecordListSize.
-func (v *Visit) IsList() bool { return v.list != nil }
+func (v *Visit) IsList() bool { return v.listEstimate != nil }
 
 // tryGates tries to take seats at each of the request's gates (concurrency limits), without waiting. It returns false
 // at the first gate that has no room. The request keeps the seats that it has taken so far.
 func (v *Visit) tryGates() bool {
-	for ; v.entered < v.count; v.entered++ {
-		if !v.gates[v.entered].tryEnter(v.seats[v.entered]) {
+	for ; v.numEntered < v.numGates; v.numEntered++ {
+		if !v.gates[v.numEntered].tryEnter(v.seats[v.numEntered]) {
 			return false
 		}
 	}
@@ -93,14 +93,14 @@ func (v *Visit) LeaveTo(h *Handoff) {
 		n.executing.Add(-1)
 		n.seats.Add(-int64(v.width))
 	}
-	for v.entered > 0 {
-		v.entered--
-		v.gates[v.entered].leave(v.seats[v.entered], v.turns[v.entered], h)
+	for v.numEntered > 0 {
+		v.numEntered--
+		v.gates[v.numEntered].leave(v.seats[v.numEntered], v.charges[v.numEntered], h)
 	}
 }
 
 // IsWideList reports whether the request is a list that takes more than one seat.
-func (v *Visit) IsWideList() bool { return v.list != nil && v.width > 1 }
+func (v *Visit) IsWideList() bool { return v.listEstimate != nil && v.width > 1 }
 
 // AcquireProcessor waits for a CPU slot. There are only GOMAXPROCS/2 slots (at least one), so that wide lists leave
 // CPUs free for urgent requests. On success, the caller must call ReleaseProcessor before sending data to the client.

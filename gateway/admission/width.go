@@ -48,10 +48,10 @@ func updateEstimate(value *atomic.Int64, observed int64) {
 // EstimatedBytes predicts the total size of the keys and values that r will return. It returns 0 if there is no
 // estimate.
 func (v *Visit) EstimatedBytes(r *pb.RangeRequest) int {
-	if v.list == nil || v.list.keys.Load() == 0 {
+	if v.listEstimate == nil || v.listEstimate.keys.Load() == 0 {
 		return 0
 	}
-	return (v.list.width(r) - 1) * seatBytes
+	return (v.listEstimate.width(r) - 1) * seatBytes
 }
 
 // width returns the estimated number of seats that a list needs. The result may exceed Limiter.maxWidth.
@@ -83,9 +83,9 @@ func (e *estimate) width(r *pb.RangeRequest) int {
 // estimateOf returns the size estimate for a list that begins at key.
 func (l *Limiter) estimateOf(key []byte, r *resource) *estimate {
 	if l.isWhole(key, r) {
-		return &r.whole
+		return &r.wholeEstimate
 	}
-	return &r.part
+	return &r.partialEstimate
 }
 
 // txnWidth returns the total seats needed by a transaction's range reads. maxDepth limits the recursion into nested
@@ -110,7 +110,7 @@ func (l *Limiter) txnWidth(r *pb.TxnRequest, maxDepth int) int {
 // RecordListSize records the size of a list response, to improve future estimates. The first argument counts all keys
 // in the range, including those beyond the request's limit.
 func (v *Visit) RecordListSize(keys, sentKeys, sentBytes int64) {
-	if v.list != nil {
-		v.list.record(keys, sentKeys, sentBytes)
+	if v.listEstimate != nil {
+		v.listEstimate.record(keys, sentKeys, sentBytes)
 	}
 }

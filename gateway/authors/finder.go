@@ -55,7 +55,7 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 	switch {
 	case len(proven) > 0:
 		return mergeByUser(proven)
-	case err != nil && (c.Deleted || c.isMarked || c.cur == nil || c.isCreation() && c.hasGeneratedName()):
+	case err != nil && (c.Deleted || c.marksDeletion || c.cur == nil || c.isCreation() && c.hasGeneratedName()):
 		return nil
 	}
 	return mergeByUser(fitting)

@@ -39,8 +39,8 @@ type change struct {
 	prev, cur *unstructured.Unstructured
 	// managers are the field managers that made the change, if they are known.
 	managers []objects.Manager
-	// isMarked is set if a delete request marked the object for deletion without removing it.
-	isMarked bool
+	// marksDeletion is set if a delete request marked the object for deletion without removing it.
+	marksDeletion bool
 }
 
 func newChange(before, after *historypb.Version) *change {
@@ -52,7 +52,7 @@ func newChange(before, after *historypb.Version) *change {
 	}
 	if c.cur != nil && (c.prev != nil || c.isCreation()) {
 		c.managers = objects.Managers(c.prev, c.cur)
-		c.isMarked = c.prev != nil && objects.MarksForDeletion(c.prev, c.cur)
+		c.marksDeletion = c.prev != nil && objects.MarksForDeletion(c.prev, c.cur)
 	}
 	return c
 }
@@ -78,7 +78,7 @@ func (c *change) wasMarkedForDeletion() bool {
 }
 
 func (c *change) match(r *auditlog.Request) verdict {
-	if obj := cmp.Or(c.cur, c.prev); obj != nil && !selects(r, obj) {
+	if obj := cmp.Or(c.cur, c.prev); obj != nil && !matchesUIDAndSelector(r, obj) {
 		return noMatch
 	}
 	switch {
@@ -94,8 +94,8 @@ func (c *change) match(r *auditlog.Request) verdict {
 	return noMatch
 }
 
-// selects reports whether the object matches the request's UID and label selector.
-func selects(r *auditlog.Request, obj *unstructured.Unstructured) bool {
+// matchesUIDAndSelector reports whether the object matches the request's UID and label selector.
+func matchesUIDAndSelector(r *auditlog.Request, obj *unstructured.Unstructured) bool {
 	if r.UID != "" && r.UID != string(obj.GetUID()) {
 		return false
 	}
@@ -129,7 +129,7 @@ func (c *change) matchUpdate(r *auditlog.Request) verdict {
 	switch {
 	case r.Wrote && r.Revision == c.Revision:
 		return certainMatch
-	case c.isMarked || r.Revision == 0 && !c.allowsSubresource(r):
+	case c.marksDeletion || r.Revision == 0 && !c.allowsSubresource(r):
 		return noMatch
 	case !c.allowsManager(r):
 		// managedFields credits the change to a different field manager, which normally rules out r. But if a change
@@ -194,7 +194,7 @@ func (c *change) matchDeletionMark(r *auditlog.Request) verdict {
 	case c.cur == nil || c.prev == nil && c.cur.GetDeletionTimestamp() != nil:
 		// The old or the new object is unavailable, so we cannot tell whether deletionTimestamp is new.
 		return min(c.matchRevision(r), maybeMatch)
-	case !c.isMarked:
+	case !c.marksDeletion:
 		// An eviction adds a condition to the pod's status before deleting the pod.
 		if r.Subresource == "eviction" && c.prev != nil && len(c.managers) == 0 && objects.OnlyStatus(objects.Changes(c.prev, c.cur)) {
 			return maybeMatch

@@ -28,8 +28,8 @@ const (
 	maxWait    = 2 * time.Second
 	// readTimeout limits the time to read a batch. It equals kube-apiserver's timeout for sending one.
 	readTimeout = 30 * time.Second
-	// maxAhead is how far in the future an event's timestamp may be.
-	maxAhead = time.Minute
+	// maxFutureSkew is how far in the future an event's timestamp may be.
+	maxFutureSkew = time.Minute
 )
 
 var (
@@ -63,8 +63,8 @@ type WebhookConfig struct {
 type Webhook struct {
 	cfg WebhookConfig
 	// readSem is a semaphore that holds one token for each batch being read.
-	readSem chan struct{}
-	warned  throttle.Throttle
+	readSem      chan struct{}
+	warnThrottle throttle.Throttle
 }
 
 // NewWebhook returns a Webhook.
@@ -75,7 +75,7 @@ func NewWebhook(cfg WebhookConfig) *Webhook {
 // ServeHTTP implements http.Handler. It answers before the events are on disk.
 func (h *Webhook) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if code, err := h.authorize(r); err != nil {
-		if skipped, ok := h.warned.Allow(h.cfg.Clock.Now()); ok {
+		if skipped, ok := h.warnThrottle.Allow(h.cfg.Clock.Now()); ok {
 			h.cfg.Logger.Warn("refused audit events", "client", r.RemoteAddr, "suppressed", skipped, "error", err)
 		}
 		http.Error(w, err.Error(), code)
@@ -117,7 +117,7 @@ func (h *Webhook) receive(w http.ResponseWriter, r *http.Request) (code int, err
 	// Ignore the error. Every ResponseWriter supports deadlines, except in tests.
 	_ = http.NewResponseController(w).SetReadDeadline(h.cfg.Clock.Now().Add(readTimeout))
 	err = readEvents(r.Body, func(e *event) {
-		if e.StageTimestamp.After(h.cfg.Clock.Now().Add(maxAhead)) {
+		if e.StageTimestamp.After(h.cfg.Clock.Now().Add(maxFutureSkew)) {
 			h.cfg.Sink.Drop(1, errFuture)
 			return
 		}

@@ -94,7 +94,7 @@ func openChanges(ctx context.Context, client backuppb.BackupClient, after backup
 }
 
 func (c *changeStream) receive() error {
-	msg, err := recvInTime(c.stream.Recv, c.close)
+	msg, err := recvWithTimeout(c.stream.Recv, c.close)
 	c.unread = msg.GetChunk()
 	if c.received += int64(len(c.unread)); c.progress != nil {
 		c.progress(c.received)

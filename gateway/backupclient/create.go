@@ -58,11 +58,11 @@ func Run(ctx context.Context, cfg dial.Config, to *backup.Creation, opts Options
 	}
 	// "backup create" (onBegin == nil) may use a member that has no quorum. "backup follow" must not.
 	cfg.AllowNoQuorum = c.onBegin == nil
-	conn, err := dial.First(ctx, cfg, c.beginInTime)
-	if err != nil && len(c.suspects) > 0 && c.onBegin == nil {
+	conn, err := dial.First(ctx, cfg, c.beginWithTimeout)
+	if err != nil && len(c.corruptEndpoints) > 0 && c.onBegin == nil {
 		// Every usable member has a CORRUPT alarm. Accept one of them, because a damaged backup is better than none.
-		c.acceptsSuspect = true
-		conn, err = dial.First(ctx, cfg, c.beginInTime)
+		c.allowCorrupt = true
+		conn, err = dial.First(ctx, cfg, c.beginWithTimeout)
 	}
 	if err != nil {
 		return nil, err
@@ -86,31 +86,31 @@ type creator struct {
 	// tip identifies the newest revision that is already backed up, including changes stored by "backup follow". It is
 	// zero if there is no earlier backup to continue.
 	tip backup.Mark
-	// acceptsSuspect allows a full backup of a member that has a CORRUPT alarm.
-	acceptsSuspect bool
-	// suspects lists the endpoints that were skipped because of a CORRUPT alarm.
-	suspects []string
+	// allowCorrupt allows a full backup of a member that has a CORRUPT alarm.
+	allowCorrupt bool
+	// corruptEndpoints lists the endpoints that were skipped because of a CORRUPT alarm.
+	corruptEndpoints []string
 
 	// The following fields are set by creator.begin.
 	manifest *backup.Manifest
 	transfer func(context.Context) error
 }
 
-// beginInTime is like begin, but gives up after beginLimit.
-func (c *creator) beginInTime(ctx context.Context, conn *grpc.ClientConn) error {
+// beginWithTimeout is like begin, but gives up after beginTimeout.
+func (c *creator) beginWithTimeout(ctx context.Context, conn *grpc.ClientConn) error {
 	ctx, cancel := context.WithCancel(ctx) // Do not defer cancel: the transfer uses ctx until Run returns.
-	_, err := dial.Within(beginLimit, errNotBegun, func() (struct{}, error) { return struct{}{}, c.begin(ctx, conn) }, cancel)
+	_, err := dial.Within(beginTimeout, errBeginTimeout, func() (struct{}, error) { return struct{}{}, c.begin(ctx, conn) }, cancel)
 	return err
 }
 
 // begin asks a member to start an incremental backup or, if that is not possible, a full backup.
 func (c *creator) begin(ctx context.Context, conn *grpc.ClientConn) error {
-	if !c.acceptsSuspect && slices.Contains(c.suspects, conn.Target()) {
+	if !c.allowCorrupt && slices.Contains(c.corruptEndpoints, conn.Target()) {
 		// An earlier attempt found a CORRUPT alarm on this member. Do not make it prepare another backup that we would
 		// discard.
-		return errSuspect
+		return errCorruptAlarm
 	}
-	if !c.Full && c.to.CanExtend() && !isOfSuspect(c.to.Previous) {
+	if !c.Full && c.to.CanExtend() && !hasCorruptAlarm(c.to.Previous) {
 		err := c.beginIncremental(ctx, backuppb.NewBackupClient(conn))
 		if err == nil || c.isFatal(err) {
 			return err
@@ -160,12 +160,12 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 	}
 }
 
-// errSuspect has the code Unavailable, so that dial.First tries the next endpoint.
-var errSuspect = status.Error(codes.Unavailable, "the member has an active CORRUPT alarm")
+// errCorruptAlarm has the code Unavailable, so that dial.First tries the next endpoint.
+var errCorruptAlarm = status.Error(codes.Unavailable, "the member has an active CORRUPT alarm")
 
-// isOfSuspect reports whether the backup m was taken from a member that had a CORRUPT alarm. An alarm with member ID 0
+// hasCorruptAlarm reports whether the backup m was taken from a member that had a CORRUPT alarm. An alarm with member ID 0
 // applies to all members.
-func isOfSuspect(m *backup.Manifest) bool {
+func hasCorruptAlarm(m *backup.Manifest) bool {
 	return slices.ContainsFunc(m.Alarms, func(text string) bool {
 		var a pb.AlarmMember
 		return prototext.Unmarshal([]byte(text), &a) == nil && a.Alarm == pb.AlarmType_CORRUPT &&

@@ -18,10 +18,10 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minSpacing limits how often unscheduled backups are taken. Such a backup is needed when a compaction discards
-	// changes that were not copied yet. The backup starts at least minSpacing*FollowConfig.Interval after the start of
+	// minIntervalsBetweenBackups limits how often unscheduled backups are taken. Such a backup is needed when a compaction discards
+	// changes that were not copied yet. The backup starts at least minIntervalsBetweenBackups*FollowConfig.Interval after the start of
 	// the last successful backup. Scheduled backups are not delayed.
-	minSpacing = 5
+	minIntervalsBetweenBackups = 5
 )
 
 // FollowConfig configures a Follower.
@@ -127,7 +127,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.prune(ctx, repository)
 		}
 		if err == nil {
-			f.sleep(ctx, min(due, minSpacing*f.cfg.Interval-f.cfg.Clock.Since(began)), nil)
+			f.sleep(ctx, min(due, minIntervalsBetweenBackups*f.cfg.Interval-f.cfg.Clock.Since(began)), nil)
 			due = f.cfg.IncrementalEvery - f.cfg.Clock.Since(began)
 		}
 	}
@@ -153,7 +153,7 @@ func (f *Follower) resume(ctx context.Context, r *backup.Repository) (time.Durat
 		return 0, err
 	}
 	newest := c.Backups[len(c.Backups)-1]
-	if newest.Line == "" || isOfSuspect(newest) {
+	if newest.Line == "" || hasCorruptAlarm(newest) {
 		return 0, nil
 	}
 	tip, damage, err := r.Tip(ctx, newest.Line, newest)
@@ -211,7 +211,7 @@ func (f *Follower) backUp(ctx context.Context, began time.Time) (err error) {
 	if err != nil {
 		return err
 	}
-	f.metrics.added(m.Kind(), m.NewBytes)
+	f.metrics.recordAdded(m.Kind(), m.NewBytes)
 	f.cfg.Logger.Info("added a backup", "id", m.ID, "kind", m.Kind(), "line", m.Line, "revision", m.Revision,
 		"new_bytes", m.NewBytes, "unconfirmed", m.Unconfirmed, "took", f.cfg.Clock.Since(began))
 

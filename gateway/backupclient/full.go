@@ -31,9 +31,9 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 		return errors.New("the server's first message has no backup header")
 	}
 	m := manifestOf(head)
-	if isOfSuspect(m) && !c.acceptsSuspect {
-		c.suspects = append(c.suspects, conn.Target())
-		return errSuspect
+	if hasCorruptAlarm(m) && !c.allowCorrupt {
+		c.corruptEndpoints = append(c.corruptEndpoints, conn.Target())
+		return errCorruptAlarm
 	}
 	// Flag the backup as unconfirmed if the member has no quorum. Older members send neither head.Mark nor
 	// head.Unconfirmed, so test their quorum directly.
@@ -62,12 +62,12 @@ func (c *creator) beginFull(ctx context.Context, conn *grpc.ClientConn) error {
 	return nil
 }
 
-// quorumLimit is how long hasQuorum waits for an answer.
-const quorumLimit = 5 * time.Second
+// quorumTimeout is how long hasQuorum waits for an answer.
+const quorumTimeout = 5 * time.Second
 
 // hasQuorum reports whether the member answers a linearizable read.
 func hasQuorum(ctx context.Context, conn *grpc.ClientConn) bool {
-	ctx, cancel := context.WithTimeout(ctx, quorumLimit)
+	ctx, cancel := context.WithTimeout(ctx, quorumTimeout)
 	defer cancel()
 	_, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: []byte{0}, CountOnly: true})
 	return err == nil
@@ -102,7 +102,7 @@ func (r *receiver) run(ctx context.Context, total uint64) error {
 			return err
 		}
 	}
-	switch _, err := recvInTime(r.stream.Recv, r.cancel); {
+	switch _, err := recvWithTimeout(r.stream.Recv, r.cancel); {
 	case err == nil:
 		return errors.New("the server sent a message after the last file")
 	case !errors.Is(err, io.EOF):
@@ -112,7 +112,7 @@ func (r *receiver) run(ctx context.Context, total uint64) error {
 }
 
 func (r *receiver) recv() (*backuppb.CreateResponse, error) {
-	msg, err := recvInTime(r.stream.Recv, r.cancel)
+	msg, err := recvWithTimeout(r.stream.Recv, r.cancel)
 	if errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF
 	}
@@ -131,7 +131,7 @@ func (r *receiver) receive(ctx context.Context, announced []*backuppb.File) erro
 			return fmt.Errorf("the server announced file %q with a checksum of the wrong length (%d bytes)", f.Name, len(f.Sha256))
 		}
 		files[i] = backup.File{Name: f.Name, Size: int64(f.Size), SHA: backup.Sum(f.Sha256)}
-		switch has, err := r.to.Has(ctx, files[i]); {
+		switch has, err := r.to.TryReuse(ctx, files[i]); {
 		case err != nil:
 			return err
 		case has:

@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
-// hashLimit is the timeout for a HashKV call. It is long because the member must read its whole store.
-const hashLimit = 30 * time.Minute
+// hashTimeout is the timeout for a HashKV call. It is long because the member must read its whole store.
+const hashTimeout = 30 * time.Minute
 
 // Hash returns a member's HashKV at a revision.
 func Hash(ctx context.Context, cfg dial.Config, revision int64) (hash backup.Hash, err error) {
@@ -27,9 +27,9 @@ func Hash(ctx context.Context, cfg dial.Config, revision int64) (hash backup.Has
 	return hash, conn.Close()
 }
 
-// hashKV asks a member for its hash at a revision. It gives up after hashLimit.
+// hashKV asks a member for its hash at a revision. It gives up after hashTimeout.
 func hashKV(ctx context.Context, conn *grpc.ClientConn, revision int64) (backup.Hash, error) {
-	ctx, cancel := context.WithTimeout(ctx, hashLimit)
+	ctx, cancel := context.WithTimeout(ctx, hashTimeout)
 	defer cancel()
 	r, err := pb.NewMaintenanceClient(conn).HashKV(ctx, &pb.HashKVRequest{Revision: revision})
 	// Before the first compaction, HashKV reports a compact revision of -1. Use 0 instead.

@@ -29,7 +29,7 @@ func TestHashHasDeadline(t *testing.T) {
 	endpoint := serve(t, &pb.Maintenance_ServiceDesc, deadlineReporter{})
 	hash, err := Hash(t.Context(), dial.Config{Endpoints: []string{endpoint}, DialTimeout: time.Minute}, 1)
 	require.NoError(t, err)
-	require.InDelta(t, hashLimit.Seconds(), hash.Sum, hashLimit.Seconds()/2)
+	require.InDelta(t, hashTimeout.Seconds(), hash.Sum, hashTimeout.Seconds()/2)
 }
 
 // A full backup asks the member for HashKV. This call needs a deadline, because the member's disk may hang.
@@ -40,5 +40,5 @@ func TestAskHashHasDeadline(t *testing.T) {
 	defer func() { require.NoError(t, conn.Close()) }()
 	hash := askHash(t.Context(), conn, &backuppb.Head{Revision: 1})
 	require.NotNil(t, hash)
-	require.InDelta(t, hashLimit.Seconds(), hash.Sum, hashLimit.Seconds()/2)
+	require.InDelta(t, hashTimeout.Seconds(), hash.Sum, hashTimeout.Seconds()/2)
 }

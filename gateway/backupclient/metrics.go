@@ -66,7 +66,7 @@ func newMetrics(f *Follower) *metrics {
 	return m
 }
 
-func (m *metrics) added(kind string, bytes int64) {
+func (m *metrics) recordAdded(kind string, bytes int64) {
 	m.count.WithLabelValues(kind).Inc()
 	m.bytes.WithLabelValues(kind).Add(float64(bytes))
 }

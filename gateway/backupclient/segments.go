@@ -18,10 +18,10 @@ const (
 	// idleInterval is how often an empty segment is stored while nothing changes, to show that the repository is up to
 	// date.
 	idleInterval = 10 * time.Second
-	// headLimit is how long a member may take to begin sending changes.
-	headLimit = 10 * time.Second
-	// lastSegmentLimit is the timeout for each attempt to store the final segment at shutdown.
-	lastSegmentLimit = 5 * time.Second
+	// headTimeout is how long a member may take to begin sending changes.
+	headTimeout = 10 * time.Second
+	// lastSegmentTimeout is the timeout for each attempt to store the final segment at shutdown.
+	lastSegmentTimeout = 5 * time.Second
 	// lastSegmentAttempts limits the attempts to store the final segment at shutdown. One unresponsive member can use
 	// up two attempts: one on the existing connection, and one after reconnecting.
 	lastSegmentAttempts = 3
@@ -75,7 +75,7 @@ func (s *segmenter) storeLast(ctx context.Context) {
 	var err error
 	var timedOut bool
 	for range lastSegmentAttempts {
-		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastSegmentLimit)
+		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastSegmentTimeout)
 		err = s.step(last)
 		timedOut = last.Err() != nil
 		cancel()
@@ -84,7 +84,7 @@ func (s *segmenter) storeLast(ctx context.Context) {
 		}
 	}
 	if timedOut {
-		s.cfg.Logger.Warn("could not store the last changes before shutdown: timed out", "limit", lastSegmentLimit)
+		s.cfg.Logger.Warn("could not store the last changes before shutdown: timed out", "limit", lastSegmentTimeout)
 	} else {
 		s.cfg.Logger.Warn("could not store the last changes before shutdown", "error", err)
 	}
@@ -192,7 +192,7 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 	}
 	ctx, cancel := context.WithCancel(metadata.NewOutgoingContext(ctx, s.token))
 	defer cancel()
-	changes, err := dial.Within(headLimit, errNoHead, func() (*changeStream, error) {
+	changes, err := dial.Within(headTimeout, errNoHead, func() (*changeStream, error) {
 		return openChanges(ctx, backuppb.NewBackupClient(s.conn), from.mark, false)
 	}, cancel)
 	if err != nil {
@@ -215,7 +215,7 @@ func (s *segmenter) add(ctx context.Context, from *position, previous backup.Poi
 		return backup.Mark{}, err
 	}
 	s.last, s.storedAt = head, s.cfg.Clock.Now()
-	s.metrics.added(kindSegment, size)
+	s.metrics.recordAdded(kindSegment, size)
 	return head.To, nil
 }
 

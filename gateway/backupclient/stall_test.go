@@ -67,6 +67,6 @@ func TestBackupDoesNotBegin(t *testing.T) {
 		conn := frozenConn(t)
 		defer func() { require.NoError(t, conn.Close()) }()
 		c := creator{Options: Options{Full: true}}
-		require.Equal(t, codes.DeadlineExceeded, status.Code(c.beginInTime(t.Context(), conn)))
+		require.Equal(t, codes.DeadlineExceeded, status.Code(c.beginWithTimeout(t.Context(), conn)))
 	})
 }

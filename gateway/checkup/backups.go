@@ -8,12 +8,12 @@ import (
 const (
 	// defaultMaxAge is the age at which the last backup is overdue, if backups follow no regular schedule.
 	defaultMaxAge = 25 * time.Hour
-	// followPause is how long "backup follow" may go without fetching before it counts as late.
-	followPause = 5 * time.Minute
+	// maxFollowGap is how long "backup follow" may go without fetching before it counts as late.
+	maxFollowGap = 5 * time.Minute
 )
 
-// backups returns a [Finding] if the next backup is late. It also sets c.LastBackup and c.Followed.
-func (c *Cluster) backups(now time.Time) []Finding {
+// checkBackups returns a [Finding] if the next backup is late. It also sets c.LastBackup and c.Followed.
+func (c *Cluster) checkBackups(now time.Time) []Finding {
 	var times []time.Time
 	var followed time.Time
 	// Backups made before knownSince may be missing from the members' health reports, because a member forgets its
@@ -26,13 +26,13 @@ func (c *Cluster) backups(now time.Time) []Finding {
 			knownSince = now
 			continue
 		}
-		if t := m.Report.Followed; !t.IsZero() && t.Add(-m.Offset).After(followed) {
-			followed = t.Add(-m.Offset)
+		if t := m.Report.LastFetch; !t.IsZero() && t.Add(-m.ClockOffset).After(followed) {
+			followed = t.Add(-m.ClockOffset)
 		}
 		for _, t := range m.Report.Backups {
-			times = append(times, t.Add(-m.Offset))
+			times = append(times, t.Add(-m.ClockOffset))
 		}
-		if started := m.Report.Started.Add(-m.Offset); started.After(knownSince) {
+		if started := m.Report.Started.Add(-m.ClockOffset); started.After(knownSince) {
 			knownSince = started
 		}
 	}
@@ -40,7 +40,7 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	if len(times) > 0 {
 		c.LastBackup = times[len(times)-1]
 	}
-	c.Followed = now.Sub(followed) <= followPause
+	c.Followed = now.Sub(followed) <= maxFollowGap
 	isFollowLast := followed.After(c.LastBackup)
 	if isFollowLast {
 		c.LastBackup = followed
@@ -50,14 +50,14 @@ func (c *Cluster) backups(now time.Time) []Finding {
 	}
 	age := now.Sub(knownSince)
 	due, f := defaultMaxAge, Finding{
-		Level: Warn, What: "No member has served a backup or a snapshot for " + FormatDuration(age) + ".",
+		Level: Warn, Summary: "No member has served a backup or a snapshot for " + FormatDuration(age) + ".",
 		Advice: "Check your backup job, or set one up with \"pebbledash backup\".",
 	}
 	if isFollowLast {
-		due, f.What, f.Advice = followPause, "The continuous backup has fetched nothing for "+FormatDuration(age)+".", `Check that "pebbledash backup follow" runs, and read its log.`
+		due, f.Summary, f.Advice = maxFollowGap, "The continuous backup has fetched nothing for "+FormatDuration(age)+".", `Check that "pebbledash backup follow" runs, and read its log.`
 	} else if interval := regularInterval(times); interval > 0 {
 		due = 2*interval + sampleInterval
-		f.What += " Before that, there was one every " + FormatDuration(interval) + "."
+		f.Summary += " Before that, there was one every " + FormatDuration(interval) + "."
 	}
 	if age <= due {
 		return nil

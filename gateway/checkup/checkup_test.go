@@ -93,11 +93,11 @@ func (c *cluster) pass(d time.Duration) {
 // findings returns the cluster's findings as the first member reports them.
 func (c *cluster) findings(t *testing.T) string {
 	t.Helper()
-	c.pass(freshFor)
+	c.pass(reportTTL)
 	var all []string
 	for _, f := range c[0].Cluster(t.Context()).Findings {
-		require.NotEmpty(t, f.Advice, f.What)
-		all = append(all, fmt.Sprint(f.Level, " ", f.Members, " ", f.What))
+		require.NotEmpty(t, f.Advice, f.Summary)
+		all = append(all, fmt.Sprint(f.Level, " ", f.Members, " ", f.Summary))
 	}
 	return strings.Join(all, "\n")
 }
@@ -136,13 +136,13 @@ func TestFindings(t *testing.T) {
 			"warn [] 80% of the quota of group events is used.",
 		},
 		{func(c *cluster) { c[1].diskErr = errors.New("stalled") }, "bad [m2] The disk does not work: stalled."},
-		{func(c *cluster) { c[1].sync(fewOutliers) }, ""},
+		{func(c *cluster) { c[1].sync(toleratedOutliers) }, ""},
 		{func(c *cluster) { c[1].sync(5) }, "warn [m2] The disk is slow: more than 1% of raft log syncs take longer than half a second."},
 		{func(c *cluster) { c[1].sync(5); c.pass(2 * shortWindow) }, ""},
 		{func(c *cluster) { c[0].expireIn(29 * day) }, ""},
 		{func(c *cluster) { c[0].expireIn(6 * day); c[2].expireIn(6 * day) }, "warn [m1 m3] The certificate for members expires in 5 days."},
 		{func(c *cluster) { c[1].expireIn(-day) }, "bad [m2] The certificate for members has expired."},
-		{func(c *cluster) { c[1].clock.Advance(maxOffset) }, ""},
+		{func(c *cluster) { c[1].clock.Advance(maxClockOffset) }, ""},
 		{func(c *cluster) { c[1].clock.Advance(5 * time.Minute) }, "warn [m2] The member's clock is 5 minutes ahead of the clock of the member that ran this check."},
 		{func(c *cluster) { c[0].clock.Advance(3 * time.Second) }, "warn [m2 m3] The member's clock is 3 seconds behind the clock of the member that ran this check."},
 		{func(c *cluster) { c[0].closed, c[1].closed = 5000, 4500 }, "warn [m3] The member is more than 1000 revisions behind."},
@@ -190,7 +190,7 @@ func TestRules(t *testing.T) {
 		metric.Set(r.limit)
 		require.Empty(t, c.findings(t))
 		metric.Inc()
-		require.Equal(t, fmt.Sprint(r.Level, " [m2] ", r.What), c.findings(t))
+		require.Equal(t, fmt.Sprint(r.Level, " [m2] ", r.Summary), c.findings(t))
 		c.pass(2 * longWindow)
 		require.Equal(t, r.window == 0, c.findings(t) != "", r.metric)
 		require.LessOrEqual(t, len(c[1].samples), 4)
@@ -221,7 +221,7 @@ func TestLateBackups(t *testing.T) {
 	fetches.Add(minFetches)
 	require.Empty(t, c.findings(t))
 	require.True(t, c[0].Cluster(t.Context()).Followed)
-	c.pass(2 * followPause)
+	c.pass(2 * maxFollowGap)
 	require.Equal(t, "warn [] The continuous backup has fetched nothing for 10 minutes.", c.findings(t))
 }
 
@@ -235,7 +235,7 @@ func TestHangingDisk(t *testing.T) {
 		return 0, 0, nil
 	}
 	require.Empty(t, f.ReportJSON(ctx))
-	require.Len(t, f.reporting, 1)
+	require.Len(t, f.reportSem, 1)
 	require.Empty(t, f.ReportJSON(ctx))
 	close(release)
 	require.NotEmpty(t, f.ReportJSON(t.Context()))
@@ -279,7 +279,7 @@ func (c setBack) Now() time.Time { return c.Manual.Now().AddDate(-1, 0, 0) }
 func TestBackupsAfterClockWasAhead(t *testing.T) {
 	c := newCluster()
 	f := c[1]
-	f.followed, f.backups = f.started, []time.Time{f.started}
+	f.lastFetch, f.backups = f.started, []time.Time{f.started}
 	c.pass(72 * time.Hour)
 	f.cfg.Clock = setBack{f.clock}
 	require.Contains(t, c.findings(t), "No member has served a backup or a snapshot for 3 days.")
@@ -293,5 +293,5 @@ func (c resumed) Now() time.Time { return c.Manual.Now().Add(72 * time.Hour) }
 func TestBackupsAfterSuspend(t *testing.T) {
 	f := newCluster()[1]
 	f.cfg.Clock = resumed{f.clock}
-	require.Equal(t, f.started, f.redate(f.started))
+	require.Equal(t, f.started, f.adjustForClockStep(f.started))
 }

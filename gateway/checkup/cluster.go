@@ -16,12 +16,12 @@ import (
 )
 
 const (
-	// freshFor is how long the members' health reports are reused.
-	freshFor = time.Second
+	// reportTTL is how long the members' health reports are reused.
+	reportTTL = time.Second
 	// askTimeout is how long to wait for another member's health report.
 	askTimeout = readTimeout + 2*time.Second
-	// maxOffset is the largest tolerated clock difference, as in etcd.
-	maxOffset = time.Second
+	// maxClockOffset is the largest tolerated clock difference, as in etcd.
+	maxClockOffset = time.Second
 	// maxBehind is the largest tolerated lag of a member, in revisions.
 	maxBehind = 1000
 	// fullPercent is the threshold for reporting a quota as nearly full.
@@ -44,11 +44,11 @@ type Member struct {
 	ID   uint64
 	Name string
 	// Report is nil if the member sent no health report. The Absence field then holds a brief reason.
-	Report  *Report
-	Absence string
-	// Offset is how far the member's clock is ahead of the local one. It may understate the difference by one round
+	Report        *Report
+	AbsenceReason string
+	// ClockOffset is how far the member's clock is ahead of the local one. It may understate the difference by one round
 	// trip.
-	Offset time.Duration
+	ClockOffset time.Duration
 	// Behind is a lower bound on the member's lag, in revisions.
 	Behind   int64
 	Findings []Finding
@@ -70,10 +70,10 @@ func (m *Member) Level(topic string) Level {
 func (m *Monitor) Cluster(ctx context.Context) *Cluster {
 	m.collectMu.Lock()
 	defer m.collectMu.Unlock()
-	if m.cluster == nil || m.cfg.Clock.Since(m.collected) >= freshFor {
+	if m.cluster == nil || m.cfg.Clock.Since(m.collectedAt) >= reportTTL {
 		// Other callers share the result, so this caller's cancellation must not interrupt the collection.
 		m.cluster = m.collect(context.WithoutCancel(ctx))
-		m.collected = m.cfg.Clock.Now()
+		m.collectedAt = m.cfg.Clock.Now()
 	}
 	return m.cluster
 }
@@ -104,7 +104,7 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 			newest = max(newest, one.Report.Revision)
 		}
 	}
-	c.Findings = slices.Concat(m.alarms(c), m.quotas(), c.backups(m.cfg.Clock.Now()))
+	c.Findings = slices.Concat(m.alarmFindings(c), m.quotaFindings(), c.checkBackups(m.cfg.Clock.Now()))
 	for i := range c.Members {
 		one := &c.Members[i]
 		if one.ID == self {
@@ -139,18 +139,18 @@ func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 		other.Report, other.Behind = &r, max(0, closed-r.Revision)
 		// If the clocks agree, r.Time lies between the time of the request and the time of the reply. The offset is how
 		// far r.Time lies outside this interval.
-		other.Offset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
+		other.ClockOffset = max(0, r.Time.Sub(answered)) + min(0, r.Time.Sub(asked))
 	}
 }
 
 func (m *Member) markAbsent(absence, what, advice string) {
-	m.Absence, m.Findings = absence, []Finding{{Level: Warn, What: what, Advice: advice}}
+	m.AbsenceReason, m.Findings = absence, []Finding{{Level: Warn, Summary: what, Advice: advice}}
 }
 
 // addFindings adds the problems that follow from a member's health report, or from the lack of a report.
 func (m *Member) addFindings() {
 	if m.Report == nil {
-		if m.Absence == "" {
+		if m.AbsenceReason == "" {
 			m.markAbsent("no answer", "The member is running, but has not reported its status.",
 				"It may be starting or overloaded, or its disk may be unresponsive. Check its log and its /readyz endpoint.")
 		}
@@ -159,18 +159,18 @@ func (m *Member) addFindings() {
 	m.Findings = slices.Clone(m.Report.Findings)
 	if m.Behind > maxBehind {
 		m.Findings = append(m.Findings, Finding{
-			Level: Warn, Topic: TopicLag, What: fmt.Sprintf("The member is more than %d revisions behind.", maxBehind),
+			Level: Warn, Topic: TopicLag, Summary: fmt.Sprintf("The member is more than %d revisions behind.", maxBehind),
 			Advice: "Reads and watch events from this member are delayed. Unless it has just started, check its disk, CPU and network.",
 		})
 	}
-	if m.Offset.Abs() > maxOffset {
+	if m.ClockOffset.Abs() > maxClockOffset {
 		direction := "ahead of"
-		if m.Offset < 0 {
+		if m.ClockOffset < 0 {
 			direction = "behind"
 		}
 		m.Findings = append(m.Findings, Finding{
-			Level: Warn, Topic: TopicClock, What: fmt.Sprintf("The member's clock is %s %s the clock of the member "+
-				"that ran this check.", FormatDuration(m.Offset.Abs().Round(time.Second)), direction),
+			Level: Warn, Topic: TopicClock, Summary: fmt.Sprintf("The member's clock is %s %s the clock of the member "+
+				"that ran this check.", FormatDuration(m.ClockOffset.Abs().Round(time.Second)), direction),
 			Advice: "Times in the history and in the logs will be wrong. Synchronize the clocks of all machines with NTP.",
 		})
 	}
@@ -179,7 +179,7 @@ func (m *Member) addFindings() {
 // add merges a member's findings into the cluster's findings.
 func (c *Cluster) add(m *Member) {
 	for _, f := range m.Findings {
-		i := slices.IndexFunc(c.Findings, func(other Finding) bool { return other.What == f.What })
+		i := slices.IndexFunc(c.Findings, func(other Finding) bool { return other.Summary == f.Summary })
 		if i < 0 {
 			i, f.Members = len(c.Findings), nil
 			c.Findings = append(c.Findings, f)
@@ -188,12 +188,12 @@ func (c *Cluster) add(m *Member) {
 	}
 }
 
-// quotas warns of each quota that is nearly used up.
-func (m *Monitor) quotas() (all []Finding) {
+// quotaFindings warns of each quota that is nearly used up.
+func (m *Monitor) quotaFindings() (all []Finding) {
 	check := func(used, quota int64, name, owner, flag string) {
 		if quota > 0 && used*100/quota >= fullPercent {
 			all = append(all, Finding{
-				Level: Warn, What: fmt.Sprintf("%d%% of %s is used.", min(100, used*100/quota), name),
+				Level: Warn, Summary: fmt.Sprintf("%d%% of %s is used.", min(100, used*100/quota), name),
 				Advice: "At 100% the " + owner + " accepts no new data. Check what is using the space, or raise " + flag + ".",
 			})
 		}
@@ -205,10 +205,10 @@ func (m *Monitor) quotas() (all []Finding) {
 	return all
 }
 
-func (m *Monitor) alarms(c *Cluster) (all []Finding) {
+func (m *Monitor) alarmFindings(c *Cluster) (all []Finding) {
 	_, rows, err := m.cfg.Source.Records(alarm.Table)
 	if err != nil {
-		return []Finding{{Level: Bad, What: "The alarms cannot be read: " + err.Error() + ".", Advice: "Check this member's log."}}
+		return []Finding{{Level: Bad, Summary: "The alarms cannot be read: " + err.Error() + ".", Advice: "Check this member's log."}}
 	}
 	for _, row := range slices.Sorted(maps.Keys(rows)) {
 		a, ok := alarm.Parse(row)
@@ -216,24 +216,24 @@ func (m *Monitor) alarms(c *Cluster) (all []Finding) {
 			continue
 		}
 		f := Finding{
-			Level: Bad, What: "The store has reached its quota and accepts no new data.",
+			Level: Bad, Summary: "The store has reached its quota and accepts no new data.",
 			Advice: "Delete keys or raise the quota. Then compact the store, and run \"etcdctl alarm disarm\".",
 		}
 		switch {
 		case a.Kind == alarm.Corrupt && a.Member == 0:
-			f.What = "The members' data differs, and no majority agrees."
+			f.Summary = "The members' data differs, and no majority agrees."
 			f.Advice = "Delete nothing, and save a snapshot of each running member. Then see \"Comparing the members\" in docs/configuration.md."
 		case a.Kind == alarm.Corrupt:
 			name := member.FormatID(a.Member)
 			if i := slices.IndexFunc(c.Members, func(m Member) bool { return m.ID == a.Member }); i >= 0 {
 				name = c.Members[i].Name
 			}
-			f.What = "The data of member " + name + " differs from that of the others."
+			f.Summary = "The data of member " + name + " differs from that of the others."
 			f.Advice = "Remove every member whose data differs, and run \"etcdctl alarm disarm\". Then add them again as new members."
 		case a.Group != "":
-			f.What = "The quota of group " + a.Group + " is used up, so the group accepts no new data."
+			f.Summary = "The quota of group " + a.Group + " is used up, so the group accepts no new data."
 		}
-		if !slices.ContainsFunc(all, func(other Finding) bool { return other.What == f.What }) {
+		if !slices.ContainsFunc(all, func(other Finding) bool { return other.Summary == f.Summary }) {
 			all = append(all, f)
 		}
 	}

@@ -26,13 +26,13 @@ const (
 	// Both are in seconds, and apply to the 99th percentile.
 	slowSync = 0.512
 	slowWait = 1.0
-	// fewOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could determine the
+	// toleratedOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could determine the
 	// 99th percentile of an idle member.
-	fewOutliers = 2
-	// A certificate that expires within expiresSoon causes a warning. If the certificate expires within expiresNow, the
+	toleratedOutliers = 2
+	// A certificate that expires within certWarningPeriod causes a warning. If the certificate expires within certCriticalPeriod, the
 	// warning is urgent.
-	expiresSoon = 28 * 24 * time.Hour
-	expiresNow  = 48 * time.Hour
+	certWarningPeriod  = 28 * 24 * time.Hour
+	certCriticalPeriod = 48 * time.Hour
 )
 
 // A rule produces a Finding if any series of a metric exceeds a limit.
@@ -44,47 +44,47 @@ type rule struct {
 	Finding
 }
 
-const fasterDisk = "Give the member a faster or dedicated disk, and check what else uses the disk."
+const diskAdvice = "Give the member a faster or dedicated disk, and check what else uses the disk."
 
 // rules mirror the alerts in manifests/monitoring/rules.yaml.
 var rules = []rule{
 	{"pebbledash_engine_failed_compactions_total", longWindow, 0, Finding{
-		Level: Bad, What: "LSM compactions have failed in the last 15 minutes.", Advice: "The member's log has the cause. Check the disk and its free space.",
+		Level: Bad, Summary: "LSM compactions have failed in the last 15 minutes.", Advice: "The member's log has the cause. Check the disk and its free space.",
 	}},
 	{"pebbledash_engine_slow_disk_operations_total", longWindow, 0, Finding{
-		Level: Warn, Topic: TopicSync, What: "In the last 15 minutes, at least one disk write took more than 5 seconds.", Advice: fasterDisk,
+		Level: Warn, Topic: TopicSync, Summary: "In the last 15 minutes, at least one disk write took more than 5 seconds.", Advice: diskAdvice,
 	}},
 	{"pebbledash_engine_write_stall_seconds_total", shortWindow, 3, Finding{
-		Level: Warn, Topic: TopicSync, What: "In the last 5 minutes, writes stalled because the disk could not keep up.", Advice: fasterDisk,
+		Level: Warn, Topic: TopicSync, Summary: "In the last 5 minutes, writes stalled because the disk could not keep up.", Advice: diskAdvice,
 	}},
 	{"pebbledash_archive_failures_total", longWindow, 0, Finding{
-		Level: Warn, What: "Old versions could not be added to the history in the last 15 minutes.", Advice: "The history has a gap. The member's log has the cause.",
+		Level: Warn, Summary: "Old versions could not be added to the history in the last 15 minutes.", Advice: "The history has a gap. The member's log has the cause.",
 	}},
 	{"pebbledash_archive_has_failed", 0, 0, Finding{
-		Level: Warn, What: "The history has failed, so compacted versions are not kept.",
+		Level: Warn, Summary: "The history has failed, so compacted versions are not kept.",
 		Advice: "The member's log has the cause. Fix it, and restart the member.",
 	}},
 	{"pebbledash_group_leader_changes_total", longWindow, 4, Finding{
-		Level: Warn, What: "A raft group has changed its leader more than 4 times in 15 minutes.",
+		Level: Warn, Summary: "A raft group has changed its leader more than 4 times in 15 minutes.",
 		Advice: "Unless members were restarted, look for a slow disk or a slow network, or raise --election-timeout.",
 	}},
 	{"etcd_server_proposals_failed_total", longWindow, 90, Finding{
-		Level: Warn, What: "Many writes have failed in the last 15 minutes.", Advice: "Check for leader changes and for members that cannot reach each other.",
+		Level: Warn, Summary: "Many writes have failed in the last 15 minutes.", Advice: "Check for leader changes and for members that cannot reach each other.",
 	}},
 	{"pebbledash_group_apply_lag_entries", 0, 1000, Finding{
-		Level: Warn, Topic: TopicLag, What: "More than 1000 committed entries are not applied yet.", Advice: "Reads from this member wait. Check its disk and its CPU.",
+		Level: Warn, Topic: TopicLag, Summary: "More than 1000 committed entries are not applied yet.", Advice: "Reads from this member wait. Check its disk and its CPU.",
 	}},
 	{"pebbledash_watchcache_lag_revisions", 0, 1000, Finding{
-		Level: Warn, What: "Watchers are more than 1000 revisions behind.", Advice: "Give the member more CPU, or spread the watches over the members.",
+		Level: Warn, Summary: "Watchers are more than 1000 revisions behind.", Advice: "Give the member more CPU, or spread the watches over the members.",
 	}},
 	{"pebbledash_watchcache_overruns_total", longWindow, 0, Finding{
-		Level: Warn, What: "In the last 15 minutes, all watchers fell behind and had to catch up.", Advice: "Changes came faster than they could be sent. Give the member more CPU.",
+		Level: Warn, Summary: "In the last 15 minutes, all watchers fell behind and had to catch up.", Advice: "Changes came faster than they could be sent. Give the member more CPU.",
 	}},
 	{"pebbledash_flowcontrol_rejected_requests_total", shortWindow, 0, Finding{
-		Level: Warn, What: "Requests have been rejected for overload in the last 5 minutes.", Advice: overloadAdvice,
+		Level: Warn, Summary: "Requests have been rejected for overload in the last 5 minutes.", Advice: overloadAdvice,
 	}},
 	{"pebbledash_gateway_refused_connections_total", shortWindow, 0, Finding{
-		Level: Warn, What: "In the last 5 minutes, client connections were refused because too many were open.",
+		Level: Warn, Summary: "In the last 5 minutes, client connections were refused because too many were open.",
 		Advice: "Look for a client that leaks connections, or raise the process's limit of open files.",
 	}},
 }
@@ -100,8 +100,8 @@ type sample struct {
 	// syncs and waits are the histograms of log syncs and admission waits. They map a bucket's upper bound to its
 	// cumulative count.
 	syncs, waits map[float64]float64
-	// expires holds the expiry times of the certificates, indexed by side: "clients" or "members".
-	expires map[string]time.Time
+	// certExpiry holds the expiry times of the certificates, indexed by side: "clients" or "members".
+	certExpiry map[string]time.Time
 	// backups counts completed backups and snapshots. fetches counts the Backup.Changes RPCs, with which backup clients
 	// fetch new changes.
 	backups, fetches float64
@@ -109,7 +109,7 @@ type sample struct {
 
 func newSample(at time.Time, families []*dto.MetricFamily) *sample {
 	s := &sample{
-		at: at, series: map[string]map[string]float64{}, syncs: map[float64]float64{}, waits: map[float64]float64{}, expires: map[string]time.Time{},
+		at: at, series: map[string]map[string]float64{}, syncs: map[float64]float64{}, waits: map[float64]float64{}, certExpiry: map[string]time.Time{},
 	}
 	for _, r := range rules {
 		s.series[r.metric] = map[string]float64{}
@@ -131,7 +131,7 @@ func (s *sample) add(name string, m *dto.Metric) {
 		addHistogram(s.waits, m.GetHistogram())
 	case certificateMetric:
 		if !math.IsInf(value, 0) {
-			s.expires[label(m, "side")] = time.Unix(int64(value), 0)
+			s.certExpiry[label(m, "side")] = time.Unix(int64(value), 0)
 		}
 	case handledMetric:
 		if label(m, "grpc_code") != "OK" {
@@ -190,15 +190,15 @@ func p99(newer, older map[float64]float64, minOutliers float64) (bound float64) 
 // addFindings looks for problems in the metrics, and adds them to the health report r. It compares s with older
 // samples: ago(time.Minute) must return the sample from a minute earlier.
 func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
-	r.Sync = time.Duration(p99(s.syncs, ago(shortWindow).syncs, 0) * float64(time.Second))
-	if p99(s.syncs, ago(shortWindow).syncs, fewOutliers) > slowSync {
+	r.SyncP99 = time.Duration(p99(s.syncs, ago(shortWindow).syncs, 0) * float64(time.Second))
+	if p99(s.syncs, ago(shortWindow).syncs, toleratedOutliers) > slowSync {
 		r.Findings = append(r.Findings, Finding{
-			Level: Warn, Topic: TopicSync, What: "The disk is slow: more than 1% of raft log syncs take longer than half a second.",
-			Advice: "Every write waits for a sync. " + fasterDisk,
+			Level: Warn, Topic: TopicSync, Summary: "The disk is slow: more than 1% of raft log syncs take longer than half a second.",
+			Advice: "Every write waits for a sync. " + diskAdvice,
 		})
 	}
-	if p99(s.waits, ago(shortWindow).waits, fewOutliers) > slowWait {
-		r.Findings = append(r.Findings, Finding{Level: Warn, What: "Requests are queued for more than a second before " +
+	if p99(s.waits, ago(shortWindow).waits, toleratedOutliers) > slowWait {
+		r.Findings = append(r.Findings, Finding{Level: Warn, Summary: "Requests are queued for more than a second before " +
 			"they run.", Advice: overloadAdvice})
 	}
 	for _, rule := range rules {
@@ -213,26 +213,26 @@ func (s *sample) addFindings(r *Report, ago func(time.Duration) *sample) {
 		}
 	}
 	for _, c := range [...]struct{ side, flag string }{{"clients", "--cert-file"}, {"members", "--peer-cert-file"}} {
-		end, ok := s.expires[c.side]
+		end, ok := s.certExpiry[c.side]
 		if !ok {
 			continue
 		}
-		if r.Expires.IsZero() || end.Before(r.Expires) {
-			r.Expires = end
+		if r.CertExpiry.IsZero() || end.Before(r.CertExpiry) {
+			r.CertExpiry = end
 		}
 		left := end.Sub(s.at)
 		f := Finding{
-			Level: Bad, Topic: TopicCertificate, What: fmt.Sprintf("The certificate for %s expires in %s.", c.side, FormatDuration(left)),
+			Level: Bad, Topic: TopicCertificate, Summary: fmt.Sprintf("The certificate for %s expires in %s.", c.side, FormatDuration(left)),
 			Advice: fmt.Sprintf("Once it expires, %s cannot connect. Replace the certificate file that %s points to. "+
 				"The member reloads it without a restart.", c.side, c.flag),
 		}
 		switch {
-		case left >= expiresSoon:
+		case left >= certWarningPeriod:
 			continue
-		case left >= expiresNow:
+		case left >= certCriticalPeriod:
 			f.Level = Warn
 		case left <= 0:
-			f.What = fmt.Sprintf("The certificate for %s has expired.", c.side)
+			f.Summary = fmt.Sprintf("The certificate for %s has expired.", c.side)
 			f.Advice = fmt.Sprintf("New connections fail. Replace the certificate file that %s points to. The member "+
 				"reloads it without a restart.", c.flag)
 		}

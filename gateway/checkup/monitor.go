@@ -62,8 +62,8 @@ type Config struct {
 type Monitor struct {
 	cfg     Config
 	started time.Time
-	// reporting is a semaphore that is held while this member's health report is built.
-	reporting chan struct{}
+	// reportSem is a semaphore that is held while this member's health report is built.
+	reportSem chan struct{}
 
 	mu sync.Mutex // guards the fields below, and is held while the metrics are gathered
 	// samples covers the last 15 minutes, oldest first. It starts with an all-zero sample, because counters start at 0.
@@ -73,20 +73,20 @@ type Monitor struct {
 	latest *sample
 	// backups holds the times of the latest backups and snapshots that this member has served.
 	backups []time.Time
-	// followed is when "backup follow" was last seen fetching changes from this member.
-	followed time.Time
+	// lastFetch is when "backup follow" was last seen fetching changes from this member.
+	lastFetch time.Time
 
 	// collectMu guards the fields below, and is held while the members' health reports are collected. It is taken
 	// before mu.
-	collectMu sync.Mutex
-	cluster   *Cluster
-	collected time.Time
+	collectMu   sync.Mutex
+	cluster     *Cluster
+	collectedAt time.Time
 }
 
 // New returns a Monitor.
 func New(cfg Config) *Monitor {
 	now := cfg.Clock.Now()
-	return &Monitor{cfg: cfg, started: now, reporting: make(chan struct{}, 1), samples: []*sample{{at: now}}, latest: &sample{}}
+	return &Monitor{cfg: cfg, started: now, reportSem: make(chan struct{}, 1), samples: []*sample{{at: now}}, latest: &sample{}}
 }
 
 // Run takes samples of the metrics and checks the free space, until ctx is done.
@@ -132,20 +132,20 @@ func (m *Monitor) measure(r *Report) {
 		m.backups = append(m.backups[max(0, len(m.backups)+1-maxBackups):], s.at)
 	}
 	if s.fetches > m.latest.fetches && s.fetches-ago(shortWindow).fetches >= minFetches {
-		m.followed = s.at
+		m.lastFetch = s.at
 	}
-	m.latest, r.Followed = s, m.redate(m.followed)
+	m.latest, r.LastFetch = s, m.adjustForClockStep(m.lastFetch)
 	for _, t := range m.backups {
-		r.Backups = append(r.Backups, m.redate(t))
+		r.Backups = append(r.Backups, m.adjustForClockStep(t))
 	}
 	if s.at.Sub(m.samples[len(m.samples)-1].at) >= sampleInterval {
 		m.samples = append(slices.Clone(m.samples[slices.Index(m.samples, ago(longWindow)):]), s)
 	}
 }
 
-// redate adjusts t if the system time was set back after t was recorded. The times in a Report need this adjustment,
+// adjustForClockStep adjusts t if the system time was set back after t was recorded. The times in a Report need this adjustment,
 // because JSON drops the monotonic clock reading.
-func (m *Monitor) redate(t time.Time) time.Time {
+func (m *Monitor) adjustForClockStep(t time.Time) time.Time {
 	if t.IsZero() {
 		return t
 	}
@@ -169,13 +169,13 @@ func (m *Monitor) ReportJSON(ctx context.Context) []byte {
 // so that goroutines do not pile up if the disk hangs.
 func (m *Monitor) report(ctx context.Context) *Report {
 	select {
-	case m.reporting <- struct{}{}:
+	case m.reportSem <- struct{}{}:
 	case <-ctx.Done():
 		return nil
 	}
 	done := make(chan *Report, 1)
 	go func() {
-		defer func() { <-m.reporting }()
+		defer func() { <-m.reportSem }()
 		done <- m.buildReport(ctx)
 	}()
 	select {
@@ -187,7 +187,7 @@ func (m *Monitor) report(ctx context.Context) *Report {
 }
 
 func (m *Monitor) buildReport(ctx context.Context) *Report {
-	r := &Report{Version: m.cfg.Version, Started: m.redate(m.started)}
+	r := &Report{Version: m.cfg.Version, Started: m.adjustForClockStep(m.started)}
 	// Ignore an error here, because the "disk" health check reports it.
 	r.DiskLeft, r.DiskTotal, _ = m.cfg.Space()
 	r.Findings = diskFindings(r.DiskLeft, r.DiskTotal)
@@ -202,7 +202,7 @@ func (m *Monitor) check(ctx context.Context, r *Report) {
 	const connections = "Check that more than half of the members are running and can reach each other."
 	source := m.cfg.Source
 	add := func(level Level, what, advice string) {
-		r.Findings = append(r.Findings, Finding{Level: level, What: what, Advice: advice})
+		r.Findings = append(r.Findings, Finding{Level: level, Summary: what, Advice: advice})
 	}
 	if err := source.Alive([]byte("health")); err != nil {
 		add(Bad, "The member cannot read its data: "+err.Error()+".", "Restart it. If that does not help, replace it.")

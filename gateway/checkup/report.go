@@ -31,7 +31,7 @@ type Finding struct {
 	Topic string `json:"topic,omitempty"`
 	// Members names the members that have this finding. It is empty if the finding concerns the whole cluster.
 	Members []string `json:"members,omitempty"`
-	What    string   `json:"what"`
+	Summary string   `json:"what"`
 	// Advice describes the consequences and the remedy.
 	Advice string `json:"advice"`
 }
@@ -47,15 +47,15 @@ type Report struct {
 	// DiskLeft and DiskTotal are the free and total bytes of the data directory's file system, or 0 if unknown.
 	DiskLeft  uint64 `json:"diskLeft"`
 	DiskTotal uint64 `json:"diskTotal"`
-	// Sync is an upper bound on the 99th-percentile latency of recent log syncs, or 0 if there were none.
-	Sync time.Duration `json:"sync"`
-	// Expires is the earliest expiry of the member's certificates, or zero if it has none.
-	Expires time.Time `json:"expires,omitzero"`
+	// SyncP99 is an upper bound on the 99th-percentile latency of recent log syncs, or 0 if there were none.
+	SyncP99 time.Duration `json:"sync"`
+	// CertExpiry is the earliest expiry of the member's certificates, or zero if it has none.
+	CertExpiry time.Time `json:"expires,omitzero"`
 	// Backups are the times of the latest backups and snapshots that the member has served, oldest first.
 	Backups []time.Time `json:"backups,omitempty"`
-	// Followed is when "backup follow" last fetched changes from the member. It is zero if there was no fetch.
-	Followed time.Time `json:"followed,omitzero"`
-	Findings []Finding `json:"findings,omitempty"`
+	// LastFetch is when "backup follow" last fetched changes from the member. It is zero if there was no fetch.
+	LastFetch time.Time `json:"followed,omitzero"`
+	Findings  []Finding `json:"findings,omitempty"`
 }
 
 // FormatDuration formats a duration in words, rounded down.

@@ -25,8 +25,8 @@ const http2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 const tlsHandshake = 0x16
 
 var (
-	errNotOurs  = errors.New("connmux: the connection was not accepted through Mux.Listener")
-	errNoClient = errors.New("connmux: a Mux only accepts connections, and cannot be used to dial")
+	errForeignConn = errors.New("connmux: the connection was not accepted through Mux.Listener")
+	errCannotDial  = errors.New("connmux: a Mux only accepts connections, and cannot be used to dial")
 )
 
 // Config configures a Mux.
@@ -51,8 +51,8 @@ type Mux struct {
 	stopping chan struct{}
 	log      *slog.Logger
 	clock    clock.Clock
-	// failed is the throttle for log messages about unsuccessful handshakes.
-	failed throttle.Throttle
+	// handshakeLogThrottle is the throttle for log messages about unsuccessful handshakes.
+	handshakeLogThrottle throttle.Throttle
 
 	onlyGRPC bool
 	// http2Conns holds the HTTP/2 connections that were handed to net/http. It maps each *tls.Conn to its *conn. It is
@@ -98,7 +98,7 @@ func (m *Mux) Connections() *entrance.Limiter { return m.limiter }
 func (m *Mux) ServerHandshake(accepted net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	c, ok := accepted.(*conn)
 	if !ok {
-		return nil, nil, errNotOurs
+		return nil, nil, errForeignConn
 	}
 	secure := c.tls != nil
 	if c.tlsOptional {
@@ -175,7 +175,7 @@ func (m *Mux) handshakeFailed(c net.Conn, err error) {
 	if errors.Is(err, io.EOF) {
 		return // The client hung up. It was probably only probing the port.
 	}
-	if skipped, ok := m.failed.Allow(m.clock.Now()); ok {
+	if skipped, ok := m.handshakeLogThrottle.Allow(m.clock.Now()); ok {
 		m.log.Warn("a client's TLS handshake failed", slog.String("address", c.RemoteAddr().String()),
 			slog.Any("error", err), slog.Int("suppressed", skipped))
 	}
@@ -183,7 +183,7 @@ func (m *Mux) handshakeFailed(c net.Conn, err error) {
 
 // ClientHandshake always fails.
 func (m *Mux) ClientHandshake(context.Context, string, net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return nil, nil, errNoClient
+	return nil, nil, errCannotDial
 }
 
 // Info names the security protocol.

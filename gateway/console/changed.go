@@ -31,37 +31,37 @@ const (
 	// maxChangesRead and maxVersionsRead limit how much is read for one page.
 	maxChangesRead  = 10_000
 	maxVersionsRead = 10_000
-	// readByRevision reads in batches of growing size. firstRevisions is the initial size, in revisions.
-	firstRevisions = 64
+	// readByRevision reads in batches of growing size. firstBatchRevisions is the initial size, in revisions.
+	firstBatchRevisions = 64
 )
 
 type changesPage struct {
 	problem
 	scope scope
-	// Of, From and To are the URL's query parameters, as in ?of=deployments/&from=2h&to=1h. An empty Of selects all
+	// Filter, From and To are the URL's query parameters, as in ?of=deployments/&from=2h&to=1h. An empty Of selects all
 	// objects.
-	Of, From, To string
-	Status       bool
-	Changes      []versionRow // the newest first
-	// Left is the number of changes that are left out of the page because they affect only an object's status.
-	Left int64
-	// Older is the revision at which the next, older page starts. It is 0 if there is no next page.
-	Older int64
-	// Partly is set if the page may lack some changes, because there were too many to read or to show.
-	Partly    bool
-	Head      *historypb.Head
-	Command   string
-	BringBack string
+	Filter, From, To  string
+	ShowStatusChanges bool
+	Changes           []versionRow // the newest first
+	// HiddenStatusChanges is the number of changes that are left out of the page because they affect only an object's status.
+	HiddenStatusChanges int64
+	// NextPageRevision is the revision at which the next, older page starts. It is 0 if there is no next page.
+	NextPageRevision int64
+	// Incomplete is set if the page may lack some changes, because there were too many to read or to show.
+	Incomplete     bool
+	Head           *historypb.Head
+	Command        string
+	RestoreCommand string
 }
 
-// maxNamed limits how many objects are named in the page's suggested command.
-const maxNamed = 5
+// maxCommandObjects limits how many objects are named in the page's suggested command.
+const maxCommandObjects = 5
 
 // arguments returns the arguments that make "pebbledash history" show the same keys as this page. It returns nil if the
 // command cannot express the page's selection.
 func (p *changesPage) arguments() (args []string) {
 	switch s := p.scope; {
-	case p.Of == "":
+	case p.Filter == "":
 		return []string{"--all-namespaces"}
 	case s.Namespace != "":
 		return []string{"-n", s.Namespace}
@@ -74,7 +74,7 @@ func (p *changesPage) arguments() (args []string) {
 		args = append(args, change.Key)
 	}
 	slices.Sort(args)
-	if args = slices.Compact(args); len(args) > maxNamed || p.Older > 0 || p.Partly {
+	if args = slices.Compact(args); len(args) > maxCommandObjects || p.NextPageRevision > 0 || p.Incomplete {
 		return nil
 	}
 	return args
@@ -83,7 +83,7 @@ func (p *changesPage) arguments() (args []string) {
 // changesBetween builds the page that lists the changes between two times or revisions.
 func (c *console) changesBetween(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
-	p := &changesPage{Of: strings.TrimSpace(q.Get("of")), From: cmp.Or(q.Get("from"), "5m"), To: q.Get("to"), Status: q.Get("status") == "yes"}
+	p := &changesPage{Filter: strings.TrimSpace(q.Get("of")), From: cmp.Or(q.Get("from"), "5m"), To: q.Get("to"), ShowStatusChanges: q.Get("status") == "yes"}
 	err := c.fillChanges(r, p)
 	if err != nil {
 		err = p.capture(err)
@@ -92,7 +92,7 @@ func (c *console) changesBetween(r *http.Request) (string, any, error) {
 }
 
 func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
-	if p.scope, err = c.scopeOf(r, cmp.Or(p.Of, c.root())); err != nil {
+	if p.scope, err = c.scopeOf(r, cmp.Or(p.Filter, c.root())); err != nil {
 		return err
 	}
 	ask := c.request(p.scope)
@@ -106,13 +106,13 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	err = c.History(r.Context(), by, ask, func(h *historypb.Head) error {
 		p.Head = h
 		// Stop before the versions are read: only the resolved revisions, h.From and h.To, are needed.
-		return errEnough
+		return errStopScan
 	}, nil)
-	if !errors.Is(err, errEnough) {
+	if !errors.Is(err, errStopScan) {
 		return err
 	}
 	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
-	ask.Changed = true
+	ask.ChangedOnly = true
 	// There are two ways to find the changes. readByKey visits every selected key, so it suits a single namespace or
 	// object. readByRevision visits every change in the period, so it suits large selections.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
@@ -123,9 +123,9 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	if isNarrow || errors.Is(err, mvcc.ErrCompacted) {
 		all, err = c.readByKey(r.Context(), by, ask, p)
 	}
-	if isNarrow && err == nil && p.Partly {
+	if isNarrow && err == nil && p.Incomplete {
 		if last, lerr := c.readByRevision(r.Context(), ask, p); !errors.Is(lerr, mvcc.ErrCompacted) {
-			all, err, p.Partly = last, lerr, false
+			all, err, p.Incomplete = last, lerr, false
 		}
 	}
 	if err != nil {
@@ -134,10 +134,10 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	if err := c.addRows(r.Context(), p, &all); err != nil {
 		return err
 	}
-	if p.Of != "" && p.scope.Namespace == "" && len(all.all) == 0 {
+	if p.Filter != "" && p.scope.Namespace == "" && len(all.all) == 0 {
 		if ok, err := c.hasVersions(r, p.scope, ask.From); !ok && err == nil {
-			return cmp.Or(historyEnded(p.Head),
-				status.Errorf(codes.NotFound, "object or key %q did not exist at the selected time or at any time since", p.Of))
+			return cmp.Or(checkHistoryStart(p.Head),
+				status.Errorf(codes.NotFound, "object or key %q did not exist at the selected time or at any time since", p.Filter))
 		}
 	}
 	args := p.arguments()
@@ -147,7 +147,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	// Use revisions rather than times, so that the commands mean the same whenever and wherever they are run.
 	bounds := []string{"--from=" + strconv.FormatInt(p.Head.From, 10), "--to=" + strconv.FormatInt(p.Head.To, 10)}
 	p.Command = c.command("changes", slices.Concat(args, bounds)...)
-	p.BringBack = c.command("apply", append(args, atFlag(p.Head.From))...)
+	p.RestoreCommand = c.command("apply", append(args, atFlag(p.Head.From))...)
 	return nil
 }
 
@@ -160,8 +160,8 @@ func (p *pair) size() int { return len(p.before.GetValue()) + len(p.after.Value)
 type pairs struct {
 	all   []pair
 	bytes int
-	// dropped is the revision of the newest discarded change, or 0 if there is none.
-	dropped int64
+	// newestDroppedRev is the revision of the newest discarded change, or 0 if there is none.
+	newestDroppedRev int64
 }
 
 func (p *pairs) add(one pair) {
@@ -178,7 +178,7 @@ func (p *pairs) sortAndTrim() {
 	for i := range p.all {
 		if p.bytes += p.all[i].size(); i > 0 && (i == maxPairs || p.bytes > maxPairBytes) {
 			p.bytes -= p.all[i].size()
-			p.dropped = max(p.dropped, p.all[i].after.Revision)
+			p.newestDroppedRev = max(p.newestDroppedRev, p.all[i].after.Revision)
 			clear(p.all[i:])
 			p.all = p.all[:i]
 			return
@@ -188,7 +188,7 @@ func (p *pairs) sortAndTrim() {
 
 // isWanted reports whether the page should show a key. The key must lie in the range returned by p.scope.keys().
 func (c *console) isWanted(p *changesPage, key []byte) bool {
-	hidesHeartbeats := p.Of == "" || p.scope.Namespace != ""
+	hidesHeartbeats := p.Filter == "" || p.scope.Namespace != ""
 	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.root(), string(key)))
 }
 
@@ -199,7 +199,7 @@ func (c *console) readByRevision(ctx context.Context, ask *member.VersionsReques
 		return all, mvcc.ErrCompacted
 	}
 	read, to := 0, p.Head.To
-	for revisions := int64(firstRevisions); to > p.Head.From && read < maxChangesRead && len(all.all) < maxPairs && all.dropped == 0; revisions *= 2 {
+	for revisions := int64(firstBatchRevisions); to > p.Head.From && read < maxChangesRead && len(all.all) < maxPairs && all.newestDroppedRev == 0; revisions *= 2 {
 		from := max(p.Head.From+1, to-revisions+1)
 		err := c.eachChange(ctx, ask.Key, ask.End, from, to, func(e *mvccpb.Event) error {
 			read++
@@ -216,7 +216,7 @@ func (c *console) readByRevision(ctx context.Context, ask *member.VersionsReques
 		to = from - 1
 	}
 	if to > p.Head.From {
-		p.Older = to
+		p.NextPageRevision = to
 	}
 	return all, nil
 }
@@ -249,8 +249,8 @@ func (c *console) readByKey(ctx context.Context, by gateway.Caller, ask *member.
 	read := 0
 	err = c.History(ctx, by, ask, func(*historypb.Head) error { return nil }, func(v *historypb.Version) error {
 		if read++; read > maxVersionsRead {
-			p.Partly = true
-			return errEnough
+			p.Incomplete = true
+			return errStopScan
 		}
 		one := pair{after: v}
 		if before != nil && string(before.Key) == string(v.Key) {
@@ -262,7 +262,7 @@ func (c *console) readByKey(ctx context.Context, by gateway.Caller, ask *member.
 		}
 		return nil
 	})
-	if errors.Is(err, errEnough) {
+	if errors.Is(err, errStopScan) {
 		err = nil
 	}
 	return all, err
@@ -274,13 +274,13 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 	began := c.Clock.Now()
 	for i, one := range all.all {
 		if len(p.Changes) == maxRows || i%16 == 15 && c.Clock.Now().Sub(began) > maxDescribeTime {
-			p.continueAt(max(one.after.Revision, all.dropped), all.all[0].after.Revision)
+			p.continueAt(max(one.after.Revision, all.newestDroppedRev), all.all[0].after.Revision)
 			return nil
 		}
 		if err := c.loadPrevious(&one); err != nil {
 			return err
 		}
-		past := historyclient.Describer{Plain: c.summarizeValue}
+		past := historyclient.Describer{DescribeRaw: c.summarizeValue}
 		if one.before != nil {
 			past.Describe(one.before)
 		}
@@ -292,14 +292,14 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 		}
 		past.Authors = c.Authors
 		record := past.Describe(one.after)
-		if !p.Status && record.OnlyStatus() {
-			p.Left++
+		if !p.ShowStatusChanges && record.OnlyStatus() {
+			p.HiddenStatusChanges++
 			continue
 		}
 		p.Changes = append(p.Changes, c.rowOf(record))
 	}
-	if all.dropped != 0 {
-		p.continueAt(all.dropped, all.all[0].after.Revision)
+	if all.newestDroppedRev != 0 {
+		p.continueAt(all.newestDroppedRev, all.all[0].after.Revision)
 	}
 	return nil
 }
@@ -307,9 +307,9 @@ func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error
 // continueAt makes the next page of older changes start at nextRev. The caller passes the newest revision on the
 // current page as newestRev.
 func (p *changesPage) continueAt(nextRev, newestRev int64) {
-	if p.Older = nextRev; nextRev == newestRev {
+	if p.NextPageRevision = nextRev; nextRev == newestRev {
 		// A single revision fills the whole page. If the next page started at that revision, it would repeat this page.
 		// So skip the revision's remaining changes, and mark this page as incomplete.
-		p.Older, p.Partly = nextRev-1, true
+		p.NextPageRevision, p.Incomplete = nextRev-1, true
 	}
 }

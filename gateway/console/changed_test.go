@@ -22,8 +22,8 @@ func TestNextPageOfChanges(t *testing.T) {
 		all.add(pair{after: &historypb.Version{Revision: tc.newest}})
 		all.sortAndTrim()
 		var p changesPage
-		p.continueAt(all.dropped, all.all[0].after.Revision)
-		require.Equal(t, tc.older, p.Older)
-		require.Equal(t, tc.partly, p.Partly)
+		p.continueAt(all.newestDroppedRev, all.all[0].after.Revision)
+		require.Equal(t, tc.older, p.NextPageRevision)
+		require.Equal(t, tc.partly, p.Incomplete)
 	}
 }

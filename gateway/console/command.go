@@ -21,11 +21,11 @@ func (c *console) command(name string, args ...string) string {
 	if prefix := c.Prefix.Join(""); prefix != route.DefaultEtcdPrefix {
 		args = append(slices.Clip(args), "--etcd-prefix="+prefix)
 	}
-	return shell("pebbledash history "+name, args...)
+	return shellCommand("pebbledash history "+name, args...)
 }
 
-// shell appends shell-quoted arguments to a command. It returns "" if an argument cannot be quoted.
-func shell(text string, args ...string) string {
+// shellCommand appends shell-quoted arguments to a command. It returns "" if an argument cannot be quoted.
+func shellCommand(text string, args ...string) string {
 	for _, arg := range args {
 		switch {
 		case plainWord.MatchString(arg):

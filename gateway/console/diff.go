@@ -39,20 +39,20 @@ type line struct {
 type diffPage struct {
 	Key, From, To string
 	Before, After *historypb.Version
-	Columns       bool
+	SideBySide    bool
 	Lines         []line
-	// Covered is set if the page hides secret values. Reveal is set if the user has asked to see them.
-	Covered, Reveal bool
-	Note            string
-	// Cut is set if only the start of a long value is compared.
-	Cut       bool
-	Lacks     bool
-	Head      *historypb.Head
-	BringBack string
+	// Redacted is set if the page hides secret values. Reveal is set if the user has asked to see them.
+	Redacted, Reveal bool
+	Note             string
+	// Truncated is set if only the start of a long value is compared.
+	Truncated       bool
+	PredatesHistory bool
+	Head            *historypb.Head
+	RestoreCommand  string
 }
 
-// Earlier returns the revision just before the diff's "before" version. The link "Previous change" uses it.
-func (p diffPage) Earlier() int64 { return p.Before.Revision - 1 }
+// PrevRevision returns the revision just before the diff's "before" version. The link "Previous change" uses it.
+func (p diffPage) PrevRevision() int64 { return p.Before.Revision - 1 }
 
 // diff builds the page that compares two versions of a key. Each is selected by a time or a revision.
 func (c *console) diff(r *http.Request) (string, any, error) {
@@ -65,10 +65,10 @@ func (c *console) diff(r *http.Request) (string, any, error) {
 	if err := errors.Join(errs[:]...); err != nil {
 		return "", nil, err
 	}
-	p := diffPage{Key: string(key), From: q.Get("from"), To: q.Get("to"), Columns: q.Get("view") != "lines", Reveal: q.Get("reveal") == "yes"}
+	p := diffPage{Key: string(key), From: q.Get("from"), To: q.Get("to"), SideBySide: q.Get("view") != "lines", Reveal: q.Get("reveal") == "yes"}
 	err := c.History(r.Context(), callerOf(r), ask,
 		func(h *historypb.Head) error {
-			p.Head, p.Lacks = h, h.From < h.Since
+			p.Head, p.PredatesHistory = h, h.From < h.Since
 			return nil
 		},
 		func(v *historypb.Version) error {
@@ -87,10 +87,10 @@ func (c *console) diff(r *http.Request) (string, any, error) {
 	p.compare(c.linesOf(&p))
 	if v := p.Before; v != nil {
 		if _, err := objects.Decode(v.Value); err == nil {
-			p.BringBack = c.commandFor(p.Key, "apply", atFlag(v.Revision))
+			p.RestoreCommand = c.commandFor(p.Key, "apply", atFlag(v.Revision))
 		}
 	}
-	return "What changed in " + c.short(p.Key), p, nil
+	return "What changed in " + c.shortKey(p.Key), p, nil
 }
 
 // linesOf returns the lines of both versions. It hides secrets unless Reveal is set.
@@ -98,13 +98,13 @@ func (c *console) linesOf(p *diffPage) (a, b []string) {
 	before, plainBefore, secretBefore := c.contentOf(p, p.Before)
 	after, plainAfter, secretAfter := c.contentOf(p, p.After)
 	isSecret := secretBefore || secretAfter
-	p.Covered = isSecret && !p.Reveal
+	p.Redacted = isSecret && !p.Reveal
 	a, b, err := objects.Lines(before, after, p.Reveal)
 	if err != nil {
 		p.Note = err.Error()
 		return nil, nil
 	}
-	if p.Covered && plainBefore+plainAfter != "" {
+	if p.Redacted && plainBefore+plainAfter != "" {
 		p.Note = "This is a secret."
 		return nil, nil
 	}
@@ -141,8 +141,8 @@ func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructure
 		p.Note = "These versions cannot be compared: " + err.Error() + "."
 		return nil, "", false
 	}
-	text, cut := textOrHexDump(v.Value, maxShown)
-	p.Cut = p.Cut || cut
+	text, cut := textOrHexDump(v.Value, maxShownBytes)
+	p.Truncated = p.Truncated || cut
 	return nil, text, isSecret
 }
 
@@ -195,7 +195,7 @@ func (p *diffPage) addCommon(a, b []string, i, j, n int) {
 
 // addDiffering appends the old and the new lines to the page, either side by side or one block after the other.
 func (p *diffPage) addDiffering(oldLines, newLines []string, i, j int) {
-	if !p.Columns {
+	if !p.SideBySide {
 		for n, text := range oldLines {
 			p.Lines = append(p.Lines, line{Kind: removed, Before: strings.TrimSuffix(text, "\n"), BeforeLine: i + n + 1})
 		}

@@ -30,7 +30,7 @@ func TestCompare(t *testing.T) {
 			tooLong++
 		}
 		for _, columns := range []bool{true, false} {
-			p := diffPage{Columns: columns}
+			p := diffPage{SideBySide: columns}
 			p.compare(a, b)
 			before, after := make([]string, len(a)), make([]string, len(b))
 			copy(before, a)

@@ -34,11 +34,11 @@ func (e notFound) Unwrap() error { return e.error }
 
 // notFoundAt returns the error for a key that has no version at the requested revision, h.From.
 func notFoundAt(h *historypb.Head, key string) error {
-	return notFound{cmp.Or(historyEnded(h), errNotFoundAtMoment), key}
+	return notFound{cmp.Or(checkHistoryStart(h), errNotFoundAtMoment), key}
 }
 
-// historyEnded returns an error if the member's history does not reach back to h.From.
-func historyEnded(h *historypb.Head) error {
+// checkHistoryStart returns an error if the member's history does not reach back to h.From.
+func checkHistoryStart(h *historypb.Head) error {
 	if h.From >= h.Since {
 		return nil
 	}
@@ -111,4 +111,4 @@ func (p *problem) capture(err error) error {
 
 func (p *problem) status() int { return cmp.Or(p.code, http.StatusOK) }
 
-var errEnough = errors.New("stopped reading early: enough results were found")
+var errStopScan = errors.New("stopped reading early: enough results were found")

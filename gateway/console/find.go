@@ -21,8 +21,8 @@ type findPage struct {
 	Command string
 }
 
-// Narrowed returns a link to the same search, restricted to one resource or one namespace.
-func (p *findPage) Narrowed(kind, namespace string) string {
+// NarrowedURL returns a link to the same search, restricted to one resource or one namespace.
+func (p *findPage) NarrowedURL(kind, namespace string) string {
 	q := p.Query
 	q.Kinds, q.Namespace = cmp.Or(kind, q.Kinds), cmp.Or(namespace, q.Namespace)
 	return Path + "find?" + url.Values{"q": {q.String()}}.Encode()
@@ -50,7 +50,7 @@ func (c *console) find(r *http.Request) (string, any, error) {
 		p.Next = Path + "find?" + url.Values{"q": {q.String()}, "after": {string(all[len(all)-1].Key)}}.Encode()
 	}
 	if text := q.String(); text != "" && !strings.HasPrefix(text, "-") {
-		p.Command = shell("pebbledash find", text)
+		p.Command = shellCommand("pebbledash find", text)
 	}
 	return "Find", p, nil
 }

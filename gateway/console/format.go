@@ -54,11 +54,11 @@ func size(bytes int64) string { return humanize.IBytes(uint64(bytes)) }
 // count formats a number with spaces between the thousands.
 func count(n int64) string { return strings.ReplaceAll(humanize.Comma(n), ",", "\u202f") }
 
-// maxShown limits how many bytes of a value a page shows. The limit does not apply to Kubernetes objects.
-const maxShown = 64 << 10
+// maxShownBytes limits how many bytes of a value a page shows. The limit does not apply to Kubernetes objects.
+const maxShownBytes = 64 << 10
 
-// short removes kube-apiserver's prefix from key.
-func (c *console) short(key string) string { return cmp.Or(strings.TrimPrefix(key, c.root()), key) }
+// shortKey removes kube-apiserver's prefix from key.
+func (c *console) shortKey(key string) string { return cmp.Or(strings.TrimPrefix(key, c.root()), key) }
 
 func asYAML(v any) string {
 	text, err := terminal.YAML(v)

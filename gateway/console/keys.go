@@ -28,8 +28,8 @@ type entry struct {
 	// Count is the number of keys in the entry, and Bytes is the approximate size of their values. Both are 0 if the
 	// keys were not counted.
 	Count, Bytes int64
-	// IsPartly is set if Count and Bytes are only lower bounds.
-	IsPartly bool
+	// IsLowerBound is set if Count and Bytes are only lower bounds.
+	IsLowerBound bool
 	// Created and Changed are in milliseconds since 1970, or 0 if they are not known.
 	Created, Changed int64
 	// create and mod are the revisions at which the key was created and last modified.
@@ -37,12 +37,12 @@ type entry struct {
 }
 
 type keysPage struct {
-	Prefix  string
-	Above   []entry // the enclosing folders
-	Entries []entry
-	More    string // the name of the last entry if another page follows, or else empty
-	After   string
-	Then    pageMoment
+	Prefix      string
+	Breadcrumbs []entry // the enclosing folders
+	Entries     []entry
+	NextAfter   string // the name of the last entry if another page follows, or else empty
+	After       string
+	Moment      pageMoment
 	// Filters prefills the search form with the resource and namespace being browsed.
 	Filters search.Query
 	// Total holds the sums over all entries.
@@ -61,24 +61,24 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 		p.Prefix = c.root()
 	}
 	var err error
-	if p.Then, err = c.parsePageMoment(r, "keys", field{"prefix", p.Prefix}); err != nil {
+	if p.Moment, err = c.parsePageMoment(r, "keys", field{"prefix", p.Prefix}); err != nil {
 		return "", nil, err
 	}
-	p.Above = foldersOf(p.Prefix)
+	p.Breadcrumbs = foldersOf(p.Prefix)
 	at, end := scope{Prefix: p.Prefix}.keys()
 	if p.After != "" {
 		at = keyAfter(p.Prefix, p.After)
 	}
 	l := lister{prefix: p.Prefix, nextKey: at, end: end}
-	if p.Then.isNow() {
+	if p.Moment.isNow() {
 		err = c.listCurrent(r.Context(), &l)
 	} else {
-		err = c.listAt(r, &p.Then, &l)
+		err = c.listAt(r, &p.Moment, &l)
 	}
 	if err != nil {
 		return "", nil, err
 	}
-	p.Entries, p.More = l.all, l.more
+	p.Entries, p.NextAfter = l.all, l.nextAfter
 	for i := range p.Entries {
 		e := &p.Entries[i]
 		if err := c.fillTimes(r.Context(), e); err != nil {
@@ -87,7 +87,7 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 		p.HasKeys = p.HasKeys || !e.IsFolder
 		p.Total.Count += e.Count
 		p.Total.Bytes += e.Bytes
-		p.Total.IsPartly = p.Total.IsPartly || e.IsPartly
+		p.Total.IsLowerBound = p.Total.IsLowerBound || e.IsLowerBound
 	}
 	if at := search.ObjectRefOf(c.Prefix, []byte(p.Prefix)); at.Path != nil {
 		p.Filters = search.Query{Kinds: search.ResourceName(c.Prefix, string(at.Path)), Namespace: string(at.Namespace)}
@@ -150,14 +150,14 @@ type lister struct {
 	// end is the range end, as in a Range request.
 	end []byte
 	all []entry
-	// more is the name of this page's last entry. It is set only if another page follows.
-	more string
+	// nextAfter is the name of this page's last entry. It is set only if another page follows.
+	nextAfter string
 }
 
 // add appends the given key, or the subfolder that contains it, to the page. It returns false if the page is full.
 func (l *lister) add(key []byte) bool {
 	if len(l.all) == pageLength {
-		l.more, l.nextKey = l.all[pageLength-1].Name, nil
+		l.nextAfter, l.nextKey = l.all[pageLength-1].Name, nil
 		return false
 	}
 	name := string(key[len(l.prefix):])
@@ -176,10 +176,10 @@ func (l *lister) add(key []byte) bool {
 }
 
 const (
-	// countTime limits the time that a page spends counting the keys in its folders.
-	countTime = 500 * time.Millisecond
-	// fewKeys is the number of keys counted between two checks of the time limit.
-	fewKeys = 250
+	// maxCountTime limits the time that a page spends counting the keys in its folders.
+	maxCountTime = 500 * time.Millisecond
+	// keysPerTimeCheck is the number of keys counted between two checks of the time limit.
+	keysPerTimeCheck = 250
 )
 
 // listCurrent lists the current keys under l.prefix, like a directory. Keys in subfolders are only counted.
@@ -188,7 +188,7 @@ func (c *console) listCurrent(ctx context.Context, l *lister) error {
 	var kv mvccpb.KeyValue
 	next := func(cursor mvcc.Cursor) error {
 		if key := cursor.Key(); !l.isInLast(key) && (l.nextKey == nil || !l.add(key)) {
-			return errEnough
+			return errStopScan
 		}
 		e := &l.all[len(l.all)-1]
 		if !e.IsFolder {
@@ -196,15 +196,15 @@ func (c *console) listCurrent(ctx context.Context, l *lister) error {
 			e.describe(kv.Value, kv.CreateRevision, kv.ModRevision)
 			return err
 		}
-		if e.IsPartly = e.Count > 0 && e.Count%fewKeys == 0 && c.Clock.Since(began) > countTime; e.IsPartly {
-			return errEnough
+		if e.IsLowerBound = e.Count > 0 && e.Count%keysPerTimeCheck == 0 && c.Clock.Since(began) > maxCountTime; e.IsLowerBound {
+			return errStopScan
 		}
 		e.Count++
 		e.Bytes += search.ValueSize(cursor)
 		return nil
 	}
 	for l.nextKey != nil {
-		if err := c.scan(ctx, l.nextKey, l.end, next); !errors.Is(err, errEnough) {
+		if err := c.scan(ctx, l.nextKey, l.end, next); !errors.Is(err, errStopScan) {
 			return err
 		}
 	}
@@ -227,16 +227,16 @@ const maxSkipped = 20
 // listAt lists the keys that existed at the past time or revision t.
 func (c *console) listAt(r *http.Request, t *pageMoment, l *lister) error {
 	for l.nextKey != nil {
-		ask, skipped := &member.VersionsRequest{Key: l.nextKey, End: l.end, From: t.moment, To: t.moment, Few: true}, 0
+		ask, skipped := &member.VersionsRequest{Key: l.nextKey, End: l.end, From: t.moment, To: t.moment, SmallBatches: true}, 0
 		err := c.History(r.Context(), callerOf(r), ask, t.pin, func(v *historypb.Version) error {
 			if l.nextKey != nil && bytes.Compare(v.Key, l.nextKey) < 0 {
 				if skipped++; skipped > maxSkipped {
-					return errEnough
+					return errStopScan
 				}
 				return nil
 			}
 			if l.nextKey == nil || !l.add(v.Key) {
-				return errEnough
+				return errStopScan
 			}
 			if e := &l.all[len(l.all)-1]; !e.IsFolder {
 				e.describe(v.Value, v.CreateRevision, v.Revision)
@@ -244,7 +244,7 @@ func (c *console) listAt(r *http.Request, t *pageMoment, l *lister) error {
 			skipped = 0
 			return nil
 		})
-		if !errors.Is(err, errEnough) {
+		if !errors.Is(err, errStopScan) {
 			return err
 		}
 	}

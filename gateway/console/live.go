@@ -19,22 +19,22 @@ const (
 	// maxChanges limits the number of changes in one response. The browser script fetches the remaining changes with
 	// another request.
 	maxChanges = 200
-	// A newly opened page stops looking for older changes once it has found fewChanges of them.
-	fewChanges = 50
+	// A newly opened page stops looking for older changes once it has found minInitialChanges of them.
+	minInitialChanges = 50
 	// firstLiveBatch is the number of revisions in the first batch that a newly opened page reads.
 	firstLiveBatch = 100
-	// maxRecent limits how far back, in revisions, a newly opened page looks for changes.
-	maxRecent = 1500
+	// maxLookbackRevisions limits how far back, in revisions, a newly opened page looks for changes.
+	maxLookbackRevisions = 1500
 )
 
 type livePage struct {
 	problem
-	// Of holds the filter that the user typed, such as "deployments/shop/web". If it is empty, the page shows all keys.
-	Of    string
-	Scope scope
+	// Filter holds the filter that the user typed, such as "deployments/shop/web". If it is empty, the page shows all keys.
+	Filter string
+	Scope  scope
 	changes
-	// All is set if the page also shows Kubernetes Leases and Events.
-	All bool
+	// ShowHeartbeats is set if the page also shows Kubernetes Leases and Events.
+	ShowHeartbeats bool
 	// Denied is set if the caller has no permission to read the selected keys.
 	Denied bool
 }
@@ -42,10 +42,10 @@ type livePage struct {
 // live builds the page of the latest changes, newest first. The browser script then adds new changes as they happen.
 func (c *console) live(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
-	p := &livePage{Of: cmp.Or(strings.TrimSpace(q.Get("of")), q.Get("prefix")), Scope: scope{Prefix: q.Get("prefix")}, All: q.Get("all") == "yes"}
+	p := &livePage{Filter: cmp.Or(strings.TrimSpace(q.Get("of")), q.Get("prefix")), Scope: scope{Prefix: q.Get("prefix")}, ShowHeartbeats: q.Get("all") == "yes"}
 	var err error
 	if q.Get("of") != "" {
-		p.Scope, err = c.scopeOf(r, p.Of)
+		p.Scope, err = c.scopeOf(r, p.Filter)
 	}
 	if err == nil {
 		p.changes, err = c.changesSince(r, p.Scope, 0)
@@ -75,8 +75,8 @@ type changes struct {
 	Next int64 `json:"next"`
 	// Missed is set if the requested revisions are compacted.
 	Missed bool `json:"missed,omitempty"`
-	// Cut is set if the response reached maxChanges in the middle of a revision. The rest of that revision is skipped.
-	Cut bool `json:"cut,omitempty"`
+	// Truncated is set if the response reached maxChanges in the middle of a revision. The rest of that revision is skipped.
+	Truncated bool `json:"cut,omitempty"`
 	// OlderFrom and OlderTo are the range of older revisions whose changes did not fit on the newly opened page. Both
 	// are 0 if there is no such range.
 	OlderFrom, OlderTo int64 `json:"-"`
@@ -111,13 +111,13 @@ func (c *console) changesSince(r *http.Request, of scope, from int64) (answer ch
 		}
 	default:
 		// The page has just been opened. Read backwards to fill it with recent changes.
-		first := max(1, closed-maxRecent, c.Source.Compacted()+1)
-		for revisions := int64(firstLiveBatch); s.to >= first && len(answer.Changes) < fewChanges && err == nil; revisions *= 2 {
+		first := max(1, closed-maxLookbackRevisions, c.Source.Compacted()+1)
+		for revisions := int64(firstLiveBatch); s.to >= first && len(answer.Changes) < minInitialChanges && err == nil; revisions *= 2 {
 			older := changes{Next: closed + 1}
 			s.from = max(first, s.to-revisions+1)
 			err = c.changesIn(r.Context(), &s, &older)
 			// Stop if the batch [s.from, s.to] has more changes than fit in one HTTP response.
-			if older.Next <= closed || older.Cut {
+			if older.Next <= closed || older.Truncated {
 				if s.to == closed {
 					answer = older
 				} else {
@@ -164,8 +164,8 @@ func (c *console) changesIn(ctx context.Context, s *changeRange, out *changes) e
 		}
 		if n := len(out.Changes); n == maxChanges {
 			last := out.Changes[n-1].Revision
-			out.Cut, out.Next = last == e.Kv.ModRevision, last+1
-			return errEnough
+			out.Truncated, out.Next = last == e.Kv.ModRevision, last+1
+			return errStopScan
 		}
 		kind := "changed"
 		switch {
@@ -177,7 +177,7 @@ func (c *console) changesIn(ctx context.Context, s *changeRange, out *changes) e
 		out.Changes = append(out.Changes, change{Revision: e.Kv.ModRevision, Kind: kind, Key: string(e.Kv.Key), Bytes: int64(len(e.Kv.Value))})
 		return nil
 	})
-	if errors.Is(err, errEnough) {
+	if errors.Is(err, errStopScan) {
 		return nil
 	}
 	return err

@@ -14,9 +14,9 @@ import (
 // finding is one line at the top of the overview.
 type finding struct {
 	// Level is good, warn or bad.
-	Level  string `json:"level"`
-	What   string `json:"what"`
-	Advice string `json:"advice"`
+	Level   string `json:"level"`
+	Summary string `json:"what"`
+	Advice  string `json:"advice"`
 }
 
 // A part is a piece of advice text: either a command-line flag, or the words between flags. The text is split this way
@@ -43,9 +43,9 @@ func (f finding) Parts() (all []part) {
 func findings(c *checkup.Cluster) (all []finding) {
 	for _, f := range c.Findings {
 		if len(f.Members) > 0 {
-			f.What = strings.Join(f.Members, ", ") + ": " + f.What
+			f.Summary = strings.Join(f.Members, ", ") + ": " + f.Summary
 		}
-		all = append(all, finding{string(f.Level), f.What, f.Advice})
+		all = append(all, finding{string(f.Level), f.Summary, f.Advice})
 	}
 	if len(all) == 0 {
 		return []finding{{"good", "All is well.", "Every member is ready and up to date. Disks, certificates and clocks are in order, and there is no alarm."}}
@@ -69,7 +69,7 @@ func conditions(c *checkup.Cluster) map[string]map[string]cell {
 }
 
 func condition(m *checkup.Member) map[string]cell {
-	cells := map[string]cell{"condition": {m.Absence, m.Level("")}}
+	cells := map[string]cell{"condition": {m.AbsenceReason, m.Level("")}}
 	put := func(topic string, isKnown bool, text func() string) {
 		if cells[topic] = (cell{"–", m.Level(topic)}); isKnown {
 			cells[topic] = cell{text(), m.Level(topic)}
@@ -82,13 +82,13 @@ func condition(m *checkup.Member) map[string]cell {
 	put(checkup.TopicDisk, ok && r.DiskTotal > 0, func() string {
 		return fmt.Sprintf("%s (%s)", size(int64(r.DiskLeft)), percent(int64(r.DiskLeft), int64(r.DiskTotal)))
 	})
-	put(checkup.TopicSync, ok && r.Sync > 0, func() string { return fmt.Sprintf("≤ %d ms", r.Sync.Round(time.Millisecond).Milliseconds()) })
-	put(checkup.TopicCertificate, ok && !r.Expires.IsZero(), func() string { return r.Expires.UTC().Format(time.DateOnly) })
+	put(checkup.TopicSync, ok && r.SyncP99 > 0, func() string { return fmt.Sprintf("≤ %d ms", r.SyncP99.Round(time.Millisecond).Milliseconds()) })
+	put(checkup.TopicCertificate, ok && !r.CertExpiry.IsZero(), func() string { return r.CertExpiry.UTC().Format(time.DateOnly) })
 	put(checkup.TopicClock, ok, func() string {
 		if m.Level(checkup.TopicClock) == checkup.Good {
 			return "in sync"
 		}
-		return fmt.Sprintf("%+.0f s", m.Offset.Seconds())
+		return fmt.Sprintf("%+.0f s", m.ClockOffset.Seconds())
 	})
 	put(checkup.TopicLag, ok, func() string { return count(m.Behind) })
 	put("version", ok, func() string { return r.Version })

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
-// moments lists the query parameters that select a point in the history (see [historyclient.ParseMoment]).
-var moments = []string{"at", "from", "to"}
+// momentParams lists the query parameters that select a point in the history (see [historyclient.ParseMoment]).
+var momentParams = []string{"at", "from", "to"}
 
 // redirectToUTC handles URLs that have a "zone" parameter. It converts their times to UTC and redirects to the result,
 // so that the link means the same in every time zone.
@@ -28,7 +28,7 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 		minutes, _ := strconv.Atoi(q.Get("zone")) // An empty zone is UTC.
 		now := c.Clock.Now()
 		there := now.In(time.FixedZone("", -60*min(max(minutes, -24*60), 24*60)))
-		for _, name := range moments {
+		for _, name := range momentParams {
 			text := strings.TrimSpace(q.Get(name))
 			if text == "" {
 				q.Del(name)
@@ -71,9 +71,9 @@ type pageMoment struct {
 	At string
 	// Revision is the revision that the page shows. Millis is the requested time, if any, in Unix milliseconds.
 	Revision, Millis int64
-	// Lacks is set if the moment is older than the history. The Since field tells where the history begins.
-	Lacks bool
-	Since *historypb.Head
+	// PredatesHistory is set if the moment is older than the history. The Since field tells where the history begins.
+	PredatesHistory bool
+	Head            *historypb.Head
 	// Action and Query are the URL path and the query parameter of the page's "Back to now" link.
 	Action string
 	Query  field
@@ -103,8 +103,8 @@ func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
 	// Set t.Lacks if the requested moment is before the start of the history. A page can call pin several times, and
 	// later calls must not clear the flag.
-	if !t.Lacks {
-		t.Lacks, t.Since = h.From < h.Since, h
+	if !t.PredatesHistory {
+		t.PredatesHistory, t.Head = h.From < h.Since, h
 	}
 	t.moment = member.Moment{Revision: h.From}
 	return nil

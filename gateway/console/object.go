@@ -19,26 +19,26 @@ type objectPage struct {
 	Kind, Text, ManagedFields string
 	// Note explains why the value is unreadable or only partly readable.
 	Note string
-	// Covered is set if the page hides the value. IsSecret is set if the value is a secret.
-	Covered, IsSecret bool
-	Cut               bool
-	// Millis is the time of the last write. Born is the creation time. Both are Unix milliseconds, or 0 if unknown.
-	Millis, Born int64
-	// BringBack is the command that restores this version.
-	BringBack string
-	Then      pageMoment
+	// Redacted is set if the page hides the value. IsSecret is set if the value is a secret.
+	Redacted, IsSecret bool
+	Truncated          bool
+	// ModifiedMillis is the time of the last write. Born is the creation time. Both are Unix milliseconds, or 0 if unknown.
+	ModifiedMillis, CreatedMillis int64
+	// RestoreCommand is the command that restores this version.
+	RestoreCommand string
+	Moment         pageMoment
 }
 
 func (c *console) object(r *http.Request) (string, any, error) {
 	key := r.URL.Query().Get("key")
 	p := objectPage{Key: key, Folder: folderOf(key)}
 	var err error
-	if p.Then, err = c.parsePageMoment(r, "object", field{"key", key}); err != nil {
+	if p.Moment, err = c.parsePageMoment(r, "object", field{"key", key}); err != nil {
 		return "", nil, err
 	}
 	var value []byte
 	var lease int64
-	if p.Then.isNow() {
+	if p.Moment.isNow() {
 		kv, err := c.get(r.Context(), []byte(key))
 		if err != nil {
 			return "", nil, err
@@ -48,21 +48,21 @@ func (c *console) object(r *http.Request) (string, any, error) {
 		}
 		value, lease, p.Create, p.Mod, p.Version = kv.Value, kv.Lease, kv.CreateRevision, kv.ModRevision, kv.Version
 	} else {
-		v, err := c.versionAt(r, []byte(key), &p.Then)
+		v, err := c.versionAt(r, []byte(key), &p.Moment)
 		if err != nil {
 			return "", nil, err
 		}
 		if v == nil {
-			return "", nil, notFoundAt(p.Then.Since, key)
+			return "", nil, notFoundAt(p.Moment.Head, key)
 		}
-		value, lease, p.Create, p.Mod, p.Version, p.Millis = v.Value, v.Lease, v.CreateRevision, v.Revision, v.Version, v.Time
+		value, lease, p.Create, p.Mod, p.Version, p.ModifiedMillis = v.Value, v.Lease, v.CreateRevision, v.Revision, v.Version, v.Time
 	}
-	if p.Millis == 0 {
-		if p.Millis, err = c.revisionTime(r.Context(), p.Mod); err != nil {
+	if p.ModifiedMillis == 0 {
+		if p.ModifiedMillis, err = c.revisionTime(r.Context(), p.Mod); err != nil {
 			return "", nil, err
 		}
 	}
-	if p.Born, err = c.revisionTime(r.Context(), p.Create); err != nil {
+	if p.CreatedMillis, err = c.revisionTime(r.Context(), p.Create); err != nil {
 		return "", nil, err
 	}
 	p.Bytes = int64(len(value))
@@ -71,10 +71,10 @@ func (c *console) object(r *http.Request) (string, any, error) {
 	}
 	p.IsSecret = c.isSecretKey([]byte(key))
 	p.show(value, r.URL.Query().Get("reveal") == "yes")
-	if p.Kind != "" && !p.Then.isNow() {
-		p.BringBack = c.commandFor(key, "apply", atFlag(p.Mod))
+	if p.Kind != "" && !p.Moment.isNow() {
+		p.RestoreCommand = c.commandFor(key, "apply", atFlag(p.Mod))
 	}
-	return c.short(key), p, nil
+	return c.shortKey(key), p, nil
 }
 
 func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1] }
@@ -83,28 +83,28 @@ func folderOf(key string) string { return key[:strings.LastIndexByte(key, '/')+1
 func (p *objectPage) show(value []byte, reveal bool) {
 	obj, err := objects.Decode(value)
 	p.IsSecret = p.IsSecret || objects.IsSecret(obj)
-	p.Covered = p.IsSecret && !reveal
+	p.Redacted = p.IsSecret && !reveal
 	var enc *objects.EncryptedError
 	switch {
 	case errors.As(err, &enc):
-		p.Note, p.Covered = err.Error(), false
+		p.Note, p.Redacted = err.Error(), false
 		return
-	case err != nil && !errors.Is(err, objects.ErrNoObject):
+	case err != nil && !errors.Is(err, objects.ErrNotObject):
 		p.Note = err.Error()
 	}
 	switch {
-	case obj != nil && (!p.Covered || objects.IsSecret(obj)):
+	case obj != nil && (!p.Redacted || objects.IsSecret(obj)):
 		p.Kind = obj.GetKind()
 		if fields, ok, _ := unstructured.NestedFieldNoCopy(obj.Object, "metadata", "managedFields"); ok {
 			p.ManagedFields = asYAML(fields)
 			unstructured.RemoveNestedField(obj.Object, "metadata", "managedFields")
 		}
-		if p.Covered {
+		if p.Redacted {
 			objects.RedactSecret(obj)
 		}
 		p.Text = asYAML(obj.Object)
-	case !p.Covered:
-		p.Text, p.Cut = textOrHexDump(value, maxShown)
+	case !p.Redacted:
+		p.Text, p.Truncated = textOrHexDump(value, maxShownBytes)
 	}
 }
 

@@ -66,7 +66,7 @@ func TestShow(t *testing.T) {
 			if c.not != "" {
 				require.NotContains(t, p.Text+p.Note, c.not)
 			}
-			require.Equal(t, c.covered, p.Covered)
+			require.Equal(t, c.covered, p.Redacted)
 		})
 	}
 }

@@ -17,22 +17,22 @@ type overview struct {
 	Quota   int64
 	// Compacted is the revision of the last compaction.
 	Compacted int64
-	Now       state
+	State     state
 }
 
 // Percent returns the percentage of the quota that is in use.
-func (o overview) Percent() share { return percent(o.Now.Bytes, o.Quota) }
+func (o overview) Percent() share { return percent(o.State.Bytes, o.Quota) }
 
-// placedCell is a table cell that the page's JavaScript keeps up to date.
-type placedCell struct {
+// liveCell is a table cell that the page's JavaScript keeps up to date.
+type liveCell struct {
 	cell
 	// Path locates the cell's value in the JSON that the script polls.
 	Path string
 }
 
 // Cell returns one cell of the table of members, selected by member ID and column name.
-func (o overview) Cell(id, column string) placedCell {
-	return placedCell{o.Now.Members[id][column], "members." + id + "." + column}
+func (o overview) Cell(id, column string) liveCell {
+	return liveCell{o.State.Members[id][column], "members." + id + "." + column}
 }
 
 func (c *console) overview(r *http.Request) (string, any, error) {
@@ -44,7 +44,7 @@ func (c *console) overview(r *http.Request) (string, any, error) {
 func (c *console) state(r *http.Request) (any, error) {
 	var o overview
 	err := c.loadOverview(r, &o)
-	return o.Now, err
+	return o.State, err
 }
 
 // loadOverview fills o with the current state of the cluster.
@@ -61,24 +61,24 @@ func (c *console) loadOverview(r *http.Request, o *overview) error {
 	slices.SortStableFunc(o.Members, func(a, b v1alpha1.ClusterMember) int {
 		return strings.Compare(a.Status.MemberName, b.Status.MemberName)
 	})
-	o.Now = state{Revision: c.Source.Closed(), Bytes: c.Source.Bytes(), Groups: map[string]groupState{}}
+	o.State = state{Revision: c.Source.Closed(), Bytes: c.Source.Bytes(), Groups: map[string]groupState{}}
 	for _, g := range o.Groups {
 		leader := cell{Text: "none", Level: checkup.Bad}
 		if g.Status.Leader != "" {
 			leader = cell{Text: memberName(o.Members, g.Status.Leader)}
 		}
-		o.Now.Groups[g.Name] = groupState{
+		o.State.Groups[g.Name] = groupState{
 			Leader: leader, Entries: g.Status.CommitIndex, Behind: max(0, g.Status.CommitIndex-g.Status.AppliedIndex), Bytes: g.Status.Bytes,
 		}
 	}
 	cluster := c.Checkup(r.Context())
-	o.Now.Health, o.Now.Members, o.Now.Backup = findings(cluster), conditions(cluster), lastBackup(cluster, c.Clock.Now())
+	o.State.Health, o.State.Members, o.State.Backup = findings(cluster), conditions(cluster), lastBackup(cluster, c.Clock.Now())
 	for _, m := range o.Members {
-		if cells := o.Now.Members[m.Name]; cells != nil {
+		if cells := o.State.Members[m.Name]; cells != nil {
 			cells["role"] = cell{Text: string(m.Status.Role)}
 		}
 	}
-	return c.measure(&o.Now)
+	return c.measure(&o.State)
 }
 
 // state holds the live data of the overview page. The browser fetches it periodically.
@@ -112,9 +112,9 @@ type level struct {
 	Seats   float64 `json:"seats"` // the level's concurrency limit; see package admission
 	Used    float64 `json:"used"`
 	Waiting float64 `json:"waiting"`
-	// Who (a resource name) shows which resource has the most waiting requests. It is empty if no request is waiting.
-	Who  string `json:"who"`
-	most float64
+	// TopResource (a resource name) shows which resource has the most waiting requests. It is empty if no request is waiting.
+	TopResource string `json:"who"`
+	topWaiting  float64
 }
 
 func (s *state) level(m *dto.Metric) (l *level, resource string) {
@@ -158,8 +158,8 @@ func (c *console) measure(s *state) error {
 				waiting := value(m)
 				s.Waiting += waiting
 				l.Waiting += waiting
-				if waiting > l.most {
-					l.most, l.Who = waiting, resource
+				if waiting > l.topWaiting {
+					l.topWaiting, l.TopResource = waiting, resource
 				}
 			}
 		}

@@ -59,7 +59,7 @@ func (c *console) eachChange(ctx context.Context, key, end []byte, from, to int6
 
 // versionAt returns the version of a key at a time or revision, or nil if the key did not exist then.
 func (c *console) versionAt(r *http.Request, key []byte, t *pageMoment) (found *historypb.Version, err error) {
-	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, From: t.moment, To: t.moment, Few: true}, t.pin,
+	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, From: t.moment, To: t.moment, SmallBatches: true}, t.pin,
 		func(v *historypb.Version) error { found = v; return nil })
 	return found, err
 }

@@ -54,9 +54,9 @@ func (c *console) request(s scope) *member.VersionsRequest {
 // hasVersions reports whether the history has a version of any key in scope s, from the given moment on.
 func (c *console) hasVersions(r *http.Request, s scope, since member.Moment) (bool, error) {
 	ask := c.request(s)
-	ask.From, ask.Few = since, true
-	err := c.History(r.Context(), callerOf(r), ask, func(*historypb.Head) error { return nil }, func(*historypb.Version) error { return errEnough })
-	if errors.Is(err, errEnough) {
+	ask.From, ask.SmallBatches = since, true
+	err := c.History(r.Context(), callerOf(r), ask, func(*historypb.Head) error { return nil }, func(*historypb.Version) error { return errStopScan })
+	if errors.Is(err, errStopScan) {
 		return true, nil
 	}
 	return false, err

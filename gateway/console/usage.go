@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// replacedSpan is the period covered by the charts of overwritten and deleted data.
-const replacedSpan = 24 * time.Hour
+// plotPeriod is the period covered by the charts of overwritten and deleted data.
+const plotPeriod = 24 * time.Hour
 
 // resourceRow is the table row for one stored resource.
 type resourceRow struct {
@@ -27,15 +27,15 @@ type resourceRow struct {
 	Prefix  string // common prefix of the resource's keys
 	// Plot is a line chart, as an SVG path. It shows how much data was overwritten or deleted. It may be empty.
 	Plot string
-	// Most is the largest value in the plot.
-	Most int64
+	// PlotMax is the largest value in the plot.
+	PlotMax int64
 }
 
 type storePage struct {
 	// Counting is set while the keys in the store are still being counted.
 	Counting bool
-	// Of is the name of the resource that the page shows, or "" if the page shows all resources.
-	Of        string
+	// Resource is the name of the resource that the page shows, or "" if the page shows all resources.
+	Resource  string
 	Columns   []column
 	CountedAt int64
 	// HasPlots is set if any row has a plot.
@@ -46,9 +46,9 @@ type storePage struct {
 	Namespaces, Managers []v1alpha1.Share
 }
 
-// Under returns a link to the objects in a namespace. On a single resource's page, the link covers only that resource.
-func (p storePage) Under(namespace string) string {
-	if p.Of == "" {
+// NamespaceURL returns a link to the objects in a namespace. On a single resource's page, the link covers only that resource.
+func (p storePage) NamespaceURL(namespace string) string {
+	if p.Resource == "" {
 		return Path + "find?" + url.Values{"namespace": {namespace}}.Encode()
 	}
 	return Path + "keys?" + url.Values{"prefix": {p.Rows[0].Prefix + namespace + "/"}}.Encode()
@@ -56,10 +56,10 @@ func (p storePage) Under(namespace string) string {
 
 // column is a sortable column.
 type column struct {
-	By, Name string
-	IsSorted bool
-	isBytes  bool
-	number   func(*v1alpha1.StoredResourceStatus) int64
+	SortKey, Name string
+	IsSorted      bool
+	isBytes       bool
+	number        func(*v1alpha1.StoredResourceStatus) int64
 }
 
 // Show formats the column's cell for a resource.
@@ -74,15 +74,15 @@ func (c column) Show(s v1alpha1.StoredResourceStatus) string {
 func columns(sortBy string) (all []column, sorted *column) {
 	type status = v1alpha1.StoredResourceStatus
 	all = []column{
-		{By: "size", Name: "Size", isBytes: true, number: func(s *status) int64 { return s.Bytes }},
-		{By: "keys", Name: "Objects", number: func(s *status) int64 { return s.Keys }},
-		{By: "history", Name: "Old versions", isBytes: true, number: func(s *status) int64 { return s.HistoryBytes }},
-		{By: "writes", Name: "Writes", number: func(s *status) int64 { return s.Writes }},
-		{By: "unchanged", Name: "No-op writes", number: func(s *status) int64 { return s.NoOpWrites }},
+		{SortKey: "size", Name: "Size", isBytes: true, number: func(s *status) int64 { return s.Bytes }},
+		{SortKey: "keys", Name: "Objects", number: func(s *status) int64 { return s.Keys }},
+		{SortKey: "history", Name: "Old versions", isBytes: true, number: func(s *status) int64 { return s.HistoryBytes }},
+		{SortKey: "writes", Name: "Writes", number: func(s *status) int64 { return s.Writes }},
+		{SortKey: "unchanged", Name: "No-op writes", number: func(s *status) int64 { return s.NoOpWrites }},
 	}
 	sorted = &all[0]
 	for i := range all {
-		if all[i].By == sortBy {
+		if all[i].SortKey == sortBy {
 			sorted = &all[i]
 		}
 	}
@@ -100,8 +100,8 @@ func (p *storePage) add(s *v1alpha1.StoredResourceStatus) {
 	p.CountedAt = s.CountedAt.UnixMilli()
 }
 
-// countPatience is how long a page waits for the store's keys to be counted.
-const countPatience = 150 * time.Millisecond
+// countWaitTimeout is how long a page waits for the store's keys to be counted.
+const countWaitTimeout = 150 * time.Millisecond
 
 // storedResources returns the stored resources that the caller may read, or nil while they are still being counted.
 func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList, error) {
@@ -109,7 +109,7 @@ func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList
 		list v1alpha1.StoredResourceList
 		err  error
 	}
-	patience := c.Clock.NewTimer(countPatience)
+	patience := c.Clock.NewTimer(countWaitTimeout)
 	defer patience.Stop()
 	select {
 	case c.countSem <- struct{}{}:
@@ -142,9 +142,9 @@ func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList
 // storeUsage builds the page that shows which resources use the most space in the store.
 func (c *console) storeUsage(r *http.Request) (title string, data any, err error) {
 	q := r.URL.Query()
-	p := storePage{Of: q.Get("of")}
-	if title = "What fills the store"; p.Of != "" {
-		title = "Who writes " + p.Of
+	p := storePage{Resource: q.Get("of")}
+	if title = "What fills the store"; p.Resource != "" {
+		title = "Who writes " + p.Resource
 	}
 	list, err := c.storedResources(r)
 	if err != nil || list == nil {
@@ -159,8 +159,8 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 	now := c.Clock.Now()
 	replaced := map[string][]int64{}
 	_, err = c.Source.EachReplacedSize(r.Context(), func(begin time.Time, resource string, bytes int64) {
-		const steps = int(replacedSpan / history.Step)
-		i := steps - 1 - int(now.Sub(begin)/history.Step)
+		const steps = int(plotPeriod / history.UsageResolution)
+		i := steps - 1 - int(now.Sub(begin)/history.UsageResolution)
 		if i < 0 || i >= steps {
 			return
 		}
@@ -176,17 +176,17 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 		p.add(&list.Items[i].Status)
 	}
 	for _, i := range list.Items {
-		if p.Of != "" && p.Of != i.Name {
+		if p.Resource != "" && p.Resource != i.Name {
 			continue
 		}
 		f := resourceRow{StoredResource: i, Prefix: c.keysOf(i.Name), Percent: percent(by.number(&i.Status), by.number(&p.Total))}
 		if all := replaced[strings.Trim(strings.TrimPrefix(f.Prefix, c.root()), "/")]; all != nil && f.Prefix != "" {
-			f.Plot, f.Most = plot(all)
+			f.Plot, f.PlotMax = plot(all)
 			p.HasPlots = true
 		}
 		p.Rows = append(p.Rows, f)
 	}
-	if p.Of != "" && len(p.Rows) == 0 {
+	if p.Resource != "" && len(p.Rows) == 0 {
 		return "", nil, errNoResource
 	}
 	// c.Shares does not check permissions, so pass it only the resources in p.Rows. The user may read all of those.

@@ -18,13 +18,13 @@ const (
 
 // versionRow describes a version for display on a page.
 type versionRow struct {
-	Revision, Millis     int64
-	Key, What, By, Notes string
-	Agent, AuditID       string
-	// IsStatus is set if nothing but the status has changed.
-	IsStatus bool
-	// Short is the key without kube-apiserver's prefix.
-	Short string
+	Revision, Millis             int64
+	Key, ChangeType, By, Summary string
+	Agent, AuditID               string
+	// OnlyStatus is set if nothing but the status has changed.
+	OnlyStatus bool
+	// ShortKey is the key without kube-apiserver's prefix.
+	ShortKey string
 	// X is the position on the timeline, from 0 to 1000.
 	X int64
 }
@@ -34,20 +34,19 @@ func (r *versionRow) Before() int64 { return r.Revision - 1 }
 
 func (c *console) rowOf(r *historyclient.Record) versionRow {
 	return versionRow{
-		Short: c.short(r.Key), Revision: r.Revision, Millis: r.Millis, Key: r.Key, What: r.What, IsStatus: r.OnlyStatus(),
-		By: strings.NewReplacer(",", ", ", "(", " (").Replace(r.Byline()), Notes: r.Summary(),
+		ShortKey: c.shortKey(r.Key), Revision: r.Revision, Millis: r.Millis, Key: r.Key, ChangeType: r.ChangeType, OnlyStatus: r.OnlyStatus(),
+		By: strings.NewReplacer(",", ", ", "(", " (").Replace(r.Byline()), Summary: r.Summary(),
 		Agent: historyclient.UserAgents(r.Authors), AuditID: historyclient.AuditIDs(r.Authors),
 	}
 }
 
 type versionsPage struct {
-	Key      string
-	Folder   string
-	Versions []versionRow // newest first
-	Older    int64        // the revision at which the next, older page starts
-	Head     *historypb.Head
-	Now      bool // set if the page includes the current version
-	Command  string
+	Key              string
+	Folder           string
+	Versions         []versionRow // newest first
+	NextPageRevision int64        // the revision at which the next, older page starts
+	Head             *historypb.Head
+	Command          string
 }
 
 // versions builds the page that lists the versions of a key.
@@ -58,7 +57,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	if err != nil {
 		return "", nil, err
 	}
-	p := versionsPage{Key: string(key), Folder: folderOf(string(key)), Now: to == member.Moment{}, Command: c.commandFor(string(key), "versions")}
+	p := versionsPage{Key: string(key), Folder: folderOf(string(key)), Command: c.commandFor(string(key), "versions")}
 	var last []*historypb.Version
 	bytes, isCut := 0, false
 	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, To: to},
@@ -76,18 +75,18 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	if err != nil {
 		return "", nil, err
 	}
-	before := historyclient.Describer{Plain: c.summarizeValue, Authors: c.Authors}
+	before := historyclient.Describer{DescribeRaw: c.summarizeValue, Authors: c.Authors}
 	for i, v := range last {
 		if t := c.rowOf(before.Describe(v)); i > 0 || !isCut {
 			p.Versions = append(p.Versions, t)
 		}
 	}
 	if isCut {
-		p.Older = last[0].Revision
+		p.NextPageRevision = last[0].Revision
 	}
 	placeOnTimeline(p.Versions)
 	slices.Reverse(p.Versions)
-	return "History of " + c.short(p.Key), p, nil
+	return "History of " + c.shortKey(p.Key), p, nil
 }
 
 // placeOnTimeline sets each row's X position on the timeline.

@@ -13,7 +13,7 @@ type AuthorsFunc func(prev, v *historypb.Version) []*historypb.Author
 
 // Managers returns the names of the field managers that made the change.
 func (r *Record) Managers() (names []string) {
-	for _, m := range r.By {
+	for _, m := range r.FieldManagers {
 		names = append(names, m.String())
 	}
 	return names

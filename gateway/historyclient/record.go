@@ -15,7 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
-// The values of Record.What.
+// The values of Record.ChangeType.
 const (
 	Created   = "created"
 	Changed   = "changed"
@@ -26,11 +26,11 @@ const (
 // Record describes one version of a key. The commands "history versions" and "history changes" print Records. Programs
 // read the JSON form, so do not rename or remove fields.
 type Record struct {
-	Revision int64             `json:"revision"`
-	Time     *time.Time        `json:"time,omitempty"`
-	Key      string            `json:"key"`
-	What     string            `json:"what"`
-	By       []objects.Manager `json:"by,omitempty"`
+	Revision      int64             `json:"revision"`
+	Time          *time.Time        `json:"time,omitempty"`
+	Key           string            `json:"key"`
+	ChangeType    string            `json:"what"`
+	FieldManagers []objects.Manager `json:"by,omitempty"`
 	// Authors lists the users who may have made the change. Only one of them actually made it.
 	Authors []*historypb.Author `json:"authors,omitempty"`
 	Changes []objects.Change    `json:"changes,omitempty"`
@@ -44,8 +44,8 @@ type Record struct {
 // Describer turns a sequence of versions into Records. It compares each version with the previous version of the same
 // key.
 type Describer struct {
-	// Plain is called for a value that is not a Kubernetes object. It returns the text for Record.Note.
-	Plain func(key, value []byte) string
+	// DescribeRaw is called for a value that is not a Kubernetes object. It returns the text for Record.Note.
+	DescribeRaw func(key, value []byte) string
 	// Authors looks up the users who may have made a change. If it is nil, Describe uses Version.Authors.
 	Authors AuthorsFunc
 	// Object is decoded from the version last passed to Describe. It is nil if that version is a deletion or cannot be
@@ -64,10 +64,10 @@ type Describer struct {
 // Describe returns a [Record] of the change that produced v. It remembers v for the next call.
 func (d *Describer) Describe(v *historypb.Version) *Record {
 	if d.key != string(v.Key) {
-		*d = Describer{Plain: d.Plain, Authors: d.Authors, key: string(v.Key)}
+		*d = Describer{DescribeRaw: d.DescribeRaw, Authors: d.Authors, key: string(v.Key)}
 	}
 	d.Before = d.Object
-	r := &Record{Revision: v.Revision, Key: string(v.Key), What: Changed, Millis: v.Time, Authors: v.Authors}
+	r := &Record{Revision: v.Revision, Key: string(v.Key), ChangeType: Changed, Millis: v.Time, Authors: v.Authors}
 	if d.Authors != nil {
 		r.Authors = d.Authors(d.last, v)
 	}
@@ -79,7 +79,7 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 		r.Time = new(time.UnixMilli(v.Time).UTC())
 	}
 	if v.Deleted {
-		r.What = Deleted
+		r.ChangeType = Deleted
 		d.Object, d.lastKnown = nil, true
 		return r
 	}
@@ -87,24 +87,24 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 	obj, err := objects.Decode(v.Value)
 	d.Object, d.lastKnown = obj, err == nil
 	if v.Version == 1 {
-		r.What = Created
+		r.ChangeType = Created
 	}
 	var enc *objects.EncryptedError
 	switch {
 	case errors.As(err, &enc):
-		r.Note = fmt.Sprintf("%d bytes, encrypted by kube-apiserver (%s)", len(v.Value), enc.By)
-	case errors.Is(err, objects.ErrNoObject):
-		r.Note = d.Plain(v.Key, v.Value)
+		r.Note = fmt.Sprintf("%d bytes, encrypted by kube-apiserver (%s)", len(v.Value), enc.Provider)
+	case errors.Is(err, objects.ErrNotObject):
+		r.Note = d.DescribeRaw(v.Key, v.Value)
 	case err != nil && !errors.Is(err, objects.ErrMetadataOnly):
 		r.Note = err.Error()
-	case r.What == Created:
-		r.By = objects.Managers(nil, obj)
+	case r.ChangeType == Created:
+		r.FieldManagers = objects.Managers(nil, obj)
 	case d.Before == nil || !known:
 		r.Note = "the previous version is unknown"
 	default:
-		r.By = objects.Managers(d.Before, obj)
+		r.FieldManagers = objects.Managers(d.Before, obj)
 		if r.Changes = objects.Changes(d.Before, obj); len(r.Changes) == 0 {
-			r.What = Unchanged
+			r.ChangeType = Unchanged
 		}
 	}
 	return r
@@ -112,29 +112,29 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 
 // OnlyStatus reports whether a version changed nothing but the status.
 func (r *Record) OnlyStatus() bool {
-	return r.What == Unchanged || len(r.Changes) > 0 && objects.OnlyStatus(r.Changes)
+	return r.ChangeType == Unchanged || len(r.Changes) > 0 && objects.OnlyStatus(r.Changes)
 }
 
-// mostChanges is the maximum number of changed fields that a summary lists.
-const mostChanges = 3
+// maxSummaryChanges is the maximum number of changed fields that a summary lists.
+const maxSummaryChanges = 3
 
 // Summary returns a one-line description of the change.
 func (r *Record) Summary() string {
 	if r.Note != "" {
-		return r.What + ": " + r.Note
+		return r.ChangeType + ": " + r.Note
 	}
 	if len(r.Changes) == 0 {
-		return r.What
+		return r.ChangeType
 	}
 	// Put the spec changes first, because the status changes only follow from them.
 	all := slices.Clone(r.Changes)
 	slices.SortStableFunc(all, func(a, b objects.Change) int { return cmp.Compare(weight(a), weight(b)) })
 	var parts []string
-	for _, c := range all[:min(len(all), mostChanges)] {
+	for _, c := range all[:min(len(all), maxSummaryChanges)] {
 		parts = append(parts, c.String())
 	}
 	text := strings.Join(parts, ", ")
-	if more := len(all) - mostChanges; more > 0 {
+	if more := len(all) - maxSummaryChanges; more > 0 {
 		text += fmt.Sprintf(", and %d more", more)
 	}
 	return text

@@ -31,7 +31,7 @@ func TestDescribeAfterGap(t *testing.T) {
 
 // Lists of changes hide status-only changes. They must not hide a write that empties a value.
 func TestEmptiedValue(t *testing.T) {
-	d := historyclient.Describer{Plain: func(_, value []byte) string { return string(value) }}
+	d := historyclient.Describer{DescribeRaw: func(_, value []byte) string { return string(value) }}
 	d.Describe(&historypb.Version{Key: []byte("k"), Value: []byte("v"), CreateRevision: 2, Version: 1})
 	require.False(t, d.Describe(&historypb.Version{Key: []byte("k"), CreateRevision: 2, Version: 2}).OnlyStatus())
 }

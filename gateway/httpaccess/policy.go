@@ -29,9 +29,9 @@ type Policy struct {
 	// protection refuses state-changing requests from foreign origins. It is nil if all origins are allowed.
 	protection *http.CrossOriginProtection
 
-	log                          *slog.Logger
-	clock                        clock.Clock
-	refusedHosts, refusedOrigins throttle.Throttle
+	log                                *slog.Logger
+	clock                              clock.Clock
+	hostLogThrottle, originLogThrottle throttle.Throttle
 }
 
 // New returns a Policy. It logs invalid origins.
@@ -41,7 +41,7 @@ func New(cfg Config) *Policy {
 		p.hosts = append(p.hosts, strings.Trim(h, "[]"))
 	}
 	for _, o := range cfg.Origins {
-		p.origins = append(p.origins, withoutPort(o))
+		p.origins = append(p.origins, trimDefaultPort(o))
 	}
 	if p.AllowsOrigin(wildcard) {
 		return p
@@ -57,8 +57,8 @@ func New(cfg Config) *Policy {
 	return p
 }
 
-// withoutPort returns an origin as browsers write it: without the default port of its scheme.
-func withoutPort(origin string) string {
+// trimDefaultPort returns an origin as browsers write it: without the default port of its scheme.
+func trimDefaultPort(origin string) string {
 	if host, ok := strings.CutSuffix(origin, ":80"); ok && strings.HasPrefix(host, "http://") {
 		return host
 	}
@@ -73,7 +73,7 @@ func allowed(list []string, one string) bool {
 }
 
 // AllowsOrigin reports whether web pages of an origin may send requests.
-func (p *Policy) AllowsOrigin(origin string) bool { return allowed(p.origins, withoutPort(origin)) }
+func (p *Policy) AllowsOrigin(origin string) bool { return allowed(p.origins, trimDefaultPort(origin)) }
 
 // CheckOrigin sets the CORS headers, and reports whether the request should be served. If CheckOrigin returns false, it
 // has already written the response.
@@ -115,7 +115,7 @@ func HasForeignOrigin(r *http.Request) bool {
 }
 
 func (p *Policy) refuseHost(w http.ResponseWriter, host string) {
-	if skipped, ok := p.refusedHosts.Allow(p.clock.Now()); ok {
+	if skipped, ok := p.hostLogThrottle.Allow(p.clock.Now()); ok {
 		p.log.Warn("refused an HTTP request: the requested host name is not in --host-whitelist",
 			slog.String("host", host), slog.Int("suppressed", skipped))
 	}
@@ -124,7 +124,7 @@ func (p *Policy) refuseHost(w http.ResponseWriter, host string) {
 }
 
 func (p *Policy) refuseOrigin(w http.ResponseWriter, origin string) {
-	if skipped, ok := p.refusedOrigins.Allow(p.clock.Now()); ok {
+	if skipped, ok := p.originLogThrottle.Allow(p.clock.Now()); ok {
 		p.log.Warn("refused a request from a web page whose origin is not in --cors",
 			slog.String("origin", origin), slog.Int("suppressed", skipped))
 	}

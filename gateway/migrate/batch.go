@@ -25,9 +25,9 @@ const (
 	changeBytes = 64
 	// maxUnacked limits the number of batches that were sent but not yet acknowledged.
 	maxUnacked = 2
-	// lostTTL is the TTL, in seconds, for recreating a lease that has already ended at the source. Old versions of keys
+	// endedLeaseTTL is the TTL, in seconds, for recreating a lease that has already ended at the source. Old versions of keys
 	// may refer to such a lease.
-	lostTTL = 3600
+	endedLeaseTTL = 3600
 	// spreadRevisions is the number of revisions that are set aside for splitting an oversized deletion. If the
 	// deletion at revision R is too large to migrate, the user is told to compact the source at R+spreadRevisions or
 	// later. The compaction leaves a [gap], and the next run spreads the deletion over the gap's revisions.
@@ -54,8 +54,8 @@ type batch struct {
 	lastAdded int64
 	// lastAcked is the last revision that the destination has acknowledged.
 	lastAcked int64
-	// subs is the next unused sub-revision of revision lastAdded.
-	subs int64
+	// nextFreeSub is the next unused sub-revision of revision lastAdded.
+	nextFreeSub int64
 	// gapEnd is the revision at which the [gap] ends, or 0 if there is no gap.
 	gapEnd int64
 	// firstArrival is when the batch's first change arrived from the source.
@@ -107,7 +107,7 @@ func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValu
 	}
 	last := b.next.Revisions[len(b.next.Revisions)-1]
 	last.Changes = append(last.Changes, c)
-	b.subs = sub + 1
+	b.nextFreeSub = sub + 1
 	b.size += changeBytes + len(kv.Key) + len(kv.Value)
 	return nil
 }
@@ -117,7 +117,7 @@ func (b *batch) nextSub(revision int64) int64 {
 	if revision != b.lastAdded {
 		return 0
 	}
-	return b.subs
+	return b.nextFreeSub
 }
 
 // startRevision starts a new revision in the batch. If the batch is full, it is flushed first.
@@ -127,7 +127,7 @@ func (b *batch) startRevision(revision int64) error {
 			return err
 		}
 	}
-	b.lastAdded, b.subs = revision, 0
+	b.lastAdded, b.nextFreeSub = revision, 0
 	b.next.Revisions = append(b.next.Revisions, &migrationpb.Revision{Revision: revision})
 	b.size += changeBytes
 	return nil
@@ -145,7 +145,7 @@ func (b *batch) needLease(ctx context.Context, id int64) error {
 			return err
 		}
 		if ttl <= 0 {
-			ttl = lostTTL
+			ttl = endedLeaseTTL
 		}
 	}
 	b.grant(id, ttl)

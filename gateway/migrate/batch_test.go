@@ -93,7 +93,7 @@ func TestBacklogIsNotInStep(t *testing.T) {
 	}
 	now.Advance(time.Minute)
 	require.NoError(t, m.mirrorWatched(t.Context()))
-	require.Equal(t, Progress{Phase: CatchUp, Revision: 1, Source: 3}, reports[0])
+	require.Equal(t, Progress{Phase: CatchUp, Revision: 1, SourceRevision: 3}, reports[0])
 }
 
 // slowStream is a fake Mirror stream. It calls wait before it acknowledges revision 2.

@@ -82,7 +82,7 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 10 * time.Second}),
 	)
 	if attempt < len(e.URLs)-1 {
-		options = append(options, grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: connectLimit}))
+		options = append(options, grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: connectTimeout}))
 	}
 	target := strings.ReplaceAll(u.Host, "%", "%25") // gRPC parses the target as a URL, so escape any IPv6 zone.
 	conn, err := grpc.NewClient(target, options...)
@@ -104,27 +104,27 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 }
 
 const (
-	// connectLimit is the connect timeout while other URLs remain to be tried. It is short because [Finish] connects
+	// connectTimeout is the connect timeout while other URLs remain to be tried. It is short because [Finish] connects
 	// while the cluster's clients are stopped, so any delay adds to the downtime.
-	connectLimit = 5 * time.Second
+	connectTimeout = 5 * time.Second
 	// maxTimeouts is how many times a call may time out before the migration attempt fails.
 	maxTimeouts = 6
-	// answerLimit is how long a member may take to answer. It catches hung disks, which keepalives miss.
-	answerLimit = 2 * time.Minute
-	// scanLimit replaces answerLimit for hash and snapshot requests, because the member reads its whole store before it
+	// responseTimeout is how long a member may take to answer. It catches hung disks, which keepalives miss.
+	responseTimeout = 2 * time.Minute
+	// scanTimeout replaces responseTimeout for hash and snapshot requests, because the member reads its whole store before it
 	// answers them.
-	scanLimit = 30 * time.Minute
+	scanTimeout = 30 * time.Minute
 )
 
-// errSilent means that a member's stream has timed out. It is transient, so the migration tries again.
-var errSilent = status.Error(codes.DeadlineExceeded, "the member has stopped answering")
+// errStreamTimeout means that a member's stream has timed out. It is transient, so the migration tries again.
+var errStreamTimeout = status.Error(codes.DeadlineExceeded, "the member has stopped answering")
 
 // retryOnTimeout is an interceptor that retries a call if it times out at a busy member. One deadline covers all tries.
 // All calls of a migration are safe to repeat.
 func retryOnTimeout(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-	limit := answerLimit
+	limit := responseTimeout
 	if method == pb.Maintenance_HashKV_FullMethodName || method == pb.Maintenance_Hash_FullMethodName {
-		limit = scanLimit
+		limit = scanTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -235,7 +235,7 @@ func (c *cluster) watchAll(ctx context.Context, r *pb.WatchCreateRequest) (pb.Wa
 	if err != nil {
 		return nil, err
 	}
-	return w, watchEnded(created)
+	return w, watchError(created)
 }
 
 // compacted returns 0 if the given revision is readable. Otherwise it returns the cluster's compacted revision.

@@ -42,7 +42,7 @@ func TestHungMember(t *testing.T) {
 			<-ctx.Done()
 			return status.FromContextError(ctx.Err()).Err()
 		}
-		for method, limit := range map[string]time.Duration{pb.KV_Range_FullMethodName: answerLimit, pb.Maintenance_HashKV_FullMethodName: scanLimit} {
+		for method, limit := range map[string]time.Duration{pb.KV_Range_FullMethodName: responseTimeout, pb.Maintenance_HashKV_FullMethodName: scanTimeout} {
 			began := clock.Real{}.Now()
 			require.True(t, isTransient(retryOnTimeout(t.Context(), method, nil, nil, nil, hang)))
 			require.Equal(t, limit, time.Since(began))
@@ -61,7 +61,7 @@ func TestConnectLimit(t *testing.T) {
 		})
 		e := Endpoint{URLs: []string{"http://127.0.0.1:1", "http://127.0.0.1:2"}}
 		const grpcDefault = 20 * time.Second
-		for attempt, limit := range []time.Duration{connectLimit, grpcDefault, grpcDefault} {
+		for attempt, limit := range []time.Duration{connectTimeout, grpcDefault, grpcDefault} {
 			began := clock.Real{}.Now()
 			c, err := connect(t.Context(), e, attempt, hang)
 			require.NoError(t, err)

@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/snapshot"
 )
 
-// errCompactedMeanwhile means that the two hashes cover different revisions and cannot be compared.
-const errCompactedMeanwhile = transientError("the source was compacted during the comparison")
+// errCompactedDuringCompare means that the two hashes cover different revisions and cannot be compared.
+const errCompactedDuringCompare = transientError("the source was compacted during the comparison")
 
 // compareKeys checks that both clusters have the same hash of all versions up to the given revision. The clusters must
 // have the same compacted revision.
@@ -40,7 +40,7 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 		return 0, 0, err
 	}
 	if !sameCompaction(got.CompactRevision, want.CompactRevision) {
-		return 0, 0, errCompactedMeanwhile
+		return 0, 0, errCompactedDuringCompare
 	}
 	if got.Hash != want.Hash && !m.src.runsPebbledash {
 		// The hashes can differ although all keys are equal. Restoring etcd with --bump-revision adds a dummy record,
@@ -70,7 +70,7 @@ func (m *mirror) hashSnapshot(ctx context.Context, revision, compacted int64) (u
 			return 0, err
 		}
 		if !sameCompaction(now, compacted) {
-			return 0, errCompactedMeanwhile
+			return 0, errCompactedDuringCompare
 		}
 		hash, last, err := file.HashKV(ctx, revision, compacted)
 		if err == nil && max(last, now, mvcc.FirstRevision) < revision {
@@ -96,7 +96,7 @@ func (c *cluster) hash(ctx context.Context, revision, compacted int64) (r *pb.Ha
 		r, err = c.maintenance.HashKV(ctx, &pb.HashKVRequest{})
 	}
 	if isCompacted(err) || err == nil && revision <= compacted && r.Header.GetRevision() != revision {
-		return nil, errCompactedMeanwhile
+		return nil, errCompactedDuringCompare
 	}
 	return r, err
 }

@@ -85,7 +85,7 @@ func TestCompareLeases(t *testing.T) {
 		"ended at the source": {with(ended, nil), with(60, nil), nil},
 		"not copied":          {with(60, nil), with(ended, nil), ErrSourceWritten},
 		"another TTL":         {with(60, nil), with(61, nil), ErrSourceWritten},
-		"failed lookup":       {with(0, errSilent), with(60, nil), errSilent},
+		"failed lookup":       {with(0, errStreamTimeout), with(60, nil), errStreamTimeout},
 	} {
 		m := &mirror{src: c.src, dst: c.dst}
 		_, err := m.compareLeases(t.Context())

@@ -19,7 +19,7 @@
 // example, one can call [Finish] while the other is in [Run].
 //
 // All functions may be called concurrently. Calls that share a WorkDir copy their snapshots one at a time. The
-// callbacks Config.Report and Config.Retrying are called on the goroutine of Run or Finish.
+// callbacks Config.Report and Config.OnRetry are called on the goroutine of Run or Finish.
 //
 // # Files
 //

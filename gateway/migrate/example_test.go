@@ -45,7 +45,7 @@ func Example() {
 				stopCopying()
 			}
 		},
-		Retrying: func(err error) { fmt.Fprintln(os.Stderr, "retrying:", err) },
+		OnRetry: func(err error) { fmt.Fprintln(os.Stderr, "retrying:", err) },
 	}
 	if err := migrate.Run(copying, cfg); copying.Err() == nil {
 		panic(err)

@@ -21,14 +21,14 @@ type FinishResult struct {
 	Revision, Compacted int64
 	// Hash is the hash on which both clusters agreed. The Compared field holds the revision of that comparison. This
 	// revision can be below the final revision if leases expired after the comparison.
-	Hash     uint32
-	Compared int64
-	Leases   int
-	// Lost is the number of revisions that clients have written to the source after FinishResult.Revision. The
+	Hash         uint32
+	HashRevision int64
+	Leases       int
+	// LostRevisions is the number of revisions that clients have written to the source after FinishResult.Revision. The
 	// destination lacks them.
-	Lost int64
-	// Users is true if the users and roles were copied, along with the setting that enables authentication.
-	Users bool
+	LostRevisions int64
+	// UsersCopied is true if the users and roles were copied, along with the setting that enables authentication.
+	UsersCopied bool
 	// UsersChanged is true if the source's users or roles have changed since they were copied.
 	UsersChanged bool
 	// authRevision is the source's auth revision when the users were copied.
@@ -60,7 +60,7 @@ func Finish(ctx context.Context, cfg Config, force bool) (done FinishResult, err
 	}
 	// A client may have written to the source since the last check.
 	err = checkSource(ctx, cfg, done.Revision, func(ctx context.Context, m *mirror) (err error) {
-		if done.Lost, err = m.countLost(ctx, done.Revision); err != nil {
+		if done.LostRevisions, err = m.countLost(ctx, done.Revision); err != nil {
 			return err
 		}
 		revision, err := m.authRevision(ctx)
@@ -104,7 +104,7 @@ func checkSource(ctx context.Context, cfg Config, revision int64, check func(con
 }
 
 func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResult, err error) {
-	if err := noSpaceError(m.noRoom); err != nil {
+	if err := noSpaceError(m.spaceWarning); err != nil {
 		return done, err
 	}
 	// Fetching the users can be slow, so get it done before the time-critical steps below.
@@ -112,18 +112,18 @@ func (m *mirror) finish(ctx context.Context, guard *writeGuard) (done FinishResu
 	if err != nil {
 		return done, err
 	}
-	done.Users, done.authRevision = len(users.rows) > 0, users.revision
+	done.UsersCopied, done.authRevision = len(users.rows) > 0, users.revision
 	if err := guard.check(ctx, m); err != nil {
 		return done, err
 	}
 	if err := m.catchUp(ctx, guard.head, true); err != nil {
 		return done, err
 	}
-	done.Compared = m.batch.lastAcked
+	done.HashRevision = m.batch.lastAcked
 	if done.Leases, err = m.compareLeases(ctx); err != nil && (!guard.force || !errors.Is(err, ErrSourceWritten)) {
 		return done, err
 	}
-	if done.Hash, done.Compacted, err = m.compareKeys(ctx, done.Compared); err != nil {
+	if done.Hash, done.Compacted, err = m.compareKeys(ctx, done.HashRevision); err != nil {
 		return done, err
 	}
 	if err := guard.check(ctx, m); err != nil {

@@ -31,7 +31,7 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 		}
 		m.report(m.phase())
 		select {
-		case <-m.spool.news:
+		case <-m.spool.readable:
 			continue
 		case <-ticker.C():
 		case <-ctx.Done():
@@ -118,8 +118,8 @@ func (m *mirror) followLeasesAndCompactions(ctx context.Context) error {
 	if !st.On {
 		return errAborted
 	}
-	if st.NoRoom != "" || m.noRoom != "" {
-		m.noRoom = checkSpace(ctx, m.cfg.To)
+	if st.NoRoom != "" || m.spaceWarning != "" {
+		m.spaceWarning = checkSpace(ctx, m.cfg.To)
 	}
 	compacted, err := m.src.compacted(ctx, m.compacted)
 	if err != nil {

@@ -22,8 +22,8 @@ type Config struct {
 	Clock   clock.Clock
 	// Report is called often with the migration's progress.
 	Report func(Progress)
-	// Retrying is a callback that receives each error that causes a retry.
-	Retrying func(error)
+	// OnRetry is a callback that receives each error that causes a retry.
+	OnRetry func(error)
 }
 
 // mirror holds the state of one migration attempt, including its connections to both clusters.
@@ -37,8 +37,8 @@ type mirror struct {
 	workers  sync.WaitGroup
 	cancel   context.CancelFunc
 
-	// noRoom holds a warning if the destination is low on space, and is "" otherwise.
-	noRoom string
+	// spaceWarning holds a warning if the destination is low on space, and is "" otherwise.
+	spaceWarning string
 	// The source's current revision and its compacted revision, as last seen.
 	head, compacted int64
 	// sentCompacted is the last compacted revision sent to the destination.
@@ -64,7 +64,7 @@ func (m *mirror) prepare(ctx context.Context) error {
 	if err := m.begin(ctx); err != nil {
 		return err
 	}
-	m.noRoom = checkSpace(ctx, m.cfg.To)
+	m.spaceWarning = checkSpace(ctx, m.cfg.To)
 	// The source may have advanced during a long copy.
 	head, err := m.src.head(ctx)
 	if err != nil {

@@ -19,16 +19,16 @@ const (
 type Progress struct {
 	Phase Phase
 	// Revision is the destination's revision. Source is the source's revision. Each is 0 if unknown.
-	Revision, Source int64
+	Revision, SourceRevision int64
 	// Bytes is how much of the snapshot has been downloaded.
 	Bytes int64
-	// Of (as in "3 of 10 bytes") is the snapshot's total size.
-	Of int64
+	// TotalBytes (as in "3 of 10 bytes") is the snapshot's total size.
+	TotalBytes int64
 	// Lag is the latest measured delay from receiving a change to getting the destination's acknowledgment.
 	Lag time.Duration
-	// NoRoom holds a warning if the destination is low on space, and is "" otherwise. [Finish] fails while there is
+	// SpaceWarning holds a warning if the destination is low on space, and is "" otherwise. [Finish] fails while there is
 	// such a warning.
-	NoRoom string
+	SpaceWarning string
 }
 
 func (m *mirror) phase() Phase {
@@ -39,5 +39,5 @@ func (m *mirror) phase() Phase {
 }
 
 func (m *mirror) report(phase Phase) {
-	m.cfg.Report(Progress{Phase: phase, Revision: m.batch.lastAcked, Source: m.head, Lag: m.lag, NoRoom: m.noRoom})
+	m.cfg.Report(Progress{Phase: phase, Revision: m.batch.lastAcked, SourceRevision: m.head, Lag: m.lag, SpaceWarning: m.spaceWarning})
 }

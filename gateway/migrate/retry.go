@@ -32,7 +32,7 @@ func withRetries(ctx context.Context, cfg Config, fn func(context.Context, *mirr
 		if err == nil || ctx.Err() != nil || !isTransient(err) && !needsLogin {
 			return err
 		}
-		cfg.Retrying(err)
+		cfg.OnRetry(err)
 		timer := cfg.Clock.NewTimer(retryInterval)
 		select {
 		case <-timer.C():

@@ -89,14 +89,14 @@ func (m *mirror) fetch(ctx context.Context, path string) (err error) {
 		}
 	}()
 	var came int64
-	for limit := scanLimit; err == nil; limit = answerLimit {
+	for limit := scanTimeout; err == nil; limit = responseTimeout {
 		var r *pb.SnapshotResponse
-		if r, err = dial.Within(limit, errSilent, stream.Recv, cancel); err != nil {
+		if r, err = dial.Within(limit, errStreamTimeout, stream.Recv, cancel); err != nil {
 			break
 		}
 		_, err = file.Write(r.Blob)
 		came += int64(len(r.Blob))
-		m.cfg.Report(Progress{Phase: Fetching, Source: m.head, Bytes: came, Of: came + int64(r.RemainingBytes)})
+		m.cfg.Report(Progress{Phase: Fetching, SourceRevision: m.head, Bytes: came, TotalBytes: came + int64(r.RemainingBytes)})
 	}
 	if errors.Is(err, io.EOF) {
 		err = file.Sync()

@@ -20,8 +20,8 @@ import (
 // nanoseconds), and a WatchResponse.
 type spool struct {
 	file *os.File
-	// news signals that there is something to read. Its capacity is 1.
-	news chan struct{}
+	// readable signals that there is something to read. Its capacity is 1.
+	readable chan struct{}
 
 	// mu guards the fields below, and the file.
 	mu            sync.Mutex
@@ -35,10 +35,10 @@ type spool struct {
 	err error
 }
 
-const spoolHead = 4 + 8
+const spoolHeaderBytes = 4 + 8
 
-// spoolShrink is the size above which a fully read spool file is truncated.
-const spoolShrink = 16 << 20
+// spoolTruncateBytes is the size above which a fully read spool file is truncated.
+const spoolTruncateBytes = 16 << 20
 
 func newSpool(dir string) (*spool, error) {
 	file, err := os.CreateTemp(dir, "pebbledash-migrate-*.spool")
@@ -48,25 +48,25 @@ func newSpool(dir string) (*spool, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot create a temporary file to buffer the source's changes: %w", err)
 	}
-	return &spool{file: file, news: make(chan struct{}, 1)}, nil
+	return &spool{file: file, readable: make(chan struct{}, 1)}, nil
 }
 
 func (s *spool) close() { _ = s.file.Close() }
 
 func (s *spool) notify() {
 	select {
-	case s.news <- struct{}{}:
+	case s.readable <- struct{}{}:
 	default:
 	}
 }
 
 // put appends a response.
 func (s *spool) put(r *pb.WatchResponse, at time.Time) error {
-	record, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, spoolHead, spoolHead+proto.Size(r)), r)
+	record, err := proto.MarshalOptions{}.MarshalAppend(make([]byte, spoolHeaderBytes, spoolHeaderBytes+proto.Size(r)), r)
 	if err != nil {
 		return err
 	}
-	binary.BigEndian.PutUint32(record, uint32(len(record)-spoolHead))
+	binary.BigEndian.PutUint32(record, uint32(len(record)-spoolHeaderBytes))
 	binary.BigEndian.PutUint64(record[4:], uint64(at.UnixNano()))
 	defer s.notify()
 	s.mu.Lock()
@@ -104,16 +104,16 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 	if s.read == s.completeEnd {
 		return nil, time.Time{}, s.err
 	}
-	head := make([]byte, spoolHead)
+	head := make([]byte, spoolHeaderBytes)
 	if _, err := s.file.ReadAt(head, s.read); err != nil {
 		return nil, time.Time{}, err
 	}
 	data := make([]byte, binary.BigEndian.Uint32(head))
-	if _, err := s.file.ReadAt(data, s.read+spoolHead); err != nil {
+	if _, err := s.file.ReadAt(data, s.read+spoolHeaderBytes); err != nil {
 		return nil, time.Time{}, err
 	}
-	if s.read += spoolHead + int64(len(data)); s.read == s.written {
-		if s.written > spoolShrink {
+	if s.read += spoolHeaderBytes + int64(len(data)); s.read == s.written {
+		if s.written > spoolTruncateBytes {
 			_ = s.file.Truncate(0)
 		}
 		s.read, s.written, s.completeEnd = 0, 0, 0
@@ -122,8 +122,8 @@ func (s *spool) take() (*pb.WatchResponse, time.Time, error) {
 	return r, time.Unix(0, int64(binary.BigEndian.Uint64(head[4:]))), proto.Unmarshal(data, r)
 }
 
-// errLeftBehind means that a compaction has overtaken the watch. The next attempt copies a new snapshot.
-const errLeftBehind = transientError("changes were compacted on the source before they could be mirrored")
+// errWatchCompacted means that a compaction has overtaken the watch. The next attempt copies a new snapshot.
+const errWatchCompacted = transientError("changes were compacted on the source before they could be mirrored")
 
 // watchFrom starts watching the source. The watch fills the spool until ctx ends.
 func (m *mirror) watchFrom(ctx context.Context, revision int64) error {
@@ -136,7 +136,7 @@ func (m *mirror) watchFrom(ctx context.Context, revision int64) error {
 		for {
 			r, err := w.Recv()
 			if err == nil {
-				err = watchEnded(r)
+				err = watchError(r)
 			}
 			if err == nil {
 				err = m.spool.put(r, m.cfg.Clock.Now())
@@ -150,10 +150,10 @@ func (m *mirror) watchFrom(ctx context.Context, revision int64) error {
 	return nil
 }
 
-func watchEnded(r *pb.WatchResponse) error {
+func watchError(r *pb.WatchResponse) error {
 	switch {
 	case r.GetCompactRevision() > 0:
-		return errLeftBehind
+		return errWatchCompacted
 	case r.GetCanceled():
 		return fmt.Errorf("the source canceled the watch: %s", r.CancelReason)
 	}

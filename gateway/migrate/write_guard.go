@@ -38,7 +38,7 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 	switch {
 	case since.count > 0:
 		return fmt.Errorf("%w (%d writes after revision %d; last key written: %q)", ErrSourceWritten, since.count, g.head, since.key)
-	case errors.Is(err, errLeftBehind): // Do not retry: the compacted changes can never be examined.
+	case errors.Is(err, errWatchCompacted): // Do not retry: the compacted changes can never be examined.
 		return fmt.Errorf("%w (the changes after revision %d cannot be checked, because the source has compacted them)",
 			ErrSourceWritten, g.head)
 	case err != nil:
@@ -76,8 +76,8 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 	}
 	leaseEnded := map[int64]bool{0: false}
 	for counted := revision; revision < found.head; {
-		r, err := dial.Within(answerLimit, errSilent, w.Recv, cancel)
-		if err = errors.Join(err, watchEnded(r)); err != nil {
+		r, err := dial.Within(responseTimeout, errStreamTimeout, w.Recv, cancel)
+		if err = errors.Join(err, watchError(r)); err != nil {
 			return found, err
 		}
 		if m.src.runsPebbledash && len(r.Events) == 0 {
@@ -132,7 +132,7 @@ func (c *cluster) isExpiry(ctx context.Context, e *mvccpb.Event, leaseEnded map[
 // countLost returns the number of revisions that clients wrote to the source after the given revision.
 func (m *mirror) countLost(ctx context.Context, revision int64) (int64, error) {
 	w, err := m.writesAfter(ctx, revision)
-	if errors.Is(err, errLeftBehind) {
+	if errors.Is(err, errWatchCompacted) {
 		// The revisions to examine have been compacted. Assume that all of them were client writes.
 		return w.head - revision, nil
 	}

@@ -154,16 +154,16 @@ const valueLen = 48
 func (c Change) String() string {
 	switch {
 	case c.Before == nil:
-		return c.Path + ": + " + short(c.After)
+		return c.Path + ": + " + formatValue(c.After)
 	case c.After == nil:
-		return c.Path + ": - " + short(c.Before)
-	case c.Before == hidden:
+		return c.Path + ": - " + formatValue(c.Before)
+	case c.Before == secretPlaceholder:
 		return c.Path + ": changed"
 	}
-	return c.Path + ": " + short(c.Before) + " → " + short(c.After)
+	return c.Path + ": " + formatValue(c.Before) + " → " + formatValue(c.After)
 }
 
-func short(value any) string {
+func formatValue(value any) string {
 	text, ok := value.(string)
 	if !ok || text == "" || strings.ContainsFunc(text, func(r rune) bool { return !strconv.IsPrint(r) }) {
 		b, err := json.Marshal(value)

@@ -17,15 +17,15 @@ import (
 
 // These prefixes identify the encoding of a value.
 var (
-	protobufMagic = []byte("k8s\x00") // a runtime.Unknown follows
-	cborMagic     = []byte("\xd9\xd9\xf7")
-	encrypted     = []byte("k8s:enc:") // followed by the provider, its version and the key's name, separated by colons
-	frameMagic    = []byte("\x00k8s")  // see unframe
+	protobufMagic   = []byte("k8s\x00") // a runtime.Unknown follows
+	cborMagic       = []byte("\xd9\xd9\xf7")
+	encryptedPrefix = []byte("k8s:enc:") // followed by the provider, its version and the key's name, separated by colons
+	frameMagic      = []byte("\x00k8s")  // see unframe
 )
 
 var (
-	// ErrNoObject means that a value is not a Kubernetes object.
-	ErrNoObject = errors.New("not a Kubernetes object")
+	// ErrNotObject means that a value is not a Kubernetes object.
+	ErrNotObject = errors.New("not a Kubernetes object")
 	// ErrMetadataOnly means that only the metadata of an object can be read.
 	ErrMetadataOnly = errors.New("this binary does not know the object's kind, so it can read only the metadata")
 
@@ -34,12 +34,12 @@ var (
 
 // EncryptedError means that kube-apiserver has encrypted a value.
 type EncryptedError struct {
-	// By identifies the encryption provider, its version and the name of the encryption key, as in aescbc:v1:key1.
-	By string
+	// Provider identifies the encryption provider, its version and the name of the encryption key, as in aescbc:v1:key1.
+	Provider string
 }
 
 func (e *EncryptedError) Error() string {
-	return "the value is encrypted by kube-apiserver (" + e.By + ")"
+	return "the value is encrypted by kube-apiserver (" + e.Provider + ")"
 }
 
 // Decode decodes a stored object. If the error is ErrMetadataOnly, the returned object holds only the metadata.
@@ -55,7 +55,7 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 	case bytes.HasPrefix(value, cborMagic):
 		err = direct.Unmarshal(value, &obj.Object)
 	default:
-		err, failure = utiljson.Unmarshal(value, &obj.Object), ErrNoObject
+		err, failure = utiljson.Unmarshal(value, &obj.Object), ErrNotObject
 	}
 	switch {
 	case errors.Is(err, ErrTooComplex):
@@ -63,7 +63,7 @@ func Decode(value []byte) (*unstructured.Unstructured, error) {
 	case err != nil && !errors.Is(err, ErrMetadataOnly):
 		return nil, fmt.Errorf("%w: %w", failure, err)
 	case obj.Object == nil:
-		return nil, ErrNoObject
+		return nil, ErrNotObject
 	case pathBytes(obj.Object, 0, 0) > maxPathBytes:
 		return nil, ErrTooComplex
 	}

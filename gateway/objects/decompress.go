@@ -12,8 +12,8 @@ import (
 
 // Decompress undoes kube-apiserver's compression of a value, if any. It fails if the value is encrypted or damaged.
 func Decompress(value []byte) ([]byte, error) {
-	if rest, ok := bytes.CutPrefix(value, encrypted); ok {
-		return nil, &EncryptedError{By: providerOf(rest)}
+	if rest, ok := bytes.CutPrefix(value, encryptedPrefix); ok {
+		return nil, &EncryptedError{Provider: providerOf(rest)}
 	}
 	return unframe(value)
 }

@@ -24,7 +24,7 @@ func Diff(before, after *unstructured.Unstructured, nameBefore, nameAfter string
 func Lines(before, after *unstructured.Unstructured, reveal bool) (a, b []string, err error) {
 	before, after = forDiff(before), forDiff(after)
 	if !reveal {
-		hideBoth(before, after)
+		redactSecretPair(before, after)
 	}
 	if a, err = lines(before); err == nil {
 		b, err = lines(after)

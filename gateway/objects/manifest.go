@@ -12,7 +12,7 @@ import (
 
 // [Manifest] removes these fields, because kube-apiserver and the controllers write them.
 var (
-	serverMade = [][]string{
+	serverFields = [][]string{
 		{"status"},
 		{"metadata", "managedFields"},
 		{"metadata", "resourceVersion"},
@@ -41,8 +41,8 @@ var (
 		"foregroundDeletion", "orphan", "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection",
 		"batch.kubernetes.io/job-tracking", "service.kubernetes.io/load-balancer-cleanup",
 	}
-	// ownFields lists extra fields to remove from the manifests of certain kinds. Its keys are "kind/API group".
-	ownFields = map[string][][]string{
+	// serverFieldsByKind lists extra fields to remove from the manifests of certain kinds. Its keys are "kind/API group".
+	serverFieldsByKind = map[string][][]string{
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},
 		"Service/":   {{"spec", "clusterIP"}, {"spec", "clusterIPs"}, {"spec", "healthCheckNodePort"}},
@@ -57,7 +57,7 @@ var (
 func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	obj = obj.DeepCopy()
 	headless, _, _ := unstructured.NestedString(obj.Object, "spec", "clusterIP")
-	for _, f := range slices.Concat(serverMade, ownFields[kindOf(obj)]) {
+	for _, f := range slices.Concat(serverFields, serverFieldsByKind[kindOf(obj)]) {
 		unstructured.RemoveNestedField(obj.Object, f...)
 	}
 	switch kindOf(obj) {
@@ -121,8 +121,8 @@ func cleanJob(obj *unstructured.Unstructured) {
 	}
 }
 
-// tokenVolume is the name prefix of a service account's token volume. Kubernetes adds this volume to each new Pod.
-const tokenVolume = "kube-api-access-"
+// tokenVolumePrefix is the name prefix of a service account's token volume. Kubernetes adds this volume to each new Pod.
+const tokenVolumePrefix = "kube-api-access-"
 
 func cleanPod(obj *unstructured.Unstructured) {
 	spec, _ := obj.Object["spec"].(map[string]any)
@@ -146,7 +146,7 @@ func dropToken(in map[string]any, list string) {
 	all = slices.DeleteFunc(all, func(v any) bool {
 		fields, _ := v.(map[string]any)
 		name, _ := fields["name"].(string)
-		return strings.HasPrefix(name, tokenVolume)
+		return strings.HasPrefix(name, tokenVolumePrefix)
 	})
 	if len(all) == 0 {
 		delete(in, list)

@@ -86,15 +86,15 @@ func TestDecode(t *testing.T) {
 	_, err = objects.Decode([]byte("k8s:enc:aescbc:v1:key1:\x01\x02:\x03"))
 	var enc *objects.EncryptedError
 	require.ErrorAs(t, err, &enc)
-	require.Equal(t, "aescbc:v1:key1", enc.By)
+	require.Equal(t, "aescbc:v1:key1", enc.Provider)
 	for _, bad := range [][]byte{nil, []byte("text"), []byte("7"), []byte("null")} {
 		_, err := objects.Decode(bad)
-		require.ErrorIs(t, err, objects.ErrNoObject, "%q", bad)
+		require.ErrorIs(t, err, objects.ErrNotObject, "%q", bad)
 	}
-	// Callers skip a value that fails with ErrNoObject. So a damaged object must fail with a different error.
+	// Callers skip a value that fails with ErrNotObject. So a damaged object must fail with a different error.
 	_, err = objects.Decode(value[:len(value)/2])
 	require.ErrorContains(t, err, "cannot be decoded")
-	require.NotErrorIs(t, err, objects.ErrNoObject)
+	require.NotErrorIs(t, err, objects.ErrNotObject)
 	for _, bad := range [][]byte{
 		framed(2, value), framed(1, nil), append(framed(0, value), 0), []byte("\x00k8s\x01"), deflated(t, value, len(value)-1), deflated(t, value, len(value)+1),
 		deflated(t, value, 1<<40), deflated(t, value, len(value))[:40],

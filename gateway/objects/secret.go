@@ -9,8 +9,8 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 )
 
-// hidden is the placeholder that is shown instead of a Secret's data.
-const hidden = "***"
+// secretPlaceholder is the placeholder that is shown instead of a Secret's data.
+const secretPlaceholder = "***"
 
 // IsSecret reports whether an object is a Secret.
 func IsSecret(obj *unstructured.Unstructured) bool { return obj != nil && obj.GetKind() == "Secret" }
@@ -32,7 +32,7 @@ func hide(value any) any {
 	if value == nil {
 		return nil
 	}
-	return hidden
+	return secretPlaceholder
 }
 
 // secretFields returns a Secret's data, stringData and annotations, in that order. All three may hold confidential
@@ -46,7 +46,7 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 	for i, name := range []string{"data", "stringData"} {
 		fields, ok := obj.Object[name].(map[string]any)
 		if all[i] = fields; !ok && obj.Object[name] != nil {
-			obj.Object[name] = hidden // The field is malformed (not a map), so hide all of it.
+			obj.Object[name] = secretPlaceholder // The field is malformed (not a map), so hide all of it.
 		}
 	}
 	annotations, _, _ := unstructured.NestedFieldNoCopy(obj.Object, "metadata", "annotations")
@@ -75,28 +75,28 @@ func RedactSecret(obj *unstructured.Unstructured) {
 		if data, err := base64.StdEncoding.DecodeString(text); err == nil && in == 0 {
 			n = len(data)
 		}
-		fields[in][name] = fmt.Sprintf("%s (%d bytes)", hidden, n)
+		fields[in][name] = fmt.Sprintf("%s (%d bytes)", secretPlaceholder, n)
 	})
 }
 
-// hideBoth hides the values in two versions of a Secret. The placeholders still show which values differ.
-func hideBoth(before, after *unstructured.Unstructured) {
+// redactSecretPair hides the values in two versions of a Secret. The placeholders still show which values differ.
+func redactSecretPair(before, after *unstructured.Unstructured) {
 	b, a := secretFields(before), secretFields(after)
 	forEachHidden(b, func(in int, name string) {
 		was := b[in][name]
 		is, both := a[in][name]
 		switch {
 		case both && reflect.DeepEqual(was, is):
-			b[in][name], a[in][name] = hidden, hidden
+			b[in][name], a[in][name] = secretPlaceholder, secretPlaceholder
 		case both:
-			b[in][name], a[in][name] = hidden+" (before)", hidden+" (after)"
+			b[in][name], a[in][name] = secretPlaceholder+" (before)", secretPlaceholder+" (after)"
 		default:
-			b[in][name] = hidden
+			b[in][name] = secretPlaceholder
 		}
 	})
 	forEachHidden(a, func(in int, name string) {
 		if _, both := b[in][name]; !both {
-			a[in][name] = hidden
+			a[in][name] = secretPlaceholder
 		}
 	})
 }

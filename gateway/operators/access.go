@@ -28,8 +28,8 @@ type caller struct {
 // directAuthenticator authenticates users of the store who connect without kube-apiserver.
 type directAuthenticator struct{ *Config }
 
-// proxiedUser is the header that holds the client's user name in a request that kube-apiserver has proxied.
-const proxiedUser = "X-Remote-User"
+// remoteUserHeader is the header that holds the client's user name in a request that kube-apiserver has proxied.
+const remoteUserHeader = "X-Remote-User"
 
 // errAnonymous is returned for a direct request without credentials if Config.Kubeconfig is set. Serving such a request
 // would bypass kube-apiserver's RBAC.
@@ -55,7 +55,7 @@ func (d directAuthenticator) refuseForeignPages(next http.Handler) http.Handler 
 		// The Origin header must match the request's host. Requests proxied by kube-apiserver are exempt, because the
 		// browser sent them to a different host. We recognize them by the X-Remote-User header. This is safe, because
 		// browsers do not let a foreign page set that header.
-		if _, proxied := r.Header[proxiedUser]; !proxied && httpaccess.HasForeignOrigin(r) {
+		if _, proxied := r.Header[remoteUserHeader]; !proxied && httpaccess.HasForeignOrigin(r) {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 		} else if d.CheckHost(w, r) {
 			next.ServeHTTP(w, r)
@@ -92,7 +92,7 @@ func (d directAuthenticator) withLogin(next http.Handler) http.Handler {
 
 // AuthenticateRequest implements authenticator.Request.
 func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticator.Response, bool, error) {
-	if _, proxied := r.Header[proxiedUser]; proxied {
+	if _, proxied := r.Header[remoteUserHeader]; proxied {
 		// Proxied requests are the job of another authenticator. Decline them here, so that a Kubernetes user is never
 		// mistaken for a Pebbledash user.
 		return nil, false, nil

@@ -60,7 +60,7 @@ func TestFailedLogin(t *testing.T) {
 
 		// A running watch ends with the same status. With a kubeconfig, a union wraps the errors.
 		g := gate{authenticator: union.New(s.direct, s.direct)}
-		_, err := g.recheck(context.WithValue(t.Context(), originalKey{}, r))
+		_, err := g.recheck(context.WithValue(t.Context(), originalRequestKey{}, r))
 		require.EqualValues(t, want, responsewriters.ErrorToAPIStatus(err).Code, "%v", cause)
 	}
 }

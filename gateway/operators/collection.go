@@ -21,8 +21,8 @@ type object interface {
 	metav1.Object
 }
 
-// maxGone limits how many deletions a [collection] remembers for watches.
-const maxGone = 64
+// maxDeletedObjects limits how many deletions a [collection] remembers for watches.
+const maxDeletedObjects = 64
 
 // collection holds the objects of one kind. On each request, it calls load() for the current objects, and gives the
 // changed ones a new resource version.
@@ -37,7 +37,7 @@ type collection struct {
 	// deletion after that version.
 	oldest  uint64
 	objects map[string]object
-	gone    []object
+	deleted []object
 }
 
 // newCollection returns a collection whose resource versions start at firstVersion.
@@ -88,9 +88,9 @@ func (c *collection) refreshLocked(ctx context.Context) error {
 		last, _ := o.DeepCopyObject().(object)
 		c.stampLocked(last)
 		delete(c.objects, name)
-		if c.gone = append(c.gone, last); len(c.gone) > maxGone {
-			c.oldest = versionOf(c.gone[0])
-			c.gone = slices.Delete(c.gone, 0, 1)
+		if c.deleted = append(c.deleted, last); len(c.deleted) > maxDeletedObjects {
+			c.oldest = versionOf(c.deleted[0])
+			c.deleted = slices.Delete(c.deleted, 0, 1)
 		}
 	}
 	return nil
@@ -119,7 +119,7 @@ func (c *collection) since(ctx context.Context, version uint64) ([]watch.Event, 
 			events = append(events, watch.Event{Type: watch.Modified, Object: o})
 		}
 	}
-	for _, o := range c.gone {
+	for _, o := range c.deleted {
 		if versionOf(o) > version {
 			events = append(events, watch.Event{Type: watch.Deleted, Object: o})
 		}

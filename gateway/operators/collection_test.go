@@ -69,7 +69,7 @@ func TestExpired(t *testing.T) {
 	c := newCollection(100, there.load)
 	_, first, err := c.list(ctx)
 	require.NoError(t, err)
-	for i := range maxGone + 1 {
+	for i := range maxDeletedObjects + 1 {
 		name := fmt.Sprint(i)
 		there[name] = 1
 		_, _, err = c.list(ctx)

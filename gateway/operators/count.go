@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	// Counting all keys is expensive, so the server rests between counts. It rests restFactor times as long as the last
-	// count took. After a successful count, it rests for at least minRest.
-	restFactor = 30
-	minRest    = 10 * time.Second
+	// Counting all keys is expensive, so the server rests between counts. It rests countIntervalFactor times as long as the last
+	// count took. After a successful count, it rests for at least minCountInterval.
+	countIntervalFactor = 30
+	minCountInterval    = 10 * time.Second
 	// maxShares is how many namespaces and how many field managers are shown for each resource.
 	maxShares = 10
 )
@@ -40,10 +40,10 @@ type counter struct {
 	tallies atomic.Pointer[map[string]tally]
 
 	// mu guards the fields below, and is held during a count.
-	mu    sync.Mutex
-	last  []object
-	err   error     // the error of the last count
-	again time.Time // the earliest time of the next count
+	mu          sync.Mutex
+	last        []object
+	err         error     // the error of the last count
+	nextCountAt time.Time // the earliest time of the next count
 }
 
 // tally counts the keys of one resource.
@@ -61,15 +61,15 @@ func (c *counter) load(context.Context) ([]object, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	began := c.clock.Now()
-	if began.Before(c.again) {
+	if began.Before(c.nextCountAt) {
 		return copies(c.last), c.err
 	}
 	tallies, err := c.count(c.lifetime)
 	now := c.clock.Now()
 	c.last, c.err = nil, err
 	if err != nil {
-		// Do not apply minRest here, so that a count that failed quickly can be retried quickly.
-		c.again = now.Add(restFactor * now.Sub(began))
+		// Do not apply minCountInterval here, so that a count that failed quickly can be retried quickly.
+		c.nextCountAt = now.Add(countIntervalFactor * now.Sub(began))
 		return nil, err
 	}
 	all := map[string]tally{}
@@ -84,7 +84,7 @@ func (c *counter) load(context.Context) ([]object, error) {
 		all[r.Name] = *t
 	}
 	c.tallies.Store(&all)
-	c.again = now.Add(max(minRest, restFactor*now.Sub(began)))
+	c.nextCountAt = now.Add(max(minCountInterval, countIntervalFactor*now.Sub(began)))
 	return copies(c.last), nil
 }
 

@@ -112,7 +112,7 @@ func TestFailedCountRests(t *testing.T) {
 	require.Equal(t, 1, source.counts)
 
 	source.atEnd = nil
-	clk.Advance(restFactor * time.Second)
+	clk.Advance(countIntervalFactor * time.Second)
 	for range 2 {
 		_, err := c.load(t.Context())
 		require.NoError(t, err)

@@ -23,8 +23,8 @@ const (
 
 // kube-apiserver's authorization decisions are cached for these durations.
 const (
-	allowedFor = 10 * time.Second
-	deniedFor  = 10 * time.Second
+	allowCacheTTL = 10 * time.Second
+	denyCacheTTL  = 10 * time.Second
 )
 
 // The rate limit toward kube-apiserver, in requests per second. It is high because reading a namespace's history takes
@@ -58,7 +58,7 @@ func delegate(ctx context.Context, kubeconfig string, logger *slog.Logger) (*gat
 	go authorities.Run(ctx, 1)
 	go headers.Run(ctx, 1)
 	may, err := authorizerfactory.DelegatingAuthorizerConfig{
-		SubjectAccessReviewClient: client.AuthorizationV1(), AllowCacheTTL: allowedFor, DenyCacheTTL: deniedFor,
+		SubjectAccessReviewClient: client.AuthorizationV1(), AllowCacheTTL: allowCacheTTL, DenyCacheTTL: denyCacheTTL,
 		WebhookRetryBackoff: &wait.Backoff{Duration: 500 * time.Millisecond, Factor: 1.5, Jitter: 0.2, Steps: 5},
 	}.New()
 	if err != nil {

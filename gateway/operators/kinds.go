@@ -214,13 +214,13 @@ func storedResources() kind {
 			s := &r.Status
 			return []any{
 				r.Name, s.Group, s.Keys, size(s.Bytes), size(s.HistoryBytes), s.Writes, s.NoOpWrites,
-				firstOf(s.Namespaces), firstOf(s.FieldManagers),
+				topShareName(s.Namespaces), topShareName(s.FieldManagers),
 			}
 		},
 	}
 }
 
-func firstOf(shares []v1alpha1.Share) string {
+func topShareName(shares []v1alpha1.Share) string {
 	if len(shares) == 0 {
 		return ""
 	}

@@ -32,9 +32,9 @@ const (
 	// scanBytes limits how many bytes are read to fill one page. It bounds the work when a label selector matches few
 	// objects.
 	scanBytes = 64 << 20
-	// fewVersions is the largest page size for which the history is read in small batches (see
-	// member.VersionsRequest.Few).
-	fewVersions = 20
+	// maxSmallPageVersions is the largest page size for which the history is read in small batches (see
+	// member.VersionsRequest.SmallBatches).
+	maxSmallPageVersions = 20
 )
 
 // errFull stops the read once a page is full.
@@ -44,17 +44,17 @@ var errFull = errors.New("stopped reading early: the list response has reached i
 type page struct {
 	*versions
 	*query
-	may     func(key []byte) (bool, error)
-	list    v1alpha1.ObjectVersionList
-	past    historyclient.Describer
-	bytes   int
-	scanned int
-	marked  continueToken
+	mayRead   func(key []byte) (bool, error)
+	list      v1alpha1.ObjectVersionList
+	describer historyclient.Describer
+	bytes     int
+	scanned   int
+	nextToken continueToken
 }
 
 // read returns one page of the versions that q selects.
 func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionList, error) {
-	may, err := s.rights.check(ctx, q)
+	may, err := s.authorizer.check(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -66,11 +66,11 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		return nil, apierrors.NewTooManyRequests("too many concurrent reads of the history", 1)
 	}
 	defer done()
-	p := &page{versions: s, query: q, may: may, past: historyclient.Describer{Authors: s.cfg.Authors, Plain: func(_, value []byte) string {
+	p := &page{versions: s, query: q, mayRead: may, describer: historyclient.Describer{Authors: s.cfg.Authors, DescribeRaw: func(_, value []byte) string {
 		return fmt.Sprintf("%d bytes (not a Kubernetes object)", len(value))
 	}}}
 	p.list.Items = []v1alpha1.ObjectVersion{}
-	r := p.span()
+	r := p.versionsRequest()
 	if q.after != nil {
 		// The previous page may have ended among the versions of a key. Read that key's remaining versions first.
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
@@ -78,7 +78,7 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 			// h describes a single key, but p.begin applies h to the whole list. If the history is disabled for that
 			// key's resource (h.Partly), h.Since is too recent for other resources. So clear h.Since if the list covers
 			// all resources.
-			if h.Partly && q.path == "" {
+			if h.PartlyDisabled && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
 			return p.begin(h)
@@ -93,8 +93,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	}
 	switch {
 	case errors.Is(err, errFull):
-		p.marked.From, p.marked.To = p.list.History.From, p.list.History.To
-		token, err := json.Marshal(&p.marked)
+		p.nextToken.From, p.nextToken.To = p.list.History.From, p.list.History.To
+		token, err := json.Marshal(&p.nextToken)
 		if err != nil {
 			return nil, err
 		}
@@ -105,9 +105,9 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 	return &p.list, nil
 }
 
-// span builds the VersionsRequest for the query's key range.
-func (p *page) span() member.VersionsRequest {
-	r := member.VersionsRequest{From: p.from, To: p.to, Changed: p.changed, Few: p.limit <= fewVersions, Visible: p.visible}
+// versionsRequest builds the VersionsRequest for the query's key range.
+func (p *page) versionsRequest() member.VersionsRequest {
+	r := member.VersionsRequest{From: p.from, To: p.to, ChangedOnly: p.changed, SmallBatches: p.limit <= maxSmallPageVersions, Visible: p.visible}
 	at := objectRef{path: p.path, namespace: p.namespace, name: p.name}
 	switch {
 	case p.path == "":
@@ -126,7 +126,7 @@ func (p *page) visible(key []byte) (bool, error) {
 	if at := objectRefOf(p.cfg.Prefix, key); at == nil || !p.wants(at) {
 		return false, nil
 	}
-	return p.may(key)
+	return p.mayRead(key)
 }
 
 func (p *page) begin(h *member.VersionsHead) error {
@@ -157,7 +157,7 @@ func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 		p.list.Items = append(p.list.Items, *item)
 		p.bytes += len(v.Value)
 	}
-	p.marked.Key, p.marked.Revision = v.Key, v.Rev.Main
+	p.nextToken.Key, p.nextToken.Revision = v.Key, v.Rev.Main
 	if len(p.list.Items) >= p.limit || p.bytes >= pageBytes || p.scanned >= scanBytes {
 		return errFull
 	}
@@ -173,8 +173,8 @@ func (p *page) toObjectVersion(v *member.PastVersion, at *objectRef) (item *v1al
 	if !v.Time.IsZero() {
 		version.Time = v.Time.UnixMilli()
 	}
-	told := p.past.Describe(version)
-	resource := p.rights.resource(at.path).String()
+	told := p.describer.Describe(version)
+	resource := p.authorizer.resource(at.path).String()
 	if resource == allResources.String() {
 		resource = strings.ReplaceAll(at.path, "/", ".")
 	}
@@ -185,7 +185,7 @@ func (p *page) toObjectVersion(v *member.PastVersion, at *objectRef) (item *v1al
 	item.Namespace, item.Name = at.namespace, fmt.Sprintf("%s:%s:%d", resource, at.name, v.Rev.Main)
 	item.By, item.Authors = told.Managers(), v1alpha1.FromProto(told.Authors)
 	matchesLabels = p.selector == nil || p.selector.Empty()
-	for _, obj := range []*unstructured.Unstructured{p.past.Before, p.past.Object} {
+	for _, obj := range []*unstructured.Unstructured{p.describer.Before, p.describer.Object} {
 		matchesLabels = matchesLabels || obj != nil && p.selector.Matches(labels.Set(obj.GetLabels()))
 	}
 	if v.Tombstone {

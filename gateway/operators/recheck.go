@@ -23,13 +23,13 @@ type gate struct {
 
 var errRevoked = errors.New("the permission was revoked")
 
-type originalKey struct{}
+type originalRequestKey struct{}
 
 // withOriginalRequest saves a copy of each request for gate.recheck, before authentication removes its credentials.
 func withOriginalRequest(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx := r.Context()
-		next.ServeHTTP(w, r.WithContext(context.WithValue(ctx, originalKey{}, r.Clone(ctx))))
+		next.ServeHTTP(w, r.WithContext(context.WithValue(ctx, originalRequestKey{}, r.Clone(ctx))))
 	})
 }
 
@@ -37,7 +37,7 @@ func withOriginalRequest(next http.Handler) http.Handler {
 // with the user's current rights.
 // REQUIRES: the request has gone through withOriginalRequest.
 func (g *gate) recheck(ctx context.Context) (context.Context, error) {
-	answer, ok, err := g.authenticator.AuthenticateRequest(ctx.Value(originalKey{}).(*http.Request).Clone(ctx))
+	answer, ok, err := g.authenticator.AuthenticateRequest(ctx.Value(originalRequestKey{}).(*http.Request).Clone(ctx))
 	if errors.Is(err, errLoginUnavailable) {
 		return nil, apierrors.NewServiceUnavailable(errLoginUnavailable.Error())
 	}

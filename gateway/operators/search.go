@@ -44,7 +44,7 @@ func (s *versions) find(ctx context.Context, text string, options *internalversi
 	if options.LabelSelector != nil {
 		scope.Labels = options.LabelSelector.String()
 	}
-	may, err := s.rights.check(ctx, &query{})
+	may, err := s.authorizer.check(ctx, &query{})
 	if err != nil {
 		return nil, err
 	}

@@ -127,7 +127,7 @@ func storages(cfg *Config, g *gate, mayRead *versionAuthorizer, count *counter) 
 		s.clock, s.gate = cfg.Clock, g
 		all[s.plural] = s
 	}
-	v := &versions{kind: objectVersions(cfg.Clock.Now), cfg: cfg, rights: mayRead}
+	v := &versions{kind: objectVersions(cfg.Clock.Now), cfg: cfg, authorizer: mayRead}
 	all[v.plural] = v
 	return all
 }

@@ -72,7 +72,7 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 			return ok, nil
 		}
 	} else {
-		by := &kubeUser{versionAuthorizer: a, who: who, known: map[objectRef]bool{}}
+		by := &kubeUser{versionAuthorizer: a, userInfo: who, decisions: map[objectRef]bool{}}
 		visible = func(key []byte) (bool, error) {
 			return by.mayReadAny(ctx, q.enclosingRefs(objectRefOf(a.prefix, key))...)
 		}
@@ -117,17 +117,17 @@ const maxReviews = 2000
 // A kubeUser represents a user of kube-apiserver for the duration of one request.
 type kubeUser struct {
 	*versionAuthorizer
-	who   user.Info
-	known map[objectRef]bool
+	userInfo  user.Info
+	decisions map[objectRef]bool
 }
 
 // mayReadAny reports whether the user may read any of refs. It fails if kube-apiserver does not answer, so that a list
 // never silently omits objects.
 func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, error) {
 	for _, at := range refs {
-		allowed, ok := u.known[at]
+		allowed, ok := u.decisions[at]
 		if !ok {
-			if len(u.known) == maxReviews {
+			if len(u.decisions) == maxReviews {
 				return false, apierrors.NewBadRequest("the request needs permission checks in too many namespaces; " +
 					"narrow it to a namespace or a resource")
 			}
@@ -136,7 +136,7 @@ func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, err
 				return false, err
 			}
 			allowed = decision == authorizer.DecisionAllow
-			u.known[at] = allowed
+			u.decisions[at] = allowed
 		}
 		if allowed {
 			return true, nil
@@ -149,7 +149,7 @@ func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, err
 func (u *kubeUser) attributes(at objectRef) authorizer.AttributesRecord {
 	resource := u.resource(at.path)
 	a := authorizer.AttributesRecord{
-		User: u.who, Verb: "list", Namespace: at.namespace, APIGroup: resource.Group, APIVersion: "*", Resource: resource.Resource,
+		User: u.userInfo, Verb: "list", Namespace: at.namespace, APIGroup: resource.Group, APIVersion: "*", Resource: resource.Resource,
 		ResourceRequest: true,
 	}
 	if at.name != "" {

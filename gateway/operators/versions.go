@@ -24,8 +24,8 @@ import (
 // versions serves the history of objects. It shows an object only if the caller currently has permission to read it.
 type versions struct {
 	kind
-	cfg    *Config
-	rights *versionAuthorizer
+	cfg        *Config
+	authorizer *versionAuthorizer
 }
 
 var _ interface {

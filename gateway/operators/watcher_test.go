@@ -20,7 +20,7 @@ import (
 
 // A watch without a resource version starts with the current objects, unless sendInitialEvents is false.
 func TestInitialEvents(t *testing.T) {
-	ctx := request.WithRequestInfo(context.WithValue(t.Context(), originalKey{}, &http.Request{}), &request.RequestInfo{})
+	ctx := request.WithRequestInfo(context.WithValue(t.Context(), originalRequestKey{}, &http.Request{}), &request.RequestInfo{})
 	for _, version := range []string{"", "0"} {
 		for send, want := range map[*bool]string{nil: "ADDED a", new(true): "ADDED a", new(false): "MODIFIED b"} {
 			there, manual := fakeGroups{"a": 1, "b": 1}, clock.NewManual(time.Unix(0, 0))

@@ -63,9 +63,9 @@ func (f *finder) span(paths []string, namespace string) (key, end []byte) {
 	}
 	var folders []string
 	for _, path := range paths {
-		folders = append(folders, f.folder(path+"/"+namespace))
+		folders = append(folders, f.keyPrefix(path+"/"+namespace))
 	}
-	return []byte(slices.Min(folders)), endOf(slices.Max(folders))
+	return []byte(slices.Min(folders)), prefixEnd(slices.Max(folders))
 }
 
 // consider adds the cursor's key to the response if it matches.

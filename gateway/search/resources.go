@@ -56,13 +56,13 @@ func ResourceName(prefix route.Prefix, path string) string {
 
 func (s *Searcher) nameOf(path string) string { return ResourceName(s.prefix, path) }
 
-// folder turns a path such as "pods" into a key prefix such as "/registry/pods/". An empty path gives "/registry/".
-func (s *Searcher) folder(path string) string {
+// keyPrefix turns a path such as "pods" into a key prefix such as "/registry/pods/". An empty path gives "/registry/".
+func (s *Searcher) keyPrefix(path string) string {
 	return strings.TrimSuffix(strings.TrimSuffix(string(s.prefix), "/")+"/"+path, "/") + "/"
 }
 
-// endOf returns the range end for a key prefix. The prefix must end with a slash.
-func endOf(folder string) []byte { return append([]byte(folder[:len(folder)-1]), '/'+1) }
+// prefixEnd returns the range end for a key prefix. The prefix must end with a slash.
+func prefixEnd(folder string) []byte { return append([]byte(folder[:len(folder)-1]), '/'+1) }
 
 // Resources resolves a kubectl resource name to storage paths, one for each API group with such a resource. It
 // fails with NotFound if the caller can see no such resource.
@@ -100,7 +100,7 @@ func (s *Searcher) resources(ctx context.Context, name string, visible Visible) 
 // storedPaths finds the storage paths for a resource name, such as "widgets" or "widgets.example.com". To do so, it
 // reads one key of each stored resource.
 func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible) (paths []string, err error) {
-	from, end := []byte(s.folder("")), endOf(s.folder(""))
+	from, end := []byte(s.keyPrefix("")), prefixEnd(s.keyPrefix(""))
 	for err = errStop; errors.Is(err, errStop); {
 		err = s.scan(ctx, from, end, visible, func(c mvcc.Cursor) error {
 			path := string(ObjectRefOf(s.prefix, c.Key()).Path)
@@ -111,7 +111,7 @@ func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible
 			if plural, _, _ := strings.Cut(full, "."); strings.EqualFold(name, full) || strings.EqualFold(name, plural) {
 				paths = append(paths, path)
 			}
-			from = endOf(s.folder(path))
+			from = prefixEnd(s.keyPrefix(path))
 			return errStop
 		})
 	}
@@ -124,8 +124,8 @@ func (s *Searcher) customPaths(ctx context.Context, name string, visible Visible
 	needle := lowerASCII(nil, []byte(short))
 	var kv mvccpb.KeyValue
 	var folded []byte
-	folder := s.folder(definitionsPath)
-	err = s.scan(ctx, []byte(folder), endOf(folder), visible, func(c mvcc.Cursor) error {
+	folder := s.keyPrefix(definitionsPath)
+	err = s.scan(ctx, []byte(folder), prefixEnd(folder), visible, func(c mvcc.Cursor) error {
 		if err := c.BorrowKV(&kv, false); err != nil {
 			return err
 		}
@@ -155,7 +155,7 @@ func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visi
 		}
 		return visible(key)
 	}
-	switch err := s.scan(ctx, []byte(s.folder("")), endOf(s.folder("")), inside, func(mvcc.Cursor) error { return errStop }); {
+	switch err := s.scan(ctx, []byte(s.keyPrefix("")), prefixEnd(s.keyPrefix("")), inside, func(mvcc.Cursor) error { return errStop }); {
 	case errors.Is(err, errStop):
 		return nil
 	case err != nil:

@@ -37,8 +37,8 @@ const (
 	maxTallyBytes = 4 << 20
 )
 
-// errTooLong is the cancellation cause of a search that exceeds maxDuration.
-var errTooLong = status.Errorf(codes.DeadlineExceeded, "the search was stopped after %v", maxDuration)
+// errSearchTimeout is the cancellation cause of a search that exceeds maxDuration.
+var errSearchTimeout = status.Errorf(codes.DeadlineExceeded, "the search was stopped after %v", maxDuration)
 
 // Source is the part of *member.Member that a search uses.
 type Source interface {
@@ -83,7 +83,7 @@ func (s *Searcher) withSlot(ctx context.Context, fn func(context.Context) error)
 	go func() {
 		select {
 		case <-limit.C():
-			cancel(errTooLong)
+			cancel(errSearchTimeout)
 		case <-ctx.Done():
 		}
 	}()
@@ -106,7 +106,7 @@ func (s *Searcher) Find(ctx context.Context, r *searchpb.FindRequest, visible Vi
 	}
 	f := &finder{Searcher: s, request: r, found: &searchpb.FindResponse{}}
 	err = s.withSlot(ctx, func(ctx context.Context) error { return f.run(ctx, q, visible) })
-	if f.found.Incomplete = errors.Is(err, errTooLong); err != nil && !f.found.Incomplete {
+	if f.found.Incomplete = errors.Is(err, errSearchTimeout); err != nil && !f.found.Incomplete {
 		return nil, err
 	}
 	f.found.Resources, f.found.Namespaces = f.resources.largest(s.nameOf), f.namespaces.largest(strings.Clone)

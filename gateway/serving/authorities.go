@@ -26,7 +26,7 @@ type caFile struct {
 
 var _ dynamiccertificates.CAContentProvider = (*caFile)(nil)
 
-func loadAuthorities(file string) (*caFile, error) {
+func loadCAFile(file string) (*caFile, error) {
 	f := &caFile{file: file}
 	if err := f.load(); err != nil {
 		return nil, fmt.Errorf("cannot load trusted CA: %w", err)

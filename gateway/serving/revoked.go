@@ -25,7 +25,7 @@ type crlFile struct {
 	serials map[string]struct{}
 }
 
-func loadRevoked(file string, onChange func()) (*crlFile, error) {
+func loadCRLFile(file string, onChange func()) (*crlFile, error) {
 	f := &crlFile{file: file, onChange: onChange}
 	return f, f.load()
 }
@@ -42,7 +42,7 @@ func (f *crlFile) load() error {
 	if f.serials != nil && bytes.Equal(content, f.content) {
 		return nil
 	}
-	serials, err := parseRevoked(content)
+	serials, err := parseCRLs(content)
 	if err = errors.Join(pemfile.Check(content), err); err != nil {
 		return fmt.Errorf("cannot load the certificate revocation list from %s: %w", f.file, err)
 	}
@@ -53,9 +53,9 @@ func (f *crlFile) load() error {
 	return nil
 }
 
-// parseRevoked parses one revocation list in DER, or any number of them in PEM. It returns the revoked serial
+// parseCRLs parses one revocation list in DER, or any number of them in PEM. It returns the revoked serial
 // numbers.
-func parseRevoked(content []byte) (map[string]struct{}, error) {
+func parseCRLs(content []byte) (map[string]struct{}, error) {
 	var lists [][]byte
 	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
 		lists = append(lists, block.Bytes)

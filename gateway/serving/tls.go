@@ -71,25 +71,25 @@ func NewTLS(cfg TLSConfig, logger *slog.Logger, clk clock.Clock) (*TLS, error) {
 		return nil, err
 	}
 	if cfg.CertFile != "" {
-		if t.cert, err = t.pair("serving", cfg.CertFile, cfg.KeyFile); err != nil {
+		if t.cert, err = t.loadKeyPair("serving", cfg.CertFile, cfg.KeyFile); err != nil {
 			return nil, err
 		}
 	}
 	t.dialCert = t.cert
 	if cfg.DialCertFile != "" {
-		if t.dialCert, err = t.pair("dialing", cfg.DialCertFile, cfg.DialKeyFile); err != nil {
+		if t.dialCert, err = t.loadKeyPair("dialing", cfg.DialCertFile, cfg.DialKeyFile); err != nil {
 			return nil, err
 		}
 	}
 	if cfg.TrustedCAFile != "" {
-		if t.ca, err = loadAuthorities(cfg.TrustedCAFile); err != nil {
+		if t.ca, err = loadCAFile(cfg.TrustedCAFile); err != nil {
 			return nil, err
 		}
 		t.ca.AddListener(reloadLogger{t, cfg.TrustedCAFile})
 		t.sources = append(t.sources, source{file: cfg.TrustedCAFile, load: func(context.Context) error { return t.ca.load() }})
 	}
 	if cfg.CRLFile != "" {
-		if t.revoked, err = loadRevoked(cfg.CRLFile, reloadLogger{t, cfg.CRLFile}.Enqueue); err != nil {
+		if t.revoked, err = loadCRLFile(cfg.CRLFile, reloadLogger{t, cfg.CRLFile}.Enqueue); err != nil {
 			return nil, err
 		}
 		t.sources = append(t.sources, source{file: cfg.CRLFile, load: func(context.Context) error { return t.revoked.load() }})
@@ -115,7 +115,7 @@ func checkFiles(names ...string) error {
 	return nil
 }
 
-func (t *TLS) pair(purpose, certFile, keyFile string) (*dynamiccertificates.DynamicCertKeyPairContent, error) {
+func (t *TLS) loadKeyPair(purpose, certFile, keyFile string) (*dynamiccertificates.DynamicCertKeyPairContent, error) {
 	p, err := dynamiccertificates.NewDynamicServingContentFromFiles(purpose, certFile, keyFile)
 	if err != nil {
 		return nil, fmt.Errorf("cannot load certificate %s with key %s: %w", certFile, keyFile, err)

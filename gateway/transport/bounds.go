@@ -2,7 +2,7 @@ package transport
 
 import "time"
 
-// MaxShort is the size limit for answers that use the fast encoder, [Config.Short].
+// MaxShort is the size limit for answers that use the fast encoder, [Config.EncodeShort].
 const MaxShort = 4 << 10
 
 // These limits apply to each connection. doc.go describes what happens when a limit is reached.
@@ -39,13 +39,13 @@ const (
 	maxUnreadBytes = 64 << 20
 	// maxCharge caps how much one answer counts toward maxUnreadBytes, so that one large list cannot delay other calls.
 	maxCharge = maxUnreadBytes / 8
-	// maxOverdrawn is the hard limit of one [budget]. Beyond it, the client gets an error instead of a large answer.
+	// hardMaxUnreadBytes is the hard limit of one [budget]. Beyond it, the client gets an error instead of a large answer.
 	//
 	// Unread answers can exceed maxUnreadBytes because the server keeps the answer to every write: a write must not run
 	// twice. For a read-only request, the server can drop the answer and run the request again later.
-	maxOverdrawn = 4 * maxUnreadBytes
-	// streamQueue limits a stream's send queue. The stream's handler blocks once this many bytes are queued.
-	streamQueue = 16 << 10
+	hardMaxUnreadBytes = 4 * maxUnreadBytes
+	// maxStreamQueueBytes limits a stream's send queue. The stream's handler blocks once this many bytes are queued.
+	maxStreamQueueBytes = 16 << 10
 	// maxIdleFrames guards against floods of useless frames, such as empty DATA frames. A client that sends more than
 	// this many in a row within idleTime is disconnected.
 	maxIdleFrames = 1000

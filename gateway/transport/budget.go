@@ -27,17 +27,17 @@ func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 // if a client stops reading its large list responses. This matters when several clients share one connection through a
 // proxy.
 const (
-	// keptAnswers covers small answers and the answers to writes. When their budget is full, new calls must wait.
-	keptAnswers = iota
-	// fittingReads covers large read results that fit into the stream's flow-control window.
-	fittingReads
-	// wideReads covers large read results that exceed the stream's flow-control window. The server cannot finish
+	// smallOrWriteAnswers covers small answers and the answers to writes. When their budget is full, new calls must wait.
+	smallOrWriteAnswers = iota
+	// readsWithinWindow covers large read results that fit into the stream's flow-control window.
+	readsWithinWindow
+	// readsOverWindow covers large read results that exceed the stream's flow-control window. The server cannot finish
 	// sending such a result until the client starts to read it.
-	wideReads
+	readsOverWindow
 	answerKinds
 )
 
-// errUnread is sent instead of a large answer when the client has left too many answers unread (see maxOverdrawn).
+// errUnread is sent instead of a large answer when the client has left too many answers unread (see hardMaxUnreadBytes).
 //
 // NB: the request may be a write that has taken effect. So the status code must not be one that makes clients retry.
 var errUnread = status.Error(codes.Unknown,
@@ -50,11 +50,11 @@ func (s *Call) budgetLocked(size int, repeatable bool) (b *budget, wait bool) {
 		// The call has already waited once, and room for its answer was reserved when it resumed.
 		return s.budget, false
 	case !repeatable || s.headerSent:
-		return &s.conn.budgets[keptAnswers], false
+		return &s.conn.budgets[smallOrWriteAnswers], false
 	case int64(size) <= s.sendWindow:
-		b = &s.conn.budgets[fittingReads]
+		b = &s.conn.budgets[readsWithinWindow]
 	default:
-		b = &s.conn.budgets[wideReads]
+		b = &s.conn.budgets[readsOverWindow]
 	}
 	return b, b.full()
 }
@@ -68,8 +68,8 @@ func (s *Call) chargeLocked(b *budget, charge int32) {
 	s.budget, s.charge = b, charge
 }
 
-// dischargeLocked removes a finished call from its budget, and resumes waiting calls if there is room.
-func (c *conn) dischargeLocked(s *Call) {
+// releaseBudgetLocked removes a finished call from its budget, and resumes waiting calls if there is room.
+func (c *conn) releaseBudgetLocked(s *Call) {
 	b := s.budget
 	if s.budgetElem != nil {
 		b.waiting.Remove(s.budgetElem)
@@ -83,11 +83,11 @@ func (c *conn) dischargeLocked(s *Call) {
 // postponeLocked puts a call on b's waiting list. If the connection lacks the memory to keep the call's request
 // meanwhile, postponeLocked resets the call instead, and returns false.
 func (c *conn) postponeLocked(s *Call, b *budget) bool {
-	c.releaseLocked(s)
+	c.releaseRequestLocked(s)
 	s.copyBody()
 	// The request stays in memory while the call waits, so count it toward the connection's limit on buffered requests.
 	s.heldBytes = int32(len(s.body) + callBytes)
-	if c.unfinished += int(s.heldBytes); c.unfinished > maxIncompleteBytes {
+	if c.incompleteBytes += int(s.heldBytes); c.incompleteBytes > maxIncompleteBytes {
 		c.removeLocked(s)
 		c.sendResetLocked(s.id, codeEnhanceYourCalm)
 		return false
@@ -107,7 +107,7 @@ func (c *conn) resumeLocked(b *budget) {
 		} else {
 			s.budget = nil
 		}
-		c.runLocked(s)
+		c.markRunningLocked(s)
 		ready = append(ready, s)
 	}
 	if len(ready) > 0 {

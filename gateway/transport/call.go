@@ -49,12 +49,12 @@ type Call struct {
 	// conn.mu guards the fields below once the call is in conn.calls. Before that, the connection's reader goroutine
 	// owns them.
 
-	complete bool // the client has sent the whole request
-	over     bool // the server will send nothing more
-	running  bool // the call's handler is running
-	expired  bool // the deadline has passed
-	// hasUploadTurn is set while the call is allowed to receive a large request. See the uploads type.
-	hasUploadTurn bool
+	requestComplete bool // the client has sent the whole request
+	closed          bool // the server will send nothing more
+	running         bool // the call's handler is running
+	expired         bool // the deadline has passed
+	// hasUploadSlot is set while the call is allowed to receive a large request. See the uploads type.
+	hasUploadSlot bool
 	// uploadBytes is the announced length of a large request.
 	uploadBytes int32
 	// headerSent is set once the server has begun to send the answer.
@@ -78,14 +78,14 @@ type Call struct {
 	budgetElem *list.Element
 	// charge is the number of bytes that the call's answer takes from the memory budget.
 	charge int32
-	// lineElem is the call's element in conn.line, or nil if the call is not waiting for its turn to send.
-	lineElem *list.Element
+	// activeElem is the call's element in conn.line, or nil if the call is not waiting for its turn to send.
+	activeElem *list.Element
 	// sendWindow is the stream's send window.
 	sendWindow int64
 	// lastDataEnd is the offset in the connection's output at which the call's last DATA frame ends.
 	lastDataEnd int64
-	// movedAt is when the call last received or sent data, on the server's coarse clock (Server.ticks).
-	movedAt uint32
+	// progressAt is when the call last received or sent data, on the server's coarse clock (Server.ticks).
+	progressAt uint32
 	// heldBytes is the size of the memory held for the request while it is arriving, or while the call waits to run.
 	heldBytes int32
 	// neededWindow is how many bytes of flow-control window the server has yet to grant for the rest of the request.
@@ -135,13 +135,13 @@ func (s *Call) checkBody(maxSize int) *status.Status {
 		case rest < n:
 			return status.New(codes.Internal, io.ErrUnexpectedEOF.Error())
 		case rest > n:
-			return cardinalityViolation(manyMessages)
+			return cardinalityViolation(multipleMessagesText)
 		}
 		return nil
 	}
 }
 
-const manyMessages = "multiple request messages"
+const multipleMessagesText = "multiple request messages"
 
 func cardinalityViolation(received string) *status.Status {
 	return status.Newf(codes.Internal, "cardinality violation: received %s from non-client-streaming RPC", received)
@@ -164,7 +164,7 @@ func (s *Call) run() {
 // REQUIRES: copyBody has been called, because v may keep pointers into s.body.
 func (s *Call) decode(v any) error {
 	srv := s.conn.server
-	if srv.cfg.Sharing != nil && s.body[0] == 0 && srv.cfg.Sharing(s.body[messagePrefix:], v) {
+	if srv.cfg.DecodeNoCopy != nil && s.body[0] == 0 && srv.cfg.DecodeNoCopy(s.body[messagePrefix:], v) {
 		return nil
 	}
 	return srv.decode(s.request, s.body[0], s.body[messagePrefix:], v)
@@ -188,24 +188,24 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.handlerReturnedLocked(s)
-		if !s.over {
+		if !s.closed {
 			s.endLongLocked(err)
 		}
 		return false
 	}
 	if err == nil {
-		if c.server.cfg.Short != nil && s.compressor == nil && s.answerShort(answer) {
+		if c.server.cfg.EncodeShort != nil && s.compressor == nil && s.answerShort(answer) {
 			return false
 		}
 		data, prefix, err = c.server.encode(answer, s.compressor)
 	}
 	size := messagePrefix + data.Len()
-	large := size > streamQueue
+	large := size > maxStreamQueueBytes
 	repeatable := large && c.server.cfg.Repeatable != nil && c.server.cfg.Repeatable(answer)
 	c.mu.Lock()
 	c.handlerReturnedLocked(s)
 	switch b, wait := s.budgetLocked(size, repeatable); {
-	case s.over || err != nil:
+	case s.closed || err != nil:
 		s.endLocked(statusOf(err))
 	case wait && s.expired:
 		s.endLocked(statusOf(context.DeadlineExceeded))
@@ -213,13 +213,13 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 		s.answerDropped, s.charge = true, chargeOf(size)
 		s.header, s.trailer, s.onEnd, s.timeLimit = nil, nil, nil, time.Time{}
 		again = c.postponeLocked(s, b)
-	case large && b.bytes >= maxOverdrawn:
+	case large && b.bytes >= hardMaxUnreadBytes:
 		s.endLocked(statusOf(errUnread))
 	default:
 		s.prefix = prefix
 		s.sendLocked(s.prefix[:], data)
 		data = nil
-		if s.endLocked(nil); !s.over {
+		if s.endLocked(nil); !s.closed {
 			s.chargeLocked(b, chargeOf(size))
 			c.resumeLocked(b) // The answer may need less room than was reserved for it, so waiting calls may fit now.
 		}
@@ -235,21 +235,21 @@ func (s *Call) answerShort(answer any) bool {
 	c := s.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if s.over || min(s.sendWindow, c.sendWindow) < MaxShort+messagePrefix || !c.maySkipLineLocked() {
+	if s.closed || min(s.sendWindow, c.sendWindow) < MaxShort+messagePrefix || !c.mayBypassQueueLocked() {
 		return false
 	}
 	out := c.outLocked()
 	at, before, headerSent := len(out.b), c.encoder, s.headerSent
 	s.sendHeaderLocked()
 	frame := len(out.b)
-	b, ok := c.server.cfg.Short(append(appendFrame(out.b, 0, frameData, 0, s.id), 0, 0, 0, 0, 0), answer)
-	n := len(b) - frame - frameHeader
+	b, ok := c.server.cfg.EncodeShort(append(appendFrame(out.b, 0, frameData, 0, s.id), 0, 0, 0, 0, 0), answer)
+	n := len(b) - frame - frameHeaderLen
 	if !ok {
 		out.b, c.encoder, s.headerSent = b[:at], before, headerSent
 		return false
 	}
 	setLength(b, frame)
-	binary.BigEndian.PutUint32(b[frame+frameHeader+1:], uint32(n-messagePrefix))
+	binary.BigEndian.PutUint32(b[frame+frameHeaderLen+1:], uint32(n-messagePrefix))
 	out.b = b
 	s.sendWindow -= int64(n)
 	c.sendWindow -= int64(n)
@@ -276,7 +276,7 @@ func (s *Call) sendLocked(prefix []byte, data mem.BufferSlice) {
 
 func (s *Call) beginQueueLocked() {
 	if s.queue == nil {
-		s.queue, s.movedAt = s.queueArray[:0], s.conn.server.ticks.Load()
+		s.queue, s.progressAt = s.queueArray[:0], s.conn.server.ticks.Load()
 	}
 }
 
@@ -303,7 +303,7 @@ func (s *Call) sendHTTPHeaderLocked(status int, fields metadata.MD) {
 
 // endLocked ends the call as soon as the data in s.queue has been sent. A nil status means success.
 func (s *Call) endLocked(st *status.Status) {
-	if s.over || s.ending {
+	if s.closed || s.ending {
 		return
 	}
 	s.ending, s.status = true, st
@@ -325,10 +325,10 @@ func (s *Call) finishLocked() {
 	} else {
 		out.b = c.encoder.trailer(out.b, s, !s.headerSent)
 	}
-	if !s.complete {
+	if !s.requestComplete {
 		// Tell the client that it can stop sending the request.
 		out.b = appendReset(out.b, s.id, codeNone)
-		c.forgotten.add(s.id)
+		c.endedEarly.add(s.id)
 	}
 	c.removeLocked(s)
 }
@@ -352,7 +352,7 @@ func (s *Call) refuseLocked() {
 func (s *Call) sendPart(part mem.Buffer) error {
 	c := s.conn
 	c.mu.Lock()
-	if s.over || s.expired {
+	if s.closed || s.expired {
 		c.mu.Unlock()
 		part.Free()
 		return s.endedErr()
@@ -386,7 +386,7 @@ func (s *Call) waitReady() {
 
 // readyLocked reports whether a sender may proceed: the queue is short, or the call has ended.
 func (s *Call) readyLocked() bool {
-	return s.queued < streamQueue || s.over || s.ending || s.expired
+	return s.queued < maxStreamQueueBytes || s.closed || s.ending || s.expired
 }
 
 // endedErr returns the reason why the call has ended.

@@ -27,7 +27,7 @@ func (c *conn) open(stream uint32, complete bool) {
 		c.ready = append(c.ready, s)
 	}
 	if complete {
-		c.completed(s)
+		c.handleEndStream(s)
 	}
 }
 
@@ -65,17 +65,17 @@ func (c *conn) admit(s *Call) *status.Status {
 // maxTimeout caps timeouts, so that deadlines do not overflow.
 const maxTimeout = 100 * 365 * 24 * time.Hour
 
-// completed records that the client has sent all its data for s.
-func (c *conn) completed(s *Call) {
+// handleEndStream records that the client has sent all its data for s.
+func (c *conn) handleEndStream(s *Call) {
 	if s.request.length >= 0 && s.receivedBytes != s.request.length {
 		c.reset(s.id, codeProtocol)
 		return
 	}
 	if c.isNew(s) {
-		s.complete = true
+		s.requestComplete = true
 	} else {
 		c.mu.Lock()
-		s.complete = true
+		s.requestComplete = true
 		c.mu.Unlock()
 	}
 	if s.incoming != nil {
@@ -112,7 +112,7 @@ func (c *conn) startOpened() {
 
 // registerLocked adds a new call to the connection, or refuses it if there are too many.
 func (c *conn) registerLocked(s *Call) {
-	if s.over {
+	if s.closed {
 		return
 	}
 	// Add initialWindow here rather than when the stream is opened, because a SETTINGS frame may change initialWindow
@@ -121,8 +121,8 @@ func (c *conn) registerLocked(s *Call) {
 	var code errorCode
 	switch most := c.server.cfg.MaxStreams; {
 	case c.closing.refuses():
-		s.over = true // Drop the call silently. Our GOAWAY tells the client that new calls are refused.
-		c.releaseLocked(s)
+		s.closed = true // Drop the call silently. Our GOAWAY tells the client that new calls are refused.
+		c.releaseRequestLocked(s)
 		return
 	case most > 0 && len(c.calls) >= int(most), s.request.http && c.httpRequests == maxHTTPRequests:
 		code = codeRefused
@@ -130,43 +130,43 @@ func (c *conn) registerLocked(s *Call) {
 		code = codeFlowControl
 	default:
 		c.calls[s.id] = s
-		if s.movedAt = c.server.ticks.Load(); s.request.http {
+		if s.progressAt = c.server.ticks.Load(); s.request.http {
 			c.httpRequests++
 		}
 		c.closing.last = s.id
 		if !s.deadline.IsZero() {
 			c.deadlines.addLocked(c, s.deadline)
 		}
-		if s.refusal != nil && !s.complete {
+		if s.refusal != nil && !s.requestComplete {
 			s.refuseLocked()
 		}
 		return
 	}
-	s.over = true
-	c.releaseLocked(s)
+	s.closed = true
+	c.releaseRequestLocked(s)
 	c.sendResetLocked(s.id, code)
 }
 
 // beginLocked reports whether the caller should start the call's handler. If so, beginLocked marks the call as running.
 func (c *conn) beginLocked(s *Call) bool {
 	switch {
-	case s.over, s.ending: // The call was refused before its request was complete.
+	case s.closed, s.ending: // The call was refused before its request was complete.
 		return false
 	case s.refusal != nil || s.request.httpStatus != 0:
 		s.refuseLocked()
 		return false
-	case c.budgets[keptAnswers].full():
+	case c.budgets[smallOrWriteAnswers].full():
 		// The client has too many unread answers.
-		c.postponeLocked(s, &c.budgets[keptAnswers])
+		c.postponeLocked(s, &c.budgets[smallOrWriteAnswers])
 		return false
 	}
-	c.runLocked(s)
+	c.markRunningLocked(s)
 	return true
 }
 
-// runLocked marks the call as running, just before its handler starts.
-func (c *conn) runLocked(s *Call) {
-	c.releaseLocked(s)
+// markRunningLocked marks the call as running, just before its handler starts.
+func (c *conn) markRunningLocked(s *Call) {
+	c.releaseRequestLocked(s)
 	s.running = true
 	c.server.handlers.Add(1)
 }

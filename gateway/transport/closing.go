@@ -63,7 +63,7 @@ func (cl *closing) refuseLocked(c *conn) {
 	out := c.outLocked()
 	out.b = appendGoAway(out.b, cl.last, codeNone, "")
 	if len(c.calls) == 0 {
-		cl.emptyLocked(c)
+		cl.lastCallEndedLocked(c)
 	}
 }
 
@@ -84,8 +84,8 @@ func (cl *closing) tickLocked(c *conn, now uint32) {
 	}
 }
 
-// emptyLocked continues a graceful close, if one is under way, after the connection's last call has ended.
-func (cl *closing) emptyLocked(c *conn) {
+// lastCallEndedLocked continues a graceful close, if one is under way, after the connection's last call has ended.
+func (cl *closing) lastCallEndedLocked(c *conn) {
 	if cl.step != stepRefusing {
 		return
 	}

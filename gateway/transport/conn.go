@@ -32,20 +32,20 @@ type conn struct {
 	// copyOutput is set if the pieces of output must be copied into one buffer. Otherwise a layer such as TLS would
 	// write each piece separately.
 	copyOutput bool
-	// heardAt is when the client's input last arrived, as a reading of the coarse clock Server.ticks.
-	heardAt atomic.Uint32
+	// lastReadAt is when the client's input last arrived, as a reading of the coarse clock Server.ticks.
+	lastReadAt atomic.Uint32
 
 	// The reader goroutine (receive.go) owns the fields between here and mu.
-	in      input
-	decoder decoder
-	known   [maxCachedRequests]*request
+	in           input
+	decoder      decoder
+	requestCache [maxCachedRequests]*request
 	// gotSettings is set once the client's first SETTINGS frame has arrived.
 	gotSettings bool
 	block       headerBlock
 	// lastID is the ID of the last stream that the client opened.
 	lastID uint32
-	// neverOpened is the highest stream ID that the client has reset without opening the stream.
-	neverOpened uint32
+	// maxIdleResetID is the highest stream ID that the client has reset without opening the stream.
+	maxIdleResetID uint32
 	// owedWindow counts the bytes received since the last WINDOW_UPDATE.
 	owedWindow int
 	// idleFrames counts the consecutive frames that advance no call, such as SETTINGS or empty DATA frames. See
@@ -60,29 +60,29 @@ type conn struct {
 	newCalls []*Call
 	// ready holds the calls that can start, because enough of their request has arrived.
 	ready []*Call
-	// heardClosing is set once the client has acknowledged the ping that starts a graceful close.
-	heardClosing bool
+	// closingPingAcked is set once the client has acknowledged the ping that starts a graceful close.
+	closingPingAcked bool
 
 	// mu guards the fields below, and some fields of each [Call]. callContext.ctxMu may be taken while mu is held.
 	mu    sync.Mutex
 	calls map[uint32]*Call
 	// err is the reason why the connection ended, or nil while it is open.
 	err error
-	// room blocks the reader goroutine while there is too much unsent output, or while too many canceled calls are
+	// writeCond blocks the reader goroutine while there is too much unsent output, or while too many canceled calls are
 	// still running.
-	room sync.Cond
+	writeCond sync.Cond
 	// orphans counts the canceled calls that are still running.
 	orphans int
 	// httpRequests counts the plain HTTP requests, which Config.HTTP serves.
 	httpRequests int
-	// unfinished is the memory, in bytes, of the requests that are partly received or are waiting to run.
+	// incompleteBytes is the memory, in bytes, of the requests that are partly received or are waiting to run.
 	// maxIncompleteBytes limits it.
-	unfinished int
-	large      uploads
-	budgets    [answerKinds]budget
-	forgotten  recentStreams
-	deadlines  deadlines
-	closing    closing
+	incompleteBytes int
+	uploads         uploads
+	budgets         [answerKinds]budget
+	endedEarly      recentStreams
+	deadlines       deadlines
+	closing         closing
 	// pingedAt is when the unanswered keepalive ping was sent, in Server.ticks. It is 0 if there is no such ping.
 	pingedAt uint32
 	// lastAnswers is the batch of answers that most recently scheduled a flush of this connection, or nil.
@@ -97,13 +97,13 @@ func (s *Server) newConn(nc net.Conn, info credentials.AuthInfo) *conn {
 	c.base = peer.NewContext(context.Background(), &peer.Peer{
 		Addr: nc.RemoteAddr(), LocalAddr: nc.LocalAddr(), AuthInfo: info,
 	})
-	c.room.L = &c.mu
+	c.writeCond.L = &c.mu
 	c.decoder.maxSize = tableBytes
 	c.in.init(nc, &s.inputs)
 	c.copyOutput, c.backlog = c.in.socket == nil, newBacklog(nc)
 	c.sendWindow, c.initialWindow, c.maxFrame = defaultWindow, defaultWindow, minMaxFrame
-	c.headerList = math.MaxInt32
-	c.heardAt.Store(s.ticks.Load())
+	c.peerMaxHeaderList = math.MaxInt32
+	c.lastReadAt.Store(s.ticks.Load())
 	return c
 }
 
@@ -153,7 +153,7 @@ func (c *conn) close(err error) {
 	if c.ackTimer != nil {
 		c.ackTimer.Stop()
 	}
-	c.room.Broadcast()
+	c.writeCond.Broadcast()
 	c.mu.Unlock()
 	_ = c.nc.Close()
 }
@@ -176,7 +176,7 @@ func (c *conn) endSending() bool {
 	c.flushAll()
 	c.mu.Lock()
 	for c.writing && c.err == nil {
-		c.room.Wait() // Another goroutine is writing.
+		c.writeCond.Wait() // Another goroutine is writing.
 	}
 	c.writeClosed = true
 	c.mu.Unlock()
@@ -186,19 +186,19 @@ func (c *conn) endSending() bool {
 
 // removeLocked removes a call from the connection. Nothing more is sent for the call.
 func (c *conn) removeLocked(s *Call) {
-	if s.over {
+	if s.closed {
 		return
 	}
-	s.over = true
+	s.closed = true
 	if s.request.http && c.calls[s.id] == s {
 		c.httpRequests--
 	}
 	delete(c.calls, s.id)
 	c.uncorkLocked(s)
 	c.dropQueueLocked(s)
-	c.releaseLocked(s)
+	c.releaseRequestLocked(s)
 	if s.budget != nil {
-		c.dischargeLocked(s)
+		c.releaseBudgetLocked(s)
 	}
 	if s.running {
 		c.orphans++
@@ -207,16 +207,16 @@ func (c *conn) removeLocked(s *Call) {
 		s.drained.Broadcast()
 	}
 	if len(c.calls) == 0 {
-		c.closing.emptyLocked(c)
+		c.closing.lastCallEndedLocked(c)
 	}
 }
 
-// releaseLocked releases the memory reserved for the call's request, and removes the call from [uploads].
-func (c *conn) releaseLocked(s *Call) {
-	c.unfinished -= int(s.heldBytes)
+// releaseRequestLocked releases the memory reserved for the call's request, and removes the call from [uploads].
+func (c *conn) releaseRequestLocked(s *Call) {
+	c.incompleteBytes -= int(s.heldBytes)
 	s.heldBytes = 0
-	c.large.leaveLocked(s)
-	c.large.endTurnLocked(c, s)
+	c.uploads.leaveLocked(s)
+	c.uploads.releaseSlotLocked(c, s)
 }
 
 // handlerReturnedLocked records that the call's handler has returned.
@@ -227,16 +227,16 @@ func (c *conn) handlerReturnedLocked(s *Call) {
 	s.running = false
 	c.uncorkLocked(s)
 	c.server.handlers.Done()
-	if s.over {
+	if s.closed {
 		c.orphans--
-		c.room.Broadcast()
+		c.writeCond.Broadcast()
 	}
 }
 
 // abandon ends a call whose client no longer waits for it.
 func (c *conn) abandon(s *Call, err error) {
 	c.mu.Lock()
-	if s.over {
+	if s.closed {
 		c.mu.Unlock()
 		return
 	}

@@ -22,9 +22,9 @@ type callContext struct {
 	// ctxMu guards the fields below. No other lock is taken while it is held.
 	ctxMu sync.Mutex
 	// done is created lazily, because most calls end before anything waits on Done.
-	done  chan struct{}
-	err   error
-	after []*func()
+	done       chan struct{}
+	err        error
+	afterFuncs []*func()
 }
 
 var _ context.Context = (*callContext)(nil)
@@ -69,13 +69,13 @@ func (x *callContext) AfterFunc(f func()) (stop func() bool) {
 		go f()
 		return func() bool { return false }
 	}
-	x.after = append(x.after, &f)
+	x.afterFuncs = append(x.afterFuncs, &f)
 	return func() bool {
 		x.ctxMu.Lock()
 		defer x.ctxMu.Unlock()
-		i := slices.Index(x.after, &f)
+		i := slices.Index(x.afterFuncs, &f)
 		if i >= 0 {
-			x.after = slices.Delete(x.after, i, i+1)
+			x.afterFuncs = slices.Delete(x.afterFuncs, i, i+1)
 		}
 		return i >= 0
 	}
@@ -92,8 +92,8 @@ func (x *callContext) end(err error) {
 	if x.done != nil {
 		close(x.done)
 	}
-	after := x.after
-	x.after = nil
+	after := x.afterFuncs
+	x.afterFuncs = nil
 	x.ctxMu.Unlock()
 	for _, f := range after {
 		(*f)()
@@ -134,21 +134,21 @@ func (t transportStream) SetHeader(md metadata.MD) error {
 	c := t.call.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if t.call.headerSent || t.call.over {
+	if t.call.headerSent || t.call.closed {
 		return errHeaderSent
 	}
-	return t.call.joinLocked(&t.call.header, md)
+	return t.call.mergeMetadataLocked(&t.call.header, md)
 }
 
 // SendHeader implements grpc.ServerTransportStream.
 func (t transportStream) SendHeader(md metadata.MD) error {
 	c := t.call.conn
 	c.mu.Lock()
-	if t.call.headerSent || t.call.over {
+	if t.call.headerSent || t.call.closed {
 		c.mu.Unlock()
 		return errHeaderSent
 	}
-	if err := t.call.joinLocked(&t.call.header, md); err != nil {
+	if err := t.call.mergeMetadataLocked(&t.call.header, md); err != nil {
 		c.mu.Unlock()
 		return err
 	}
@@ -166,15 +166,15 @@ func (t transportStream) SetTrailer(md metadata.MD) error {
 	c := t.call.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if t.call.over {
+	if t.call.closed {
 		return errHeaderSent
 	}
-	return t.call.joinLocked(&t.call.trailer, md)
+	return t.call.mergeMetadataLocked(&t.call.trailer, md)
 }
 
-// joinLocked adds md to the call's header or trailer, unless the result would exceed the client's limit on
+// mergeMetadataLocked adds md to the call's header or trailer, unless the result would exceed the client's limit on
 // header lists.
-func (s *Call) joinLocked(to *metadata.MD, md metadata.MD) error {
+func (s *Call) mergeMetadataLocked(to *metadata.MD, md metadata.MD) error {
 	md = metadata.Join(*to, md)
 	if s.headerRoomLocked(md) < 0 {
 		return errHeaderList

@@ -36,7 +36,7 @@ func (c *conn) handleWindowUpdate(stream uint32, p []byte) error {
 	defer c.mu.Unlock()
 	s.sendWindow += n
 	switch {
-	case s.over:
+	case s.closed:
 	case n == 0:
 		c.resetLocked(stream, codeProtocol)
 	case s.sendWindow > maxWindow:
@@ -86,7 +86,7 @@ func (c *conn) handleSettings(flags byte, p []byte) error {
 			}
 			c.maxFrame = min(int(value), largestFrame)
 		case settingMaxHeaderList:
-			c.headerList = int(min(value, math.MaxInt32))
+			c.peerMaxHeaderList = int(min(value, math.MaxInt32))
 		}
 	}
 	if err := c.setInitialWindowLocked(window); err != nil {
@@ -126,8 +126,8 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 	if stream > c.lastID {
 		// Tolerate the reset of a stream that was never opened. gRPC's C library sends such a reset if a call is
 		// canceled early. Such resets count toward maxIdleFrames only if their stream IDs do not increase.
-		if stream > c.neverOpened {
-			c.neverOpened = stream
+		if stream > c.maxIdleResetID {
+			c.maxIdleResetID = stream
 			return nil
 		}
 		return c.countIdle()
@@ -147,10 +147,10 @@ func (c *conn) handleReset(stream uint32, p []byte) error {
 func (c *conn) drop(s *Call) {
 	if c.isNew(s) {
 		// Setting s.over needs no lock. The call is not in c.calls yet, so no other goroutine can see it.
-		s.over = true
+		s.closed = true
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.releaseLocked(s)
+		c.releaseRequestLocked(s)
 		return
 	}
 	c.abandon(s, context.Canceled)
@@ -193,7 +193,7 @@ func (c *conn) reset(stream uint32, code errorCode) {
 func (c *conn) sendResetLocked(stream uint32, code errorCode) {
 	out := c.outLocked()
 	out.b = appendReset(out.b, stream, code)
-	c.forgotten.add(stream)
+	c.endedEarly.add(stream)
 }
 
 // resetLocked is like reset, for callers that hold mu. NB: it releases mu briefly.

@@ -47,7 +47,7 @@ func (ss *serverStream) Cork() {
 	defer s.conn.mu.Unlock()
 	// Skip a stream that has a backlog of unsent data. It cannot send soon, so corking it would only delay the
 	// connection's other streams.
-	if s.running && !s.over && s.queued == 0 && !s.corked.Swap(true) {
+	if s.running && !s.closed && s.queued == 0 && !s.corked.Swap(true) {
 		s.conn.corks.count++
 	}
 }

@@ -11,10 +11,10 @@ import (
 type deadlines struct {
 	// next is the time at which the timer fires. It is zero if the timer is not set.
 	next time.Time
-	// rest is the earliest time at which the calls may be scanned for expired deadlines again (see scanPause).
-	rest    time.Time
-	timer   *time.Timer
-	stopped bool
+	// earliestScan is the earliest time at which the calls may be scanned for expired deadlines again (see scanPause).
+	earliestScan time.Time
+	timer        *time.Timer
+	stopped      bool
 }
 
 // now returns the system time, because the deadlines of contexts and sockets refer to the system clock.
@@ -25,8 +25,8 @@ func now() time.Time { return time.Now() } //nolint:forbidigo // Deadlines need 
 const scanPause = 500 * time.Nanosecond
 
 func (d *deadlines) addLocked(c *conn, at time.Time) {
-	if at.Before(d.rest) {
-		at = d.rest
+	if at.Before(d.earliestScan) {
+		at = d.earliestScan
 	}
 	if d.stopped || !d.next.IsZero() && !at.Before(d.next) {
 		return
@@ -78,7 +78,7 @@ func (c *conn) expire() {
 			wait(s.timeLimit)
 		}
 	}
-	c.deadlines.rest = now().Add(time.Duration(len(c.calls)) * scanPause)
+	c.deadlines.earliestScan = now().Add(time.Duration(len(c.calls)) * scanPause)
 	if !next.IsZero() {
 		c.deadlines.addLocked(c, next)
 	}

@@ -121,22 +121,22 @@
 // timeout is a twelfth of that. A tick is a step of the server's coarse clock, and lasts at most a second. The reader
 // and the writer are the goroutines that read and write the connection.
 //
-//  1. A new call waits while the general budget is full. dischargeLocked starts the call when
+//  1. A new call waits while the general budget is full. releaseBudgetLocked starts the call when
 //     there is room. If the client never reads, see wait 3. TestPostponedCallsResume.
-//  2. A read-only call whose answer was discarded waits for room in its budget. dischargeLocked starts the call
+//  2. A read-only call whose answer was discarded waits for room in its budget. releaseBudgetLocked starts the call
 //     again. If the client never reads, see wait 3. TestBurstOfReads.
 //  3. A queued answer waits for the flow-control windows and for its turn to send. It resumes on WINDOW_UPDATE,
 //     on SETTINGS, or when a write ends. If the client never reads, the call is reset after the long timeout.
 //     If another call waits for the same budget and the stream's window is closed, the short timeout applies
 //     instead. TestStalledAnswers.
-//  4. SendMsg and the Write of a plain HTTP response wait until the stream's queue is short. sentLocked wakes
+//  4. SendMsg and the Write of a plain HTTP response wait until the stream's queue is short. afterSendLocked wakes
 //     them. If the client never reads, the stream normally stays open and blocks nothing else. But if the stalled
 //     streams together queue more than 64 MiB, the stream is reset after the short timeout. TestUnreadStreams,
 //     TestHTTP.
 //  5. LongMessage.Wait blocks until the stream's queue is short. If the client never reads, a unary call is reset
 //     after the long timeout. TestSendersAreWoken.
 //  6. A large upload waits for its turn. At most 64 uploads, totaling at most 96 MiB, run at a time. When an
-//     upload ends, or delivers less than 16 KiB in two ticks, endTurnLocked gives its turn to another upload.
+//     upload ends, or delivers less than 16 KiB in two ticks, releaseSlotLocked gives its turn to another upload.
 //     TestStalledUploads.
 //  7. A unary call waits for DATA frames with the rest of its request. If the client never sends them, the call is
 //     reset after the long timeout. If incomplete messages hold more than 64 MiB, the short timeout applies instead.

@@ -27,8 +27,8 @@ const (
 	fieldBad
 )
 
-// headerTimeout is the field that carries the client's timeout.
-const headerTimeout = "grpc-timeout"
+// timeoutHeaderName is the field that carries the client's timeout.
+const timeoutHeaderName = "grpc-timeout"
 
 // field is a parsed header field.
 type field struct {
@@ -69,7 +69,7 @@ func kindOf(name, value string) fieldKind {
 		return fieldHost
 	case "content-type":
 		return fieldContentType
-	case headerTimeout:
+	case timeoutHeaderName:
 		return fieldTimeout
 	case "grpc-encoding":
 		return fieldEncoding

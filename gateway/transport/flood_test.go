@@ -28,7 +28,7 @@ func requireServed(t *testing.T, srv *Server) {
 	b, id := r.call("hello")
 	_, err := r.write(b)
 	require.NoError(t, err)
-	answer := make([]byte, frameHeader)
+	answer := make([]byte, frameHeaderLen)
 	_, err = r.Read(answer)
 	require.NoError(t, err)
 	require.Equal(t, frameHeaders, answer[3])
@@ -46,16 +46,16 @@ func TestFloods(t *testing.T) {
 		next func(r *raw, i int) []byte
 	}{
 		"pings": {1 << 10, func(*raw, int) []byte { return appendPing(nil, 0, make([]byte, 8)) }},
-		"settings": {frameHeader * (maxIdleFrames + 10), func(*raw, int) []byte {
+		"settings": {frameHeaderLen * (maxIdleFrames + 10), func(*raw, int) []byte {
 			return appendFrame(nil, 0, frameSettings, 0, 0)
 		}},
-		"priorities": {(frameHeader + 5) * (maxIdleFrames + 10), func(*raw, int) []byte {
+		"priorities": {(frameHeaderLen + 5) * (maxIdleFrames + 10), func(*raw, int) []byte {
 			return append(appendFrame(nil, 5, framePriority, 0, 1), 0, 0, 0, 3, 1)
 		}},
-		"unknown frames": {frameHeader * (maxIdleFrames + 10), func(*raw, int) []byte {
+		"unknown frames": {frameHeaderLen * (maxIdleFrames + 10), func(*raw, int) []byte {
 			return appendFrame(nil, 0, 0x77, 0, 0)
 		}},
-		"empty data": {frameHeader*(maxIdleFrames+10) + 200, func(r *raw, i int) []byte {
+		"empty data": {frameHeaderLen*(maxIdleFrames+10) + 200, func(r *raw, i int) []byte {
 			if i == 0 {
 				b, _ := r.request(pathStream, 0)
 				return b
@@ -68,7 +68,7 @@ func TestFloods(t *testing.T) {
 			}
 			return append(appendFrame(nil, 1000, frameContinuation, 0, 1), make([]byte, 1000)...)
 		}},
-		"empty continuation": {frameHeader * (maxIdleFrames + 10), func(_ *raw, i int) []byte {
+		"empty continuation": {frameHeaderLen * (maxIdleFrames + 10), func(_ *raw, i int) []byte {
 			if i == 0 {
 				return headers(1, 0, nil)
 			}
@@ -157,19 +157,19 @@ func TestHeaderBomb(t *testing.T) {
 	r := dialRaw(t, srv, false)
 	c := connsOf(srv)[0]
 	for range 20 {
-		b, id := r.request(pathUnary, 0, strings.Repeat("n", 2*recentBytes), "v", "x", strings.Repeat("y", 3900))
+		b, id := r.request(pathUnary, 0, strings.Repeat("n", 2*maxRecentFieldBytes), "v", "x", strings.Repeat("y", 3900))
 		bomb := make([]byte, 10_000)
 		for i := range bomb {
 			bomb[i] = 0x80 | staticEntries + 1 // the index of "x", the newest table entry
 		}
-		bomb = append(b[frameHeader:], bomb...)
+		bomb = append(b[frameHeaderLen:], bomb...)
 		_, err := r.write(append(appendFrame(nil, len(bomb), frameHeaders, flagEndHeaders|flagEndStream, id), bomb...))
 		require.NoError(t, err)
 	}
 	require.NoError(t, r.Close())
 	require.Eventually(t, func() bool { return len(connsOf(srv)) == 0 }, patience, pollInterval) // Once the connection is gone, c may be read without a lock.
 	for _, f := range c.decoder.recent {
-		require.True(t, f == nil || len(f.name)+len(f.raw) <= recentBytes)
+		require.True(t, f == nil || len(f.name)+len(f.raw) <= maxRecentFieldBytes)
 	}
 	require.LessOrEqual(t, len(c.decoder.fields), maxHeaderList/entryOverhead)
 	requireServed(t, srv)
@@ -201,7 +201,7 @@ func TestUnfinishedMessages(t *testing.T) {
 		require.NoError(t, err)
 		for _, c := range connsOf(srv) {
 			c.mu.Lock()
-			most = max(most, c.unfinished)
+			most = max(most, c.incompleteBytes)
 			c.mu.Unlock()
 		}
 	}
@@ -266,7 +266,7 @@ func TestUnreadAnswersFillBudget(t *testing.T) {
 	require.Eventually(t, func() bool {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		return len(c.calls) == 0 && c.queued == 0 && c.budgets[keptAnswers].bytes == 0
+		return len(c.calls) == 0 && c.queued == 0 && c.budgets[smallOrWriteAnswers].bytes == 0
 	}, patience, pollInterval)
 }
 

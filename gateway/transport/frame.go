@@ -10,8 +10,8 @@ import (
 // preface is the first thing that a client sends.
 const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
-// frameHeader is the size of a frame's header.
-const frameHeader = 9
+// frameHeaderLen is the size of a frame's header.
+const frameHeaderLen = 9
 
 // The types of frames.
 const (
@@ -114,7 +114,7 @@ func appendFrame(b []byte, length int, kind, flags byte, stream uint32) []byte {
 
 // setLength sets the length field of the frame that occupies b[at:].
 func setLength(b []byte, at int) {
-	n := len(b) - at - frameHeader
+	n := len(b) - at - frameHeaderLen
 	b[at], b[at+1], b[at+2] = byte(n>>16), byte(n>>8), byte(n)
 }
 

@@ -43,13 +43,13 @@ func FuzzConnection(f *testing.F) {
 		c.mu.Lock()
 		require.Empty(t, c.calls)
 		require.Zero(t, c.queued)
-		require.Zero(t, c.budgets[keptAnswers].bytes)
-		require.Zero(t, c.unfinished)
+		require.Zero(t, c.budgets[smallOrWriteAnswers].bytes)
+		require.Zero(t, c.incompleteBytes)
 		require.Zero(t, c.orphans)
-		require.Zero(t, c.large.active)
-		require.Zero(t, c.large.bytes)
-		require.Zero(t, c.large.waiting.Len())
-		require.Zero(t, c.line.Len())
+		require.Zero(t, c.uploads.active)
+		require.Zero(t, c.uploads.bytes)
+		require.Zero(t, c.uploads.waiting.Len())
+		require.Zero(t, c.activeCalls.Len())
 		c.mu.Unlock()
 		s.check(t)
 	})
@@ -81,7 +81,7 @@ func FuzzHeaderBlocks(f *testing.F) {
 			}
 			fields := ours.fields
 			for _, want := range got {
-				if want.Name == headerTimeout && kindOf(want.Name, want.Value) == newField(want.Name, want.Value).kind {
+				if want.Name == timeoutHeaderName && kindOf(want.Name, want.Value) == newField(want.Name, want.Value).kind {
 					continue // The timeout is not in decoder.fields.
 				}
 				require.NotEmpty(t, fields)

@@ -51,12 +51,12 @@ func (e *encoder) begin(b []byte, flags byte, stream uint32) []byte {
 
 // endBlock finishes the HEADERS frame that begins at b[at]. Header data beyond 16 KiB moves into CONTINUATION frames.
 func endBlock(b []byte, at int) []byte {
-	if len(b)-at-frameHeader <= minMaxFrame {
+	if len(b)-at-frameHeaderLen <= minMaxFrame {
 		setLength(b, at)
 		return b
 	}
 	flags, stream := b[at+4], binary.BigEndian.Uint32(b[at+5:])
-	block := slices.Clone(b[at+frameHeader:])
+	block := slices.Clone(b[at+frameHeaderLen:])
 	b = append(appendFrame(b[:at], minMaxFrame, frameHeaders, flags&^flagEndHeaders, stream), block[:minMaxFrame]...)
 	for flags = 0; flags == 0; {
 		block = block[minMaxFrame:]
@@ -138,7 +138,7 @@ const ownFieldsBytes = len(":status200"+"content-type"+"grpc-status16"+"grpc-mes
 // headerRoomLocked returns how many more bytes fit in a header that contains md. The client sets the size limit, and
 // some clients close the connection if a header exceeds it.
 func (s *Call) headerRoomLocked(md metadata.MD) int {
-	room := s.conn.headerList - ownFieldsBytes - len(s.request.contentType)
+	room := s.conn.peerMaxHeaderList - ownFieldsBytes - len(s.request.contentType)
 	for name, values := range md {
 		for _, v := range values {
 			n := len(v)
@@ -168,7 +168,7 @@ func appendString(b []byte, s string) []byte {
 
 func appendMetadata(b []byte, md metadata.MD) []byte {
 	for name, values := range md {
-		if !isSent(name) {
+		if !isSendable(name) {
 			continue
 		}
 		for _, v := range values {
@@ -181,10 +181,10 @@ func appendMetadata(b []byte, md metadata.MD) []byte {
 	return b
 }
 
-// isSent reports whether metadata with this name is sent to the client. Reserved names are not sent.
-func isSent(name string) bool {
+// isSendable reports whether metadata with this name is sent to the client. Reserved names are not sent.
+func isSendable(name string) bool {
 	switch name {
-	case "content-type", "user-agent", "grpc-message-type", "grpc-encoding", "grpc-message", "grpc-status", headerTimeout, "te":
+	case "content-type", "user-agent", "grpc-message-type", "grpc-encoding", "grpc-message", "grpc-status", timeoutHeaderName, "te":
 		return false
 	}
 	return !strings.HasPrefix(name, ":")
@@ -193,8 +193,8 @@ func isSent(name string) bool {
 // detailsField is the header field that carries a status with its details.
 const detailsField = "grpc-status-details-bin"
 
-// maxText is the maximum length of a gRPC error message, in bytes before percent-encoding.
-const maxText = 4 << 10
+// maxStatusMessageBytes is the maximum length of a gRPC error message, in bytes before percent-encoding.
+const maxStatusMessageBytes = 4 << 10
 
 // appendStatus appends the header fields of a gRPC status. To stay within maxBytes, it may shorten the error message or
 // omit the details.
@@ -215,7 +215,7 @@ func appendStatus(b []byte, st *status.Status, maxBytes int) []byte {
 // bytes. A text that is too long is truncated at a character boundary.
 func encodeMessage(text string, room int) string {
 	escaped := func(r rune) bool { return r < ' ' || r > '~' || r == '%' }
-	if len(text) <= min(room, maxText) && !strings.ContainsFunc(text, escaped) {
+	if len(text) <= min(room, maxStatusMessageBytes) && !strings.ContainsFunc(text, escaped) {
 		return text
 	}
 	var b []byte
@@ -229,7 +229,7 @@ func encodeMessage(text string, room int) string {
 		} else {
 			b = append(b, byte(r))
 		}
-		if taken += utf8.RuneLen(r); taken > maxText || len(b) > room {
+		if taken += utf8.RuneLen(r); taken > maxStatusMessageBytes || len(b) > room {
 			return strings.TrimRight(string(b[:before]), " ") // HTTP/2 forbids trailing spaces in header values.
 		}
 	}

@@ -27,7 +27,7 @@ func TestLargeMetadata(t *testing.T) {
 	require.Equal(t, []string{sent}, trailer[keyEcho])
 }
 
-// TestHeaderIsSentOnce checks that the header is sent only once, even if Config.Short declines to encode the
+// TestHeaderIsSentOnce checks that the header is sent only once, even if Config.EncodeShort declines to encode the
 // answer and the server falls back to Config.Codec.
 func TestHeaderIsSentOnce(t *testing.T) {
 	around := func(ctx context.Context, r any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
@@ -36,7 +36,7 @@ func TestHeaderIsSentOnce(t *testing.T) {
 		}
 		return handle(ctx, r)
 	}
-	_, _, address := serve(t, Config{Unary: around, Short: func(b []byte, _ any) ([]byte, bool) { return b, false }})
+	_, _, address := serve(t, Config{Unary: around, EncodeShort: func(b []byte, _ any) ([]byte, bool) { return b, false }})
 	got, err := call(t.Context(), dial(t, address), []byte("hello"))
 	require.NoError(t, err)
 	require.Equal(t, "hello", string(got))

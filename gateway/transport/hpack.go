@@ -22,10 +22,10 @@ const (
 	// entryOverhead is the number of bytes that HPACK counts for a header field in addition to its name and value.
 	entryOverhead = 32
 
-	// recentSlots is the size of the cache of recent literal fields. recentBytes limits the size of a field in
+	// recentSlots is the size of the cache of recent literal fields. maxRecentFieldBytes limits the size of a field in
 	// that cache.
-	recentSlots = 32
-	recentBytes = 256
+	recentSlots         = 32
+	maxRecentFieldBytes = 256
 )
 
 var (
@@ -178,7 +178,7 @@ func (d *decoder) literal(b []byte, bits uint) (f *field, rest []byte, err error
 		return nil, nil, err
 	}
 	var slot **field
-	if len(name)+len(raw) <= recentBytes && name != headerTimeout {
+	if len(name)+len(raw) <= maxRecentFieldBytes && name != timeoutHeaderName {
 		slot = &d.recent[(len(name)*7+len(raw)*5+int(raw[len(raw)-1])+int(raw[len(raw)/2])*3)%recentSlots]
 		if f := *slot; f != nil && f.raw == string(raw) && f.name == name {
 			return f, b, nil

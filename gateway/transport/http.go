@@ -108,7 +108,7 @@ func (w *responseWriter) sendHeader(body []byte) {
 	defer c.mu.Unlock()
 	if s.headerRoomLocked(w.fields) < 0 {
 		w.err = errHeaderList
-	} else if !s.over {
+	} else if !s.closed {
 		s.sendHTTPHeaderLocked(w.status, w.fields)
 	}
 }

@@ -24,10 +24,10 @@ type incoming struct {
 	charged int
 
 	// mu guards the fields below. Its holder may take conn.mu.
-	mu      sync.Mutex
-	news    sync.Cond
-	arrived []byte
-	err     error
+	mu       sync.Mutex
+	dataCond sync.Cond
+	arrived  []byte
+	err      error
 	// onArrival is called when data arrives or the stream ends; see AsyncReceiver.
 	onArrival func()
 	// window is the remaining receive window.
@@ -38,7 +38,7 @@ type incoming struct {
 
 func (s *Call) openStream() {
 	in := &incoming{call: s, window: streamWindow}
-	in.news.L = &in.mu
+	in.dataCond.L = &in.mu
 	s.incoming = in
 	s.drained = sync.NewCond(&s.conn.mu)
 }
@@ -59,7 +59,7 @@ func (in *incoming) put(p []byte, paddedLen int) bool {
 
 func (in *incoming) notifyAndUnlock() {
 	onArrival := in.onArrival
-	in.news.Broadcast()
+	in.dataCond.Broadcast()
 	in.mu.Unlock()
 	if onArrival != nil {
 		onArrival()
@@ -98,7 +98,7 @@ func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byt
 		if in.at > 0 && cap(in.current) > 2*streamWindow {
 			in.current, in.at = append([]byte(nil), rest...), 0 // An idle stream must not keep the buffer of a large message.
 		}
-		if err := in.take(wait); err != nil {
+		if err := in.fill(wait); err != nil {
 			return 0, nil, err
 		}
 	}
@@ -117,20 +117,20 @@ func (in *incoming) charge(n int) error {
 	s, c := in.call, in.call.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if s.over {
+	if s.closed {
 		return nil
 	}
 	grown := n - int(s.heldBytes)
-	if grown > 0 && c.unfinished+grown > maxIncompleteBytes {
+	if grown > 0 && c.incompleteBytes+grown > maxIncompleteBytes {
 		return status.Error(codes.ResourceExhausted, "pebbledash: the connection has too many incomplete requests")
 	}
-	c.unfinished += grown
+	c.incompleteBytes += grown
 	s.heldBytes = int32(n)
 	return nil
 }
 
-// take moves newly arrived data into the handler's read buffer. If shouldWait is set, it blocks until data arrives.
-func (in *incoming) take(shouldWait bool) error {
+// fill moves newly arrived data into the handler's read buffer. If shouldWait is set, it blocks until data arrives.
+func (in *incoming) fill(shouldWait bool) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	rest := len(in.current) - in.at
@@ -144,7 +144,7 @@ func (in *incoming) take(shouldWait bool) error {
 		default:
 			return in.err
 		}
-		in.news.Wait()
+		in.dataCond.Wait()
 	}
 	if in.err != nil && in.err != io.EOF { //nolint:errorlint // The sentinel is never wrapped.
 		return in.err
@@ -179,7 +179,7 @@ func (in *incoming) consumedLocked(n int) {
 // Read implements io.Reader. It reads the body of a plain HTTP request.
 func (in *incoming) Read(b []byte) (int, error) {
 	if in.at == len(in.current) {
-		if err := in.take(true); err != nil {
+		if err := in.fill(true); err != nil {
 			return 0, err
 		}
 	}

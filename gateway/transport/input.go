@@ -35,7 +35,7 @@ func (in *input) init(nc net.Conn, pool *sync.Pool) {
 	}
 }
 
-func (in *input) take() {
+func (in *input) acquireBuffer() {
 	if in.buffer == nil {
 		in.buffer = in.pool.Get().(*inputBuffer)
 	}
@@ -77,7 +77,7 @@ func (in *input) next() error {
 		if n == 0 {
 			return err
 		}
-		in.take()
+		in.acquireBuffer()
 		in.to = copy(in.buffer[:], in.idleBuffer[:n])
 		if n == len(in.idleBuffer) && n < maxIdleBuffer {
 			in.idleBuffer = make([]byte, 2*n)

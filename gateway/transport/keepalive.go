@@ -17,7 +17,7 @@ const maxStrikes = 2
 const maxAckDelay = 2 * time.Millisecond
 
 // ackBytes is the size of the answer to a ping.
-const ackBytes = frameHeader + 8
+const ackBytes = frameHeaderLen + 8
 
 // pings tracks the rate of a client's pings.
 type pings struct {
@@ -45,7 +45,7 @@ func (c *conn) handlePing(flags byte, p []byte) error {
 	}
 	if flags&flagAck != 0 {
 		if string(p) == closingPing {
-			c.heardClosing = true
+			c.closingPingAcked = true
 		}
 		return nil
 	}
@@ -122,7 +122,7 @@ func (c *conn) tick(now uint32) {
 		c.answerProbeLocked()
 	}
 	c.closing.tickLocked(c, now)
-	quiet := now - c.heardAt.Load()
+	quiet := now - c.lastReadAt.Load()
 	switch {
 	case quiet < c.server.inTicks(cfg.KeepaliveInterval):
 		c.pingedAt = 0
@@ -132,7 +132,7 @@ func (c *conn) tick(now uint32) {
 		out.b = appendPing(out.b, 0, make([]byte, 8))
 	case now-c.pingedAt >= c.server.inTicks(cfg.KeepaliveTimeout):
 		c.mu.Unlock()
-		go c.close(errSilent)
+		go c.close(errKeepaliveTimeout)
 		return
 	}
 	stalled := c.resetStalledLocked(reached, now)
@@ -156,6 +156,6 @@ func (c *conn) deliveredOffsetLocked(now uint32) int64 {
 }
 
 var (
-	errStalled = errors.New("transport: the client has stopped reading")
-	errSilent  = errors.New("transport: the client does not answer pings")
+	errStalled          = errors.New("transport: the client has stopped reading")
+	errKeepaliveTimeout = errors.New("transport: the client does not answer pings")
 )

@@ -49,7 +49,7 @@ func SendLong(ctx context.Context, size int) (*LongMessage, error) {
 	c := s.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if s.over || s.expired {
+	if s.closed || s.expired {
 		return nil, s.endedErr()
 	}
 	s.longMessage = &LongMessage{call: s, left: size}
@@ -86,7 +86,7 @@ func (s *Call) endLongLocked(err error) {
 		s.conn.dropQueueLocked(s)
 		if s.expired {
 			// The deadline has passed. Send nothing more, so that the client reports its own timeout.
-			s.conn.forgotten.add(s.id)
+			s.conn.endedEarly.add(s.id)
 			s.conn.removeLocked(s)
 			return
 		}

@@ -135,7 +135,7 @@ func TestResetWhileWritten(t *testing.T) {
 	c := connsOf(srv)[0]
 	require.Eventually(t, func() bool {
 		c.mu.Lock()
-		writing, waits := c.writing && c.line.Len() > calls/2, c.outputLen() > 0
+		writing, waits := c.writing && c.activeCalls.Len() > calls/2, c.outputLen() > 0
 		c.mu.Unlock()
 		if writing && !waits {
 			ask() // No output is pending behind the blocked write yet, so add some.
@@ -150,7 +150,7 @@ func TestResetWhileWritten(t *testing.T) {
 	require.NoError(t, err)
 	_ = nc.SetReadDeadline(now().Add(20 * time.Second))
 	others := 0
-	for h := make([]byte, frameHeader); ; {
+	for h := make([]byte, frameHeaderLen); ; {
 		_, err := io.ReadFull(nc, h)
 		require.NoError(t, err)
 		p := make([]byte, int(h[0])<<16|int(h[1])<<8|int(h[2]))
@@ -180,7 +180,7 @@ func TestPostponedBound(t *testing.T) {
 		require.NoError(t, err)
 	}
 	c := connsOf(srv)[0]
-	require.Eventually(t, func() bool { return locked(c, c.budgets[keptAnswers].full) }, 10*time.Second, pollInterval)
+	require.Eventually(t, func() bool { return locked(c, c.budgets[smallOrWriteAnswers].full) }, 10*time.Second, pollInterval)
 	value := string(make([]byte, 16<<10-20))
 	for _, resets := range []bool{true, false} {
 		for range 3 * maxIncompleteBytes / 2 / len(value) {
@@ -198,7 +198,7 @@ func TestPostponedBound(t *testing.T) {
 				held += len(s.body)
 			}
 		}
-		n := c.budgets[keptAnswers].waiting.Len()
+		n := c.budgets[smallOrWriteAnswers].waiting.Len()
 		c.mu.Unlock()
 		t.Logf("resets %v: %d calls hold %d MiB", resets, n, held>>20)
 		if held > maxIncompleteBytes+1<<20 {

@@ -6,8 +6,8 @@ import "google.golang.org/grpc/mem"
 // slices go to the socket without a copy.
 
 const (
-	// copiedBytes is the size up to which message data is copied into the connection's output buffer.
-	copiedBytes = 512
+	// maxCopyBytes is the size up to which message data is copied into the connection's output buffer.
+	maxCopyBytes = 512
 	// maxPooledOutput is the capacity above which an output buffer is not reused. It must exceed maxOutput.
 	maxPooledOutput = 2 * maxOutput
 )
@@ -57,7 +57,7 @@ func (o *output) len() int { return len(o.b) + o.referenced }
 // If p has no data, add just arranges for p.buffer to be freed after the output has been written to the socket. This is
 // useful if earlier output still points into that buffer.
 func (o *output) add(p piece, forceCopy bool) {
-	if len(p.data) > 0 && (forceCopy || len(p.data) <= copiedBytes && !p.isRemainder) {
+	if len(p.data) > 0 && (forceCopy || len(p.data) <= maxCopyBytes && !p.isRemainder) {
 		o.b = append(o.b, p.data...)
 		p.free()
 		return

@@ -103,7 +103,7 @@ func requireInvariants(t *testing.T, c *conn, waitKinds map[string]bool) {
 		if s.queued > 0 || s.running {
 			charged[s.budget] += int(s.charge)
 		}
-		if s.hasUploadTurn {
+		if s.hasUploadSlot {
 			coming++
 		}
 		switch {
@@ -112,23 +112,23 @@ func requireInvariants(t *testing.T, c *conn, waitKinds map[string]bool) {
 			waitKinds[map[bool]string{false: "to start", true: "to repeat"}[s.answerDropped]] = true
 		case s.uploadElem != nil:
 			waitKinds["to upload"] = true
-		case s.lineElem != nil:
+		case s.activeElem != nil:
 			lined++
-			require.Same(t, s, s.lineElem.Value)
+			require.Same(t, s, s.activeElem.Value)
 		case s.queued > 0 && s.sendWindow <= 0:
 			waitKinds["to send"] = true
-		case s.queued > 0, s.complete && !s.running:
+		case s.queued > 0, s.requestComplete && !s.running:
 			t.Fatalf("stream %d is waiting without a cause", id)
 		}
 	}
-	require.Equal(t, []int{queued, held, coming, lined}, []int{c.queued, c.unfinished, c.large.active, c.line.Len()})
-	require.True(t, c.large.waiting.Len() == 0 || coming == maxUploads, "an upload waits while a turn is free")
+	require.Equal(t, []int{queued, held, coming, lined}, []int{c.queued, c.incompleteBytes, c.uploads.active, c.activeCalls.Len()})
+	require.True(t, c.uploads.waiting.Len() == 0 || coming == maxUploads, "an upload waits while a turn is free")
 	require.True(t, lined == 0 || c.sendWindow <= 0 || c.writing || c.out != nil, "calls are in line, but nothing is being sent")
 	for i := range c.budgets {
 		b := &c.budgets[i]
 		require.Equal(t, []int{charged[b], waiting[b]}, []int{b.bytes, b.waiting.Len()})
 		require.True(t, waiting[b] == 0 || b.full(), "a call waits while there is room")
-		if i != keptAnswers {
+		if i != smallOrWriteAnswers {
 			require.Less(t, b.bytes, maxUnreadBytes+maxCharge)
 		}
 	}

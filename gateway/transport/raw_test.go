@@ -52,7 +52,7 @@ func newRaw(t *testing.T, client net.Conn, keepOutput bool) *raw {
 		defer close(greeted)
 		// Read the server's SETTINGS, its WINDOW_UPDATE and its SETTINGS ack.
 		for range 3 {
-			h := make([]byte, frameHeader)
+			h := make([]byte, frameHeaderLen)
 			if _, err := io.ReadFull(client, h); err == nil {
 				_, _ = io.CopyN(io.Discard, client, int64(h[2]))
 			}
@@ -181,7 +181,7 @@ func (s *script) check(t *testing.T) (frames []http2.Frame) {
 
 // next reads a frame.
 func (r *raw) next() (kind byte, stream uint32, payload []byte) {
-	h := make([]byte, frameHeader)
+	h := make([]byte, frameHeaderLen)
 	if _, err := io.ReadFull(r, h); err != nil {
 		return 0xff, 0, nil
 	}

@@ -24,16 +24,16 @@ func (c *conn) read(onReady func()) error {
 		if err := c.in.next(); err != nil {
 			return err
 		}
-		c.heardAt.Store(c.server.ticks.Load())
+		c.lastReadAt.Store(c.server.ticks.Load())
 		err := c.handleFrames()
 		c.startOpened()
 		if err != nil {
 			return err
 		}
-		if c.heardClosing {
+		if c.closingPingAcked {
 			// The client has seen the first GOAWAY. All streams that it opened before seeing the GOAWAY are now
 			// registered. Refuse any later streams.
-			c.heardClosing = false
+			c.closingPingAcked = false
 			c.mu.Lock()
 			c.closing.refuseLocked(c)
 			c.mu.Unlock()
@@ -72,7 +72,7 @@ func (c *conn) waitForRoom() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for c.err == nil && (c.orphans >= maxOrphans || c.outputLen() > maxUnsent) {
-		c.room.Wait()
+		c.writeCond.Wait()
 	}
 	return c.err
 }
@@ -81,19 +81,19 @@ func (c *conn) waitForRoom() error {
 func (c *conn) handleFrames() error {
 	for {
 		b := c.in.unparsed()
-		if len(b) < frameHeader {
+		if len(b) < frameHeaderLen {
 			return nil
 		}
 		n := int(b[0])<<16 | int(b[1])<<8 | int(b[2])
 		if n > minMaxFrame {
 			return errFrameSize
 		}
-		if len(b) < frameHeader+n {
+		if len(b) < frameHeaderLen+n {
 			return nil
 		}
-		c.in.from += frameHeader + n
+		c.in.from += frameHeaderLen + n
 		stream := binary.BigEndian.Uint32(b[5:]) & maxStreamID
-		if err := c.handleFrame(b[3], b[4], stream, b[frameHeader:frameHeader+n:frameHeader+n]); err != nil {
+		if err := c.handleFrame(b[3], b[4], stream, b[frameHeaderLen:frameHeaderLen+n:frameHeaderLen+n]); err != nil {
 			return err
 		}
 	}
@@ -155,7 +155,7 @@ func (c *conn) find(stream uint32) *Call {
 		if c.newCalls[i].id != stream {
 			i, ok = slices.BinarySearchFunc(c.newCalls, stream, func(s *Call, id uint32) int { return int(s.id) - int(id) })
 		}
-		if !ok || c.newCalls[i].over {
+		if !ok || c.newCalls[i].closed {
 			return nil
 		}
 		return c.newCalls[i]
@@ -240,18 +240,18 @@ func (c *conn) handleHeaderBlock(stream uint32, flags byte, b []byte) error {
 	switch {
 	case s == nil && c.wasEndedEarly(stream):
 		return nil
-	case s == nil || s.complete:
+	case s == nil || s.requestComplete:
 		return errClosedStream
 	case err != nil || flags&flagEndStream == 0 || slices.ContainsFunc(c.decoder.fields, isPseudo):
 		c.reset(stream, codeProtocol)
 		return nil
 	}
-	c.completed(s)
+	c.handleEndStream(s)
 	return nil
 }
 
 func (c *conn) wasEndedEarly(stream uint32) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.forgotten.has(stream)
+	return c.endedEarly.has(stream)
 }

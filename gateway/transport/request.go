@@ -48,11 +48,11 @@ const (
 // requestOf returns the request for the most recently decoded header fields, from the cache if possible.
 func (c *conn) requestOf() *request {
 	fields := c.decoder.fields
-	for i := range c.known {
-		if r := c.known[i]; r != nil && slices.Equal(r.fields, fields) {
+	for i := range c.requestCache {
+		if r := c.requestCache[i]; r != nil && slices.Equal(r.fields, fields) {
 			// Move the entry one place toward the front of the cache, so that frequent requests are found first.
 			if i > 0 {
-				c.known[i], c.known[i-1] = c.known[i-1], r
+				c.requestCache[i], c.requestCache[i-1] = c.requestCache[i-1], r
 			}
 			return r
 		}
@@ -63,7 +63,7 @@ func (c *conn) requestOf() *request {
 		size += f.size()
 	}
 	if size <= maxCachedBytes {
-		c.known[len(c.known)-1] = r
+		c.requestCache[len(c.requestCache)-1] = r
 	}
 	return r
 }

@@ -9,8 +9,8 @@ import (
 const (
 	// maxOutput is a soft limit on the bytes that are buffered for one socket write.
 	maxOutput = 256 << 10
-	// firstFrames is how many frames a call may send before it must take turns with other calls.
-	firstFrames = 4
+	// maxBurstFrames is how many frames a call may send before it must take turns with other calls.
+	maxBurstFrames = 4
 	// maxRounds keeps a goroutine from being tied up in a flush. After this many socket writes, a new goroutine takes
 	// over the writing.
 	maxRounds = 4
@@ -63,10 +63,10 @@ type sender struct {
 	initialWindow int64
 	// maxFrame is the size of the largest frame to send.
 	maxFrame int
-	// headerList is the size of the largest header list that the client accepts.
-	headerList int
-	// line is the round-robin queue of the calls that have both unsent data and an open stream window.
-	line list.List
+	// peerMaxHeaderList is the size of the largest header list that the client accepts.
+	peerMaxHeaderList int
+	// activeCalls is the round-robin queue of the calls that have both unsent data and an open stream window.
+	activeCalls list.List
 	// queued is the total size of all calls' queues.
 	queued int
 
@@ -88,10 +88,10 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// maySkipLineLocked reports whether a call may send right away, without waiting for its turn in c.line. To keep the
+// mayBypassQueueLocked reports whether a call may send right away, without waiting for its turn in c.line. To keep the
 // calls in c.line from starving, a call may overtake them only while the output buffer is less than half full.
-func (c *conn) maySkipLineLocked() bool {
-	if c.line.Len() > 0 {
+func (c *conn) mayBypassQueueLocked() bool {
+	if c.activeCalls.Len() > 0 {
 		return c.outputLen() < maxOutput/2
 	}
 	return c.outputLen() < maxOutput
@@ -99,11 +99,11 @@ func (c *conn) maySkipLineLocked() bool {
 
 // sendQueueLocked sends the first frames of a call's queue at once, and schedules the rest.
 func (c *conn) sendQueueLocked(s *Call) {
-	if s.lineElem != nil {
+	if s.activeElem != nil {
 		return
 	}
-	for range firstFrames {
-		if len(s.queue) == 0 || !c.maySkipLineLocked() || !c.sendFrameLocked(s) {
+	for range maxBurstFrames {
+		if len(s.queue) == 0 || !c.mayBypassQueueLocked() || !c.sendFrameLocked(s) {
 			break
 		}
 	}
@@ -113,8 +113,8 @@ func (c *conn) sendQueueLocked(s *Call) {
 // scheduleSendLocked adds s to the queue of calls that take turns to send. It does nothing if s has no data, or if its
 // flow-control window is closed.
 func (c *conn) scheduleSendLocked(s *Call) {
-	if len(s.queue) > 0 && s.lineElem == nil && s.sendWindow > 0 {
-		s.lineElem = c.line.PushBack(s)
+	if len(s.queue) > 0 && s.activeElem == nil && s.sendWindow > 0 {
+		s.activeElem = c.activeCalls.PushBack(s)
 	}
 }
 
@@ -131,7 +131,7 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 	s.queued -= n
 	c.queued -= n
 	c.lastDataAt, c.lastDataEnd = c.server.ticks.Load(), c.submitted+int64(out.len()+n)
-	s.movedAt, s.lastDataEnd = c.lastDataAt, c.lastDataEnd
+	s.progressAt, s.lastDataEnd = c.lastDataAt, c.lastDataEnd
 	c.sentSincePing = true
 	for len(s.queue) > 0 {
 		p := &s.queue[0]
@@ -154,32 +154,32 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 
 // pumpLocked sends the queued data of the calls in c.line. The calls take turns, one frame at a time.
 func (c *conn) pumpLocked() {
-	for c.line.Len() > 0 && c.sendWindow > 0 && c.outputLen() < maxOutput {
-		s := c.line.Front().Value.(*Call)
+	for c.activeCalls.Len() > 0 && c.sendWindow > 0 && c.outputLen() < maxOutput {
+		s := c.activeCalls.Front().Value.(*Call)
 		if c.sendFrameLocked(s) && len(s.queue) > 0 && s.sendWindow > 0 {
-			c.line.MoveToBack(s.lineElem)
+			c.activeCalls.MoveToBack(s.activeElem)
 			continue
 		}
 		c.unscheduleSendLocked(s)
-		c.sentLocked(s)
+		c.afterSendLocked(s)
 	}
 }
 
 // unscheduleSendLocked removes s from the queue of calls that are waiting to send.
 func (c *conn) unscheduleSendLocked(s *Call) {
-	if s.lineElem != nil {
-		c.line.Remove(s.lineElem)
-		s.lineElem = nil
+	if s.activeElem != nil {
+		c.activeCalls.Remove(s.activeElem)
+		s.activeElem = nil
 	}
 }
 
-// sentLocked must run after a call has sent data. It wakes blocked senders if the call's queue has room again. It
+// afterSendLocked must run after a call has sent data. It wakes blocked senders if the call's queue has room again. It
 // finishes the call if the call is ending and its queue is empty.
-func (c *conn) sentLocked(s *Call) {
-	if s.drained != nil && s.queued < streamQueue {
+func (c *conn) afterSendLocked(s *Call) {
+	if s.drained != nil && s.queued < maxStreamQueueBytes {
 		s.drained.Broadcast()
 	}
-	if s.ending && !s.over && len(s.queue) == 0 {
+	if s.ending && !s.closed && len(s.queue) == 0 {
 		s.finishLocked()
 	}
 }
@@ -284,7 +284,7 @@ func (c *conn) writeLocked(wait bool) {
 	if c.err != nil {
 		c.dropOutLocked()
 	}
-	c.room.Broadcast()
+	c.writeCond.Broadcast()
 	c.mu.Unlock()
 }
 
@@ -323,5 +323,5 @@ func (c *conn) finishWrite(out *output, err error) {
 	c.mu.Lock()
 	c.flushed = c.submitted
 	c.pumpLocked()
-	c.room.Broadcast()
+	c.writeCond.Broadcast()
 }

@@ -35,13 +35,13 @@ func TestNewCallsDoNotStarveOldOnes(t *testing.T) {
 			for range 5 {
 				old = append(old, answer(short))
 			}
-			require.Len(t, old, c.line.Len())
+			require.Len(t, old, c.activeCalls.Len())
 			for range 100 {
 				round(c, answer)
 				c.pumpLocked()
 				c.out = nil
 			}
-			require.Positive(t, c.line.Len(), "the connection is not saturated")
+			require.Positive(t, c.activeCalls.Len(), "the connection is not saturated")
 			for i, s := range old {
 				require.Zero(t, s.queued, "call %d", i)
 			}

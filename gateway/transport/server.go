@@ -39,13 +39,13 @@ type Config struct {
 	HandshakeTimeout time.Duration
 	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
-	// Sharing, if set, decodes a request without copying. The decoded request may point into the message's bytes,
+	// DecodeNoCopy, if set, decodes a request without copying. The decoded request may point into the message's bytes,
 	// because the server never overwrites them. If Sharing cannot decode a message, it must leave the request empty and
 	// return false. The server then uses Codec.
-	Sharing func(message []byte, request any) bool
-	// Short, if set, encodes an answer of at most MaxShort bytes and appends it to b. It returns false to fall back to
+	DecodeNoCopy func(message []byte, request any) bool
+	// EncodeShort, if set, encodes an answer of at most MaxShort bytes and appends it to b. It returns false to fall back to
 	// Codec. It runs with the connection locked.
-	Short func(b []byte, answer any) ([]byte, bool)
+	EncodeShort func(b []byte, answer any) ([]byte, bool)
 	// Tap is called with the header of each call. It must not block.
 	Tap tap.ServerInHandle
 	// Unary and Stream are the interceptors that wrap the handlers.
@@ -126,13 +126,13 @@ type Server struct {
 	// stopping is closed when the server begins to stop, and stopped is closed when it has finished stopping.
 	stopping, stopped chan struct{}
 	stopOnce          sync.Once
-	begin             sync.Once
+	startOnce         sync.Once
 
 	// mu guards the fields below. Code that holds mu may close listeners, but takes no other lock of this package.
-	mu        sync.Mutex
-	listeners map[net.Listener]struct{}
-	conns     map[*conn]struct{}
-	gone      sync.Cond // signaled when a connection ends
+	mu         sync.Mutex
+	listeners  map[net.Listener]struct{}
+	conns      map[*conn]struct{}
+	connClosed sync.Cond // signaled when a connection ends
 	// forceStop is set by Stop, which does not wait for calls.
 	forceStop bool
 	// ended is set once the server is stopping and all connections are gone.
@@ -156,7 +156,7 @@ func New(cfg Config) *Server {
 		work: make(chan *Call), stopping: make(chan struct{}), stopped: make(chan struct{}),
 		listeners: map[net.Listener]struct{}{}, conns: map[*conn]struct{}{}, maxCorkDelay: maxCorkDelay,
 	}
-	s.gone.L = &s.mu
+	s.connClosed.L = &s.mu
 	s.inputs.New = func() any { return new(inputBuffer) }
 	s.outputs.New = func() any { return new(output) }
 	s.tickLength = max(min(time.Second, cfg.KeepaliveTimeout/4, cfg.KeepaliveInterval/4, cfg.WriteTimeout/4), time.Millisecond)
@@ -214,7 +214,7 @@ func (s *Server) Serve(l net.Listener) error {
 	s.listeners[l] = struct{}{}
 	s.accepting.Add(1)
 	s.mu.Unlock()
-	s.begin.Do(func() {
+	s.startOnce.Do(func() {
 		for range s.cfg.Workers {
 			go s.serveWork()
 		}
@@ -302,7 +302,7 @@ func (s *Server) serveConn(raw net.Conn) {
 	})
 	s.mu.Lock()
 	delete(s.conns, c)
-	s.gone.Broadcast()
+	s.connClosed.Broadcast()
 	s.mu.Unlock()
 }
 
@@ -382,7 +382,7 @@ func (s *Server) stop(graceful bool) {
 		}
 	}
 	for len(s.conns) > 0 {
-		s.gone.Wait()
+		s.connClosed.Wait()
 	}
 	if !s.ended {
 		s.ended = true

@@ -80,7 +80,7 @@ func TestEnds(t *testing.T) {
 	srv, e, address := serve(t, Config{})
 	c := dial(t, address)
 	r := dialRaw(t, srv, false) // A raw client does not cancel the call at its deadline.
-	h, id := r.request(pathUnary, 0, headerTimeout, "5m")
+	h, id := r.request(pathUnary, 0, timeoutHeaderName, "5m")
 	_, err := r.write(h, data(id, flagEndStream, message(askWait)))
 	require.NoError(t, err)
 	<-e.entered

@@ -19,10 +19,10 @@ type socket struct {
 	// The following fields belong to the reading goroutine.
 
 	// input owns the read buffer.
-	input    *input
-	readFunc func(fd uintptr) bool
-	read     int
-	readErr  error
+	input     *input
+	readFunc  func(fd uintptr) bool
+	bytesRead int
+	readErr   error
 
 	// The following fields belong to the writing goroutine.
 
@@ -51,19 +51,19 @@ func newSocket(in *input) *socket {
 
 // receive blocks until data arrives, and reads it.
 func (s *socket) receive() (int, error) {
-	s.read, s.readErr = 0, nil
+	s.bytesRead, s.readErr = 0, nil
 	if err := s.raw.Read(s.readFunc); err != nil {
 		return 0, err
 	}
-	if s.read == 0 && s.readErr == nil {
+	if s.bytesRead == 0 && s.readErr == nil {
 		return 0, io.EOF
 	}
-	return s.read, s.readErr
+	return s.bytesRead, s.readErr
 }
 
 func (s *socket) tryRead(fd uintptr) bool {
 	for {
-		s.input.take()
+		s.input.acquireBuffer()
 		n, err := nonblock.Read(fd, s.input.buffer[s.input.to:])
 		switch {
 		case errors.Is(err, unix.EINTR):
@@ -74,7 +74,7 @@ func (s *socket) tryRead(fd uintptr) bool {
 		case err != nil:
 			s.readErr = err
 		default:
-			s.read = n
+			s.bytesRead = n
 		}
 		return true
 	}

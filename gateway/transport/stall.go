@@ -22,14 +22,14 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 		code := codeInternal // If a reset has this error code, etcd's clients resume their watches.
 		switch {
 		case len(s.queue) > 0 && s.budget != nil:
-			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), s.lineElem == nil && s.budget.waiting.Len() > 0
+			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), s.activeElem == nil && s.budget.waiting.Len() > 0
 		case len(s.queue) > 0:
 			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), streamed > maxUnreadBytes
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch indefinitely.
-		case s.incoming == nil && !s.complete && !s.ending && s.budgetElem == nil && s.uploadElem == nil:
-			idle, crowded, code = now-s.movedAt, c.unfinished > maxIncompleteBytes/2, codeRefused
+		case s.incoming == nil && !s.requestComplete && !s.ending && s.budgetElem == nil && s.uploadElem == nil:
+			idle, crowded, code = now-s.progressAt, c.incompleteBytes > maxIncompleteBytes/2, codeRefused
 			if idle >= uploadStallTicks {
-				c.large.endTurnLocked(c, s)
+				c.uploads.releaseSlotLocked(c, s)
 			}
 		}
 		if crowded && idle >= short || !mayStay && idle >= long {
@@ -54,14 +54,14 @@ func (s *Call) unbudgetedBytesLocked() int {
 // unreadForLocked returns how long the client has left the call's answer unread, in clock ticks. Any progress in
 // reading the answer restarts the count.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
-	sent, moved := s.lastDataEnd, s.movedAt
-	if s.lineElem != nil {
+	sent, moved := s.lastDataEnd, s.progressAt
+	if s.activeElem != nil {
 		// The call is queued behind other calls. So it counts as stalled only if the whole connection is stalled.
-		sent, moved = c.lastDataEnd, max(s.movedAt, c.lastDataAt)
+		sent, moved = c.lastDataEnd, max(s.progressAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {
 		// This is not a stall: the data is still on its way to the client.
-		s.movedAt = now
+		s.progressAt = now
 		return 0
 	}
 	return now - moved

@@ -30,7 +30,7 @@ func (s *Call) endStream(err error, midMessage bool) {
 	c := s.conn
 	c.mu.Lock()
 	c.handlerReturnedLocked(s)
-	if midMessage && !s.over {
+	if midMessage && !s.closed {
 		// Reset the stream, because clients ignore a status in the middle of a message.
 		c.sendResetLocked(s.id, codeInternal) // Use codeInternal, because it makes etcd's clients resume their watches.
 		c.removeLocked(s)
@@ -73,7 +73,7 @@ func (ss *serverStream) SetTrailer(md metadata.MD) {
 	_ = transportStream{ss.call}.SetTrailer(md)
 }
 
-// SendMsg implements grpc.ServerStream. It blocks while the stream's send queue is full (see streamQueue).
+// SendMsg implements grpc.ServerStream. It blocks while the stream's send queue is full (see maxStreamQueueBytes).
 func (ss *serverStream) SendMsg(m any) error {
 	s := ss.call
 	if ss.queueFull {
@@ -88,14 +88,14 @@ func (ss *serverStream) SendMsg(m any) error {
 	for !s.readyLocked() {
 		s.drained.Wait()
 	}
-	if s.over || s.ending || s.expired {
+	if s.closed || s.ending || s.expired {
 		c.mu.Unlock()
 		data.Free()
 		return s.endedErr()
 	}
 	s.sendLocked(prefix[:], data)
-	ss.queueFull = s.queued >= streamQueue
-	large := ss.queueFull || c.outputLen() >= streamQueue
+	ss.queueFull = s.queued >= maxStreamQueueBytes
+	large := ss.queueFull || c.outputLen() >= maxStreamQueueBytes
 	held := ss.usesCorks && c.holdLocked(s)
 	c.mu.Unlock()
 	switch {

@@ -31,7 +31,7 @@ func (c *conn) handleData(stream uint32, flags byte, p []byte) error {
 		}
 	}
 	s := c.find(stream)
-	if s == nil || s.complete {
+	if s == nil || s.requestComplete {
 		if !c.wasEndedEarly(stream) {
 			c.reset(stream, codeClosed)
 		}
@@ -65,7 +65,7 @@ func (c *conn) handleData(stream uint32, flags byte, p []byte) error {
 		}
 	}
 	if end {
-		c.completed(s)
+		c.handleEndStream(s)
 	}
 	return nil
 }
@@ -78,7 +78,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	if length > most {
 		s.refusal = tooLarge(uint64(length), most)
 	} else if n > length+messagePrefix {
-		s.refusal = cardinalityViolation(manyMessages)
+		s.refusal = cardinalityViolation(multipleMessagesText)
 	}
 	if s.refusal != nil {
 		s.body = nil
@@ -89,7 +89,7 @@ func (c *conn) collect(s *Call, p []byte) bool {
 		}
 		return false
 	}
-	if n > cap(s.body) && !c.makeRoom(s, n, length+messagePrefix) {
+	if n > cap(s.body) && !c.growBody(s, n, length+messagePrefix) {
 		return false
 	}
 	progress := n/minMaxFrame > len(s.body)/minMaxFrame
@@ -102,11 +102,11 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if s.over {
+	if s.closed {
 		return false
 	}
 	if progress {
-		s.movedAt = c.server.ticks.Load()
+		s.progressAt = c.server.ticks.Load()
 	}
 	if need > s.recvWindow {
 		s.neededWindow += need - s.recvWindow
@@ -115,13 +115,13 @@ func (c *conn) collect(s *Call, p []byte) bool {
 	if s.neededWindow == 0 {
 		return true
 	}
-	if !s.hasUploadTurn {
+	if !s.hasUploadSlot {
 		s.uploadBytes = int32(length)
 	}
 	// The request needs a larger flow-control window, which only a limited number of requests get at a time (see
 	// [uploads]).
-	switch u := &c.large; {
-	case s.hasUploadTurn, u.waiting.Len() == 0 && u.hasRoom(s):
+	switch u := &c.uploads; {
+	case s.hasUploadSlot, u.waiting.Len() == 0 && u.hasRoom(s):
 		u.grantLocked(c, s)
 	case s.uploadElem == nil && s.recvWindow-s.neededWindow <= streamWindow/2:
 		// The client has used up half of its initial window and will soon need more, so put the call in the queue.
@@ -144,10 +144,10 @@ func lengthOf(buffered, payload []byte) int {
 // by announcing a long message.
 const maxAllocRatio = 8
 
-// makeRoom grows s.body to hold at least the first n bytes of a message. It returns false if the call has ended.
-func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
+// growBody grows s.body to hold at least the first n bytes of a message. It returns false if the call has ended.
+func (c *conn) growBody(s *Call, n, totalSize int) bool {
 	c.mu.Lock()
-	if s.over {
+	if s.closed {
 		c.mu.Unlock()
 		return false
 	}
@@ -163,13 +163,13 @@ func (c *conn) makeRoom(s *Call, n, totalSize int) bool {
 	if totalSize <= minMaxFrame {
 		most += shortReserve
 	}
-	if c.unfinished+grown > most {
+	if c.incompleteBytes+grown > most {
 		c.resetLocked(s.id, codeEnhanceYourCalm)
 		c.mu.Unlock()
 		return false
 	}
-	c.unfinished += grown
-	s.heldBytes, s.movedAt = int32(room), c.server.ticks.Load()
+	c.incompleteBytes += grown
+	s.heldBytes, s.progressAt = int32(room), c.server.ticks.Load()
 	c.mu.Unlock()
 	s.body = append(make([]byte, 0, room), s.body...)
 	return true
@@ -192,8 +192,8 @@ func (u *uploads) hasRoom(s *Call) bool {
 // grantLocked marks call s as an active upload, and grants the client enough flow-control window to send the rest of
 // the request.
 func (u *uploads) grantLocked(c *conn, s *Call) {
-	if !s.hasUploadTurn {
-		s.hasUploadTurn, s.movedAt = true, c.server.ticks.Load()
+	if !s.hasUploadSlot {
+		s.hasUploadSlot, s.progressAt = true, c.server.ticks.Load()
 		u.active++
 		u.bytes += int(s.uploadBytes)
 	}
@@ -209,12 +209,12 @@ func (u *uploads) leaveLocked(s *Call) {
 	}
 }
 
-// endTurnLocked removes call s from the active uploads, and starts as many waiting uploads as the limits allow.
+// releaseSlotLocked removes call s from the active uploads, and starts as many waiting uploads as the limits allow.
 //
 // NB: more data may arrive for s, because the server cannot take back the window that it has granted.
-func (u *uploads) endTurnLocked(c *conn, s *Call) {
-	if s.hasUploadTurn {
-		s.hasUploadTurn = false
+func (u *uploads) releaseSlotLocked(c *conn, s *Call) {
+	if s.hasUploadSlot {
+		s.hasUploadSlot = false
 		u.active--
 		u.bytes -= int(s.uploadBytes)
 	}

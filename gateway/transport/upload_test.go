@@ -35,7 +35,7 @@ func TestUploadsGivenUp(t *testing.T) {
 	requireServed(t, srv)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	require.LessOrEqual(t, c.large.waiting.Len(), 1)
+	require.LessOrEqual(t, c.uploads.waiting.Len(), 1)
 }
 
 // TestUploadsWaitTheirTurn checks that a stream is reset if it sends more of a large message than its window allows.
@@ -118,7 +118,7 @@ func TestLongStreamMessage(t *testing.T) {
 	began := now()
 	for range 64 << 20 / len(part) {
 		in.arrived = append(in.arrived, part...)
-		require.NoError(t, in.take(true))
+		require.NoError(t, in.fill(true))
 	}
 	require.Len(t, in.current, 64<<20)
 	require.Less(t, now().Sub(began), 10*time.Second)

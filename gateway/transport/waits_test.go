@@ -169,7 +169,7 @@ func TestStalledUploadsGiveMemoryBack(t *testing.T) {
 		}
 		p.upload(m[:len(m)-1])
 	}
-	p.until("the uploads did not use up the memory", func() bool { return p.conn.unfinished == maxIncompleteBytes })
+	p.until("the uploads did not use up the memory", func() bool { return p.conn.incompleteBytes == maxIncompleteBytes })
 	for _, m := range [][]byte{blankRequest(askWrite, 1, 0), m} {
 		id := p.upload(m)
 		p.send(data(id, flagEndStream, nil))
@@ -252,7 +252,7 @@ func TestSilentClient(t *testing.T) {
 	c.tick(srv.ticks.Add(60))
 	c.tick(srv.ticks.Add(20))
 	srv.handlers.Wait()
-	require.ErrorIs(t, c.waitForRoom(), errSilent)
+	require.ErrorIs(t, c.waitForRoom(), errKeepaliveTimeout)
 }
 
 // TestLonePingIsAnswered checks that the server answers a ping even if it has nothing else to send.
@@ -325,12 +325,12 @@ func TestEndingIsLinear(t *testing.T) {
 		s.sendLocked(s.prefix[:], nil)
 		s.queue = nil // Keep the cost of freeing buffers out of the measured CPU time.
 	}
-	require.Len(t, c.calls, c.line.Len())
+	require.Len(t, c.calls, c.activeCalls.Len())
 	queued := sysmon.CPUTime()
 	for _, s := range c.calls {
 		c.abandon(s, io.EOF)
 	}
-	require.Zero(t, c.line.Len())
+	require.Zero(t, c.activeCalls.Len())
 	// Ending the calls should cost about as much CPU time as queueing them. If each call had to be searched for in
 	// c.line, the cost would be over 30 times as high.
 	require.Less(t, sysmon.CPUTime()-queued, 20*(queued-began))

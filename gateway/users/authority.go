@@ -27,9 +27,9 @@ type Store interface {
 type Config struct {
 	Store  Store
 	Tokens auth.Tokens
-	// CommonNames enables identification by certificate. If a client sends no token, the common name of its certificate
+	// ClientCertAuth enables identification by certificate. If a client sends no token, the common name of its certificate
 	// is its user name.
-	CommonNames bool
+	ClientCertAuth bool
 	// BcryptCost is the cost of new password hashes. 0 or a cost out of range means bcrypt's default.
 	BcryptCost int
 	// Stopping is closed when the server begins to stop.
@@ -43,10 +43,10 @@ type Config struct {
 type Authority struct {
 	cfg    Config
 	logins logins
-	// failedLogins throttles the log lines about failed logins.
-	failedLogins throttle.Throttle
-	// failedReads throttles the log lines about an unreadable auth table.
-	failedReads throttle.Throttle
+	// loginLogThrottle throttles the log lines about failed logins.
+	loginLogThrottle throttle.Throttle
+	// readLogThrottle throttles the log lines about an unreadable auth table.
+	readLogThrottle throttle.Throttle
 
 	// state caches the users and roles. It is nil if they must be read again. Hold stateMu to set this field.
 	state atomic.Pointer[auth.State]
@@ -125,7 +125,7 @@ func (a *Authority) latest(ctx context.Context) (*auth.State, error) {
 func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth.State {
 	st, bad := auth.Load(version, rows)
 	if err = errors.Join(err, bad); err != nil {
-		if skipped, ok := a.failedReads.Allow(a.cfg.Clock.Now()); ok {
+		if skipped, ok := a.readLogThrottle.Allow(a.cfg.Clock.Now()); ok {
 			a.cfg.Logger.Error("cannot read users and roles; refusing requests",
 				slog.Any("error", err), slog.Int("suppressed", skipped))
 		}

@@ -66,7 +66,7 @@ func (f *fakeStore) ReadIndex(context.Context) (int64, error) {
 func (*fakeStore) LeaseKeys(int64) ([][]byte, error) { return [][]byte{[]byte("b")}, nil }
 func (*fakeStore) TimeOf(uint64) (time.Time, bool)   { return clock.Real{}.Now(), true }
 func (*fakeStore) TokenKeys(uint64) [][]byte         { return [][]byte{[]byte("key")} }
-func (*fakeStore) HaveTokenKeys() bool               { return true }
+func (*fakeStore) SupportsTokenKeys() bool           { return true }
 
 func newAuthority(t *testing.T) (*Authority, *fakeStore) {
 	t.Helper()

@@ -29,8 +29,8 @@ type Caller struct {
 	State *auth.State
 
 	authority *Authority
-	// call is the context of the gRPC call. Recheck reads the caller's credentials from it.
-	call        context.Context //nolint:containedctx // A Caller lives as long as its call.
+	// callCtx is the context of the gRPC call. Recheck reads the caller's credentials from it.
+	callCtx     context.Context //nolint:containedctx // A Caller lives as long as its call.
 	nonblocking bool
 }
 
@@ -93,8 +93,8 @@ func (c Caller) Recheck(may Rule) error {
 	}
 	// Identify the caller again if authentication was off, because the credentials were ignored then. Do the same if the
 	// user was recreated or has a new password, because the credentials may be outdated.
-	if u, err := st.User(c.User()); !c.State.Enabled() || err == nil && u.Since > c.State.Revision() {
-		now, err := c.authority.identify(c.call, st)
+	if u, err := st.User(c.User()); !c.State.Enabled() || err == nil && u.PasswordRevision > c.State.Revision() {
+		now, err := c.authority.identify(c.callCtx, st)
 		if err != nil {
 			return err
 		}
@@ -119,7 +119,7 @@ func mayBeNewer(current, old *auth.State) bool {
 }
 
 func (a *Authority) identify(ctx context.Context, st *auth.State) (Caller, error) {
-	by := Caller{State: st, authority: a, call: ctx}
+	by := Caller{State: st, authority: a, callCtx: ctx}
 	if !st.Enabled() {
 		return by, nil
 	}
@@ -143,7 +143,7 @@ func (a *Authority) identify(ctx context.Context, st *auth.State) (Caller, error
 
 // commonName returns the common name of the client's verified certificate, for use as a user name.
 func (a *Authority) commonName(ctx context.Context) (string, bool) {
-	if !a.cfg.CommonNames {
+	if !a.cfg.ClientCertAuth {
 		return "", false
 	}
 	p, ok := peer.FromContext(ctx)

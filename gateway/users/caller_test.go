@@ -49,7 +49,7 @@ func TestRecheckWithUnreadableUsers(t *testing.T) {
 // A deleted user's request must not continue as a new user of the same name. But a certificate names the new user too.
 func TestRecheckWithRecreatedUser(t *testing.T) {
 	a, _ := newAuthority(t)
-	a.cfg.CommonNames = true
+	a.cfg.ClientCertAuth = true
 	enable(t, a)
 	byToken, err := a.Identify(logIn(t, a, "alice"))
 	require.NoError(t, err)

@@ -76,7 +76,7 @@ func (c Caller) IsKnown(r *http.Request) bool {
 func (c Caller) MaySeeValues(r *http.Request) bool {
 	// An anonymous client must be local, and must address the server by IP or as localhost. Any other host name could
 	// be a DNS rebinding attack.
-	return c.IsKnown(r) || isLocal(r) && isAddress(r.Host)
+	return c.IsKnown(r) || isLocal(r) && isIPOrLocalhost(r.Host)
 }
 
 // isLocal reports whether a request comes from a loopback address.
@@ -85,8 +85,8 @@ func isLocal(r *http.Request) bool {
 	return err == nil && from.Addr().Unmap().IsLoopback()
 }
 
-// isAddress reports whether host is an IP address or localhost.
-func isAddress(host string) bool {
+// isIPOrLocalhost reports whether host is an IP address or localhost.
+func isIPOrLocalhost(host string) bool {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name
 	}

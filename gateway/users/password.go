@@ -51,7 +51,7 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 			return "", err
 		}
 		hash, err := st.Credentials(name)
-		if err == nil && !a.isPassword(password, hash) {
+		if err == nil && !a.passwordMatches(password, hash) {
 			err = auth.ErrAuthFailed
 		}
 		if err != nil {
@@ -84,7 +84,7 @@ func (a *Authority) Authenticate(ctx context.Context, name, password string) (to
 // logFailedLogin logs a failed login. It limits the rate of these log lines and truncates long user names, because any
 // client can cause a failed login.
 func (a *Authority) logFailedLogin(name string, err error) {
-	skipped, ok := a.failedLogins.Allow(a.cfg.Clock.Now())
+	skipped, ok := a.loginLogThrottle.Allow(a.cfg.Clock.Now())
 	if !ok {
 		return
 	}
@@ -96,8 +96,8 @@ func (a *Authority) logFailedLogin(name string, err error) {
 		slog.String("user", name), slog.Any("error", err), slog.Int("suppressed", skipped))
 }
 
-// isPassword reports whether a password matches a hash. After a mismatch it pauses, to slow down guessing.
-func (a *Authority) isPassword(password string, hash []byte) bool {
+// passwordMatches reports whether a password matches a hash. After a mismatch it pauses, to slow down guessing.
+func (a *Authority) passwordMatches(password string, hash []byte) bool {
 	start := a.cfg.Clock.Now()
 	if bcrypt.CompareHashAndPassword(hash, []byte(password)) == nil {
 		return true

@@ -55,7 +55,7 @@ func (a *Authority) CheckRequest(ctx context.Context, by Caller, req any) error 
 	if !by.State.Enabled() {
 		return nil
 	}
-	c := requestCheck{by: by}
+	c := requestCheck{caller: by}
 	var err error
 	switch r := req.(type) {
 	case *pb.PutRequest:
@@ -74,36 +74,36 @@ func (a *Authority) CheckRequest(ctx context.Context, by Caller, req any) error 
 
 // requestCheck checks the permissions for a request's keys. It also collects the lease IDs of put operations.
 type requestCheck struct {
-	by     Caller
+	caller Caller
 	leases []int64
 }
 
 func (c *requestCheck) put(r *pb.PutRequest) error {
-	if err := c.by.State.CheckPut(c.by.Identity, r.Key); err != nil {
+	if err := c.caller.State.CheckPut(c.caller.Identity, r.Key); err != nil {
 		return err
 	}
-	if r.Lease != 0 && Admin(c.by) != nil {
+	if r.Lease != 0 && Admin(c.caller) != nil {
 		c.leases = append(c.leases, r.Lease)
 	}
 	if r.PrevKv {
-		return c.by.CheckRange(r.Key, nil)
+		return c.caller.CheckRange(r.Key, nil)
 	}
 	return nil
 }
 
 func (c *requestCheck) delete(r *pb.DeleteRangeRequest) error {
-	if err := c.by.State.CheckDelete(c.by.Identity, r.Key, r.RangeEnd); err != nil {
+	if err := c.caller.State.CheckDelete(c.caller.Identity, r.Key, r.RangeEnd); err != nil {
 		return err
 	}
 	if r.PrevKv {
-		return c.by.CheckRange(r.Key, r.RangeEnd)
+		return c.caller.CheckRange(r.Key, r.RangeEnd)
 	}
 	return nil
 }
 
 func (c *requestCheck) txn(r *pb.TxnRequest) error {
 	for _, cmp := range r.GetCompare() {
-		if err := c.by.CheckRange(cmp.Key, cmp.RangeEnd); err != nil {
+		if err := c.caller.CheckRange(cmp.Key, cmp.RangeEnd); err != nil {
 			return err
 		}
 	}
@@ -120,7 +120,7 @@ func (c *requestCheck) txn(r *pb.TxnRequest) error {
 func (c *requestCheck) op(op *pb.RequestOp) error {
 	switch u := op.GetRequest().(type) {
 	case *pb.RequestOp_RequestRange:
-		return c.by.CheckRange(u.RequestRange.GetKey(), u.RequestRange.GetRangeEnd())
+		return c.caller.CheckRange(u.RequestRange.GetKey(), u.RequestRange.GetRangeEnd())
 	case *pb.RequestOp_RequestPut:
 		return c.put(u.RequestPut)
 	case *pb.RequestOp_RequestDeleteRange:

@@ -147,7 +147,7 @@ func BenchmarkPrevious(b *testing.B) {
 			}
 		}
 	}
-	require.LessOrEqual(b, r.hub.previousRead.Load(), int64(1000))
+	require.LessOrEqual(b, r.hub.prevKVReads.Load(), int64(1000))
 }
 
 // BenchmarkCatchUp measures one or many lagging watchers, each of which scans a window of 50,000 events for

@@ -112,7 +112,7 @@ func (h *Hub) detachWatchersLocked(b *bulk) {
 		}
 		b.touched = true
 		h.index.remove(sp)
-		if idle := sp.finish(h.appended); len(idle) > 0 {
+		if idle := sp.finish(h.appendedRev); len(idle) > 0 {
 			h.wakeUps = append(h.wakeUps, wakeUp{sp, idle, b.revision})
 		}
 	}
@@ -137,7 +137,7 @@ func (h *Hub) resolveBulks() {
 	h.pendingBulks = nil
 	h.bulksMu.Unlock()
 	h.mu.Lock()
-	appended := h.appended
+	appended := h.appendedRev
 	h.mu.Unlock()
 	var later []*bulk
 	for _, b := range all {
@@ -261,7 +261,7 @@ func (s *Stream) readBulk(w *Watcher, b *bulk) bool {
 		}
 		return false
 	case b.uncached:
-		w.large = b.revision
+		w.largeRevision = b.revision
 		return false
 	}
 	s.hits = b.events.find(w.key, w.end, s.hits[:0])

@@ -19,7 +19,7 @@ type cachingReader struct {
 // CachingReader must be called before Start.
 func (h *Hub) CachingReader(store evaluate.Reader) evaluate.Reader {
 	h.resources.store = store
-	if h.resources.of == nil {
+	if h.resources.mapper == nil {
 		return store
 	}
 	return cachingReader{store, &h.resources}
@@ -32,7 +32,7 @@ func (cr cachingReader) canServe(revision int64) bool {
 
 // Get implements evaluate.Reader.
 func (cr cachingReader) Get(key []byte, revision int64) (*mvccpb.KeyValue, error) {
-	if r := cr.rs.get(cr.rs.of.ResourcePath(key)); r != nil {
+	if r := cr.rs.get(cr.rs.mapper.ResourcePath(key)); r != nil {
 		if cr.canServe(revision) {
 			if kv, ok := r.objects.get(key, revision); ok {
 				cr.rs.hit(r)

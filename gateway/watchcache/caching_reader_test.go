@@ -32,7 +32,7 @@ func TestOldListsDoNotReload(t *testing.T) {
 	r.put("p/a=1", "-p/a")
 	// list lists the resource often enough to load it, and returns the number of scans in the store.
 	list := func(revision int64) int64 {
-		for range loadAfter {
+		for range missesBeforeLoad {
 			cur, err := reader.Scan(t.Context(), mvcc.SpanOf([]byte("p/"), []byte("p0")), revision)
 			require.NoError(t, err)
 			require.NoError(t, cur.Close())
@@ -42,5 +42,5 @@ func TestOldListsDoNotReload(t *testing.T) {
 	}
 	list(r.store.Revision())
 	require.Zero(t, list(r.store.Revision()), "the objects must be cached")
-	require.EqualValues(t, loadAfter, list(1), "each list must scan the store only once")
+	require.EqualValues(t, missesBeforeLoad, list(1), "each list must scan the store only once")
 }

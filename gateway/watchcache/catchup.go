@@ -228,7 +228,7 @@ func (s *Stream) readStore(ctx context.Context, w *Watcher) error {
 		if s.addToChunk(w, newEvent(ev)); s.bytes-bytes > h.cfg.MaxRevisionBytes {
 			clear(s.events[events:])
 			s.events, s.bytes = s.events[:events], bytes
-			next, w.large = rev, rev
+			next, w.largeRevision = rev, rev
 			return errChunkFull
 		}
 		return nil

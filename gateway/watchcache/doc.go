@@ -68,16 +68,16 @@
 //     It stores the events in batches, and never splits a revision between batches. For a bulk delete, the window
 //     may hold the ranges of the deleted keys instead of the events (bulk.go).
 //  2. A span's log has no gaps: after its oldest event, it holds every event of the span
-//     up to revision Hub.appended. It grows by whole revisions.
-//  3. A watcher joins a span only after catching up to revision Hub.appended, so it misses no event. It joins under
+//     up to revision Hub.appendedRev. It grows by whole revisions.
+//  3. A watcher joins a span only after catching up to revision Hub.appendedRev, so it misses no event. It joins under
 //     Hub.mu, starts at the end of the span's log, and skips any events that it has already received.
-//  4. The hub first queues all watchers with undelivered events up to revision R, and then sets Hub.fanned to R. So
-//     if a stream reads R from Hub.fanned and then finds a watcher idle, that watcher has received everything up to R.
+//  4. The hub first queues all watchers with undelivered events up to revision R, and then sets Hub.fannedOutRev to R. So
+//     if a stream reads R from Hub.fannedOutRev and then finds a watcher idle, that watcher has received everything up to R.
 //  5. Next reports revision R as progress only after it has delivered all events up to R. R is never lower than a
 //     revision that the stream has already sent to its client.
 //  6. Publish never waits for a client. It waits only for short look-ups in the window or in an event buffer, for
 //     updates of cached objects, and for [Hub.Sweep].
-//  7. An event buffer holds every event of its resource with a revision above eventBuffer.start, up to
+//  7. An event buffer holds every event of its resource with a revision above eventBuffer.startRev, up to
 //     window.published, in order. An event is added to its buffer before it is published. A resource's cached objects
 //     are read from the store once. They are then kept current by applying the buffer's events in order, without gaps.
 //

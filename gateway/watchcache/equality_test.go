@@ -79,8 +79,8 @@ func newHubPair(t *testing.T, rng *rand.Rand, limits watchcache.Config) *hubPair
 	b.m, err = member.Open(t.Context(), member.Config{
 		Dir: "data", FS: engine.NewMem(), Name: "a", InitialCluster: "a=http://127.0.0.1:2380",
 		Routes: routes, CacheBytes: 1 << 20, Logger: slog.New(slog.DiscardHandler), Events: b,
-		Formats: group.NewestFormats, MaxListed: 3,
-		Through: func(r evaluate.Reader) evaluate.Reader {
+		Formats: group.NewestFormats, MaxListedKeys: 3,
+		WrapReader: func(r evaluate.Reader) evaluate.Reader {
 			b.storeReader, b.cachedReader = r, b.cached.CachingReader(r)
 			return b.cachedReader
 		},

@@ -21,16 +21,16 @@ type Event struct {
 	wire []byte
 	// bytes is the event's approximate size in memory.
 	bytes int
-	// single is set if the event was read for one watcher, and no other watcher uses it.
-	single bool
+	// unshared is set if the event was read for one watcher, and no other watcher uses it.
+	unshared bool
 
 	// prev is the key's previous version, if known. It is cleared once wireWithPrev holds that version in encoded form.
 	prev atomic.Pointer[mvccpb.KeyValue]
 	// wireWithPrev caches the event's encoding for watchers that want PrevKv.
 	wireWithPrev atomic.Pointer[[]byte]
-	// attached is this event's share of attachments.bytes, the memory used for previous values. It is guarded by
+	// attachedBytes is this event's share of attachments.bytes, the memory used for previous values. It is guarded by
 	// attachments.mu.
-	attached int64
+	attachedBytes int64
 }
 
 // newEvent encodes an event. It copies the key and value, so that the event does not pin its log entry.

@@ -19,15 +19,15 @@ type eventBuffer struct {
 	// mu guards the fields below. Those with an atomic type may be read without the lock. No other lock is taken while
 	// mu is held.
 	mu sync.Mutex
-	// events[head:] are the retained events. They have consecutive sequence numbers, starting at eventBuffer.first. The
+	// events[head:] are the retained events. They have consecutive sequence numbers, starting at eventBuffer.firstSeq. The
 	// numbers can be negative, because older events can be prepended to the buffer.
-	events []*Event
-	head   int
-	first  int64
+	events   []*Event
+	head     int
+	firstSeq int64
 	// Invariant: the buffer has every event with a revision above start.
-	start int64
-	// end is the sequence number that the next appended event will get.
-	end atomic.Int64
+	startRev int64
+	// nextSeq is the sequence number that the next appended event will get.
+	nextSeq atomic.Int64
 	// bytes is the memory that the retained events use.
 	bytes atomic.Int64
 }
@@ -37,7 +37,7 @@ func (b *eventBuffer) add(events []*Event) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.events = append(b.events, events...)
-	b.end.Add(int64(len(events)))
+	b.nextSeq.Add(int64(len(events)))
 	b.growLocked(bytesOf(events))
 	b.dropLocked(len(b.events) - b.head - b.maxEvents)
 }
@@ -71,10 +71,10 @@ func (b *eventBuffer) dropLocked(n int) {
 	}
 	old := b.events[b.head : b.head+n]
 	b.growLocked(-bytesOf(old))
-	b.start = old[n-1].revision
+	b.startRev = old[n-1].revision
 	clear(old)
 	b.head += n
-	b.first += int64(n)
+	b.firstSeq += int64(n)
 	if b.head > len(b.events)/2 {
 		b.events, b.head = slices.Delete(b.events, 0, b.head), 0
 	}
@@ -85,7 +85,7 @@ func (b *eventBuffer) reset(revision int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.dropLocked(len(b.events) - b.head)
-	b.start = revision
+	b.startRev = revision
 }
 
 // prepend adds older events at the front of b. The events cover the revisions (base, to]. prepend does nothing unless
@@ -93,22 +93,22 @@ func (b *eventBuffer) reset(revision int64) {
 func (b *eventBuffer) prepend(base, to int64, events []*Event) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.start != to {
+	if b.startRev != to {
 		return
 	}
 	if over := min(len(events)+len(b.events)-b.head-b.maxEvents, len(events)); over > 0 {
 		base, events = events[over-1].revision, events[over:]
 	}
 	b.events, b.head = append(events[:len(events):len(events)], b.events[b.head:]...), 0
-	b.first -= int64(len(events))
-	b.start = base
+	b.firstSeq -= int64(len(events))
+	b.startRev = base
 	b.growLocked(bytesOf(events))
 }
 
 // fromLocked returns the index in b.events of the first event at or above the given revision. It returns false if the
 // buffer no longer reaches back that far.
 func (b *eventBuffer) fromLocked(revision int64) (at int, ok bool) {
-	if revision <= b.start {
+	if revision <= b.startRev {
 		return 0, false
 	}
 	rest := b.events[b.head:]
@@ -131,10 +131,10 @@ func (b *eventBuffer) read(revision int64, n int, dst []*Event) (events []*Event
 func (b *eventBuffer) readFromSeq(seq int64, dst []*Event) (events []*Event, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if seq < b.first {
+	if seq < b.firstSeq {
 		return dst, false
 	}
-	return append(dst, b.events[b.head+int(seq-b.first):]...), true
+	return append(dst, b.events[b.head+int(seq-b.firstSeq):]...), true
 }
 
 // seqAfter returns the sequence number of the first event after the given revision. It returns false if that event may
@@ -143,12 +143,12 @@ func (b *eventBuffer) seqAfter(revision int64) (number int64, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	at, ok := b.fromLocked(revision + 1)
-	return b.first + int64(at-b.head), ok
+	return b.firstSeq + int64(at-b.head), ok
 }
 
 // oldest returns the sequence number of the oldest retained event.
 func (b *eventBuffer) oldest() int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.first
+	return b.firstSeq
 }

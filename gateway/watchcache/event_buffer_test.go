@@ -26,7 +26,7 @@ func revisionsOf(events []*Event) (revisions []int64) {
 
 func TestEventBuffer(t *testing.T) {
 	var total atomic.Int64
-	h := &eventBuffer{maxEvents: 5, start: 10, total: &total, bufferTotal: new(atomic.Int64)}
+	h := &eventBuffer{maxEvents: 5, startRev: 10, total: &total, bufferTotal: new(atomic.Int64)}
 	read := func(from int64) []int64 {
 		events, ok := h.read(from, 100, nil)
 		if !ok {
@@ -44,7 +44,7 @@ func TestEventBuffer(t *testing.T) {
 
 	// These events push out one of the two events of revision 13, so reads from 13 must fail.
 	h.add(changesAt(14, 15, 16, 17))
-	require.EqualValues(t, 13, h.start)
+	require.EqualValues(t, 13, h.startRev)
 	require.Equal(t, []int64{13, 14, 15, 16, 17}, revisionsOf(h.events[h.head:]))
 	require.Equal(t, []int64{-1}, read(13))
 	require.Equal(t, []int64{14, 15, 16, 17}, read(14))
@@ -57,17 +57,17 @@ func TestEventBuffer(t *testing.T) {
 	require.False(t, ok)
 	_, ok = h.readFromSeq(h.oldest()-1, nil)
 	require.False(t, ok)
-	require.Equal(t, h.end.Load(), h.oldest()+5)
+	require.Equal(t, h.nextSeq.Load(), h.oldest()+5)
 
 	// prepend adds older events from the store, but only as many as fit.
-	full := &eventBuffer{maxEvents: 4, start: 10, total: new(atomic.Int64), bufferTotal: new(atomic.Int64)}
+	full := &eventBuffer{maxEvents: 4, startRev: 10, total: new(atomic.Int64), bufferTotal: new(atomic.Int64)}
 	full.add(changesAt(11, 12))
 	full.prepend(5, 9, changesAt(6, 8, 9))
-	require.EqualValues(t, 10, full.start, "prepend must not leave a gap at revision 10")
+	require.EqualValues(t, 10, full.startRev, "prepend must not leave a gap at revision 10")
 	full.prepend(5, 10, changesAt(6, 8, 9))
-	require.EqualValues(t, 6, full.start)
+	require.EqualValues(t, 6, full.startRev)
 	require.Equal(t, []int64{8, 9, 11, 12}, revisionsOf(full.events))
-	require.Equal(t, full.end.Load(), full.oldest()+4)
+	require.Equal(t, full.nextSeq.Load(), full.oldest()+4)
 
 	before := total.Load()
 	require.True(t, h.shrink())

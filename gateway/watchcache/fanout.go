@@ -46,12 +46,12 @@ func (h *Hub) behindWindow() bool {
 // REQUIRES: there are no live watchers (h.index is empty).
 func (h *Hub) skipToTailLocked() {
 	at, appended := h.window.tail()
-	if appended != h.appended {
-		h.previous.clear()
+	if appended != h.appendedRev {
+		h.prevKVCache.clear()
 	}
-	h.pos, h.appended = at, appended
+	h.pos, h.appendedRev = at, appended
 	if !h.wakePending {
-		h.fanned.Store(h.appended)
+		h.fannedOutRev.Store(h.appendedRev)
 	}
 }
 
@@ -72,7 +72,7 @@ func (h *Hub) advance() (more bool) {
 	defer h.mu.Unlock()
 	switch {
 	case h.index.empty():
-		h.dropOldLocked(len(h.logs) - h.logsAt)
+		h.dropOldLocked(len(h.cleanupQueue) - h.cleanupHead)
 		h.skipToTailLocked()
 	case h.pos.seg.evicted.Load():
 		h.overrunLocked()
@@ -84,9 +84,9 @@ func (h *Hub) advance() (more bool) {
 }
 
 // wakeStreams wakes the watchers that have new events. It then advances the revision that streams may report as
-// progress (Hub.fanned).
+// progress (Hub.fannedOutRev).
 func (h *Hub) wakeStreams() {
-	h.announce()
+	h.runFanOutCallbacks()
 	for i, c := range h.wakeUps {
 		notify(c.idle, c.minRevision)
 		clear(c.idle)
@@ -102,8 +102,8 @@ func (h *Hub) wakeStreams() {
 	//
 	// NB: another goroutine might have advanced h.appended meanwhile. That is safe, because other goroutines skip only
 	// events that have no live watchers.
-	fanned := h.appended
-	h.fanned.Store(fanned)
+	fanned := h.appendedRev
+	h.fannedOutRev.Store(fanned)
 	h.mu.Unlock()
 	if h.waitingCount.Load() > 0 {
 		h.wakeWaiting(fanned)
@@ -113,8 +113,8 @@ func (h *Hub) wakeStreams() {
 // minFanOut is how many watchers must be woken at once before it is worth combining their streams' socket writes.
 const minFanOut = 8
 
-// announce calls the [Stream.OnFanOut] callbacks of the watchers that are about to be woken.
-func (h *Hub) announce() {
+// runFanOutCallbacks calls the [Stream.OnFanOut] callbacks of the watchers that are about to be woken.
+func (h *Hub) runFanOutCallbacks() {
 	n := 0
 	for _, c := range h.wakeUps {
 		n += len(c.idle)
@@ -124,8 +124,8 @@ func (h *Hub) announce() {
 	}
 	for _, c := range h.wakeUps {
 		for _, w := range c.idle {
-			if w.stream.announce != nil {
-				w.stream.announce()
+			if w.stream.onFanOut != nil {
+				w.stream.onFanOut()
 			}
 		}
 	}
@@ -133,7 +133,7 @@ func (h *Hub) announce() {
 
 // appendLocked appends the window's next events to the logs of the matching spans.
 func (h *Hub) appendLocked() {
-	remember := h.previousWanted > 0
+	remember := h.prevKVWatchers > 0
 	for n := 0; n < eventsPerPass; {
 		at := h.pos
 		b := at.next()
@@ -152,31 +152,31 @@ func (h *Hub) appendLocked() {
 		n += len(b.events)
 		for _, e := range b.events {
 			if remember {
-				if previous := h.previous.record(e); previous != nil {
+				if previous := h.prevKVCache.record(e); previous != nil {
 					h.attachments.setPrevious(e, previous)
 				}
 			}
 			h.found = h.index.stab(e.kv.Key, h.found[:0])
 			for _, sp := range h.found {
-				if len(sp.fresh) == 0 {
+				if len(sp.newEvents) == 0 {
 					h.touched = append(h.touched, sp)
 				}
-				sp.fresh = append(sp.fresh, e)
+				sp.newEvents = append(sp.newEvents, e)
 			}
 			clear(h.found) // Clear the scratch slice, so that it does not keep unwatched spans in memory.
 		}
-		h.appended = b.revision
+		h.appendedRev = b.revision
 	}
 	for i, sp := range h.touched {
-		from := sp.fresh[0].revision
+		from := sp.newEvents[0].revision
 		if idle := sp.flush(); len(idle) > 0 {
 			h.wakeUps = append(h.wakeUps, wakeUp{sp, idle, from})
 		} else {
 			sp.spare = idle
 		}
-		if !sp.listed {
-			sp.listed = true
-			h.logs = append(h.logs, sp)
+		if !sp.inCleanupQueue {
+			sp.inCleanupQueue = true
+			h.cleanupQueue = append(h.cleanupQueue, sp)
 		}
 		h.touched[i] = nil
 	}
@@ -190,16 +190,16 @@ func (h *Hub) appendLocked() {
 // left h.window.
 func (h *Hub) dropOldLocked(n int) {
 	start := h.window.start.Load()
-	for ; n > 0 && h.logsAt < len(h.logs); n-- {
-		sp := h.logs[h.logsAt]
-		h.logs[h.logsAt] = nil
-		h.logsAt++
-		if sp.listed = sp.dropUpTo(start); sp.listed {
-			h.logs = append(h.logs, sp)
+	for ; n > 0 && h.cleanupHead < len(h.cleanupQueue); n-- {
+		sp := h.cleanupQueue[h.cleanupHead]
+		h.cleanupQueue[h.cleanupHead] = nil
+		h.cleanupHead++
+		if sp.inCleanupQueue = sp.dropUpTo(start); sp.inCleanupQueue {
+			h.cleanupQueue = append(h.cleanupQueue, sp)
 		}
 	}
-	if h.logsAt > len(h.logs)/2 {
-		h.logs, h.logsAt = slices.Delete(h.logs, 0, h.logsAt), 0
+	if h.cleanupHead > len(h.cleanupQueue)/2 {
+		h.cleanupQueue, h.cleanupHead = slices.Delete(h.cleanupQueue, 0, h.cleanupHead), 0
 	}
 }
 
@@ -208,8 +208,8 @@ func (h *Hub) dropOldLocked(n int) {
 func (h *Hub) overrunLocked() {
 	h.overruns.Add(1)
 	end := func(sp *span) {
-		if idle := sp.finish(h.appended); len(idle) > 0 {
-			h.wakeUps = append(h.wakeUps, wakeUp{sp, idle, h.appended + 1})
+		if idle := sp.finish(h.appendedRev); len(idle) > 0 {
+			h.wakeUps = append(h.wakeUps, wakeUp{sp, idle, h.appendedRev + 1})
 		}
 	}
 	for _, sp := range h.index.exact {
@@ -219,8 +219,8 @@ func (h *Hub) overrunLocked() {
 		end(sp)
 	}
 	h.index.clear()
-	clear(h.logs)
-	h.logs, h.logsAt = h.logs[:0], 0
+	clear(h.cleanupQueue)
+	h.cleanupQueue, h.cleanupHead = h.cleanupQueue[:0], 0
 	// Hold back progress notifications until wakeStreams has told the watchers to catch up.
 	h.wakePending = true
 	h.skipToTailLocked()

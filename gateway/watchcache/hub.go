@@ -121,23 +121,23 @@ type Hub struct {
 	// already dropped.
 	resources resources
 
-	// fanned is the revision up to which the fan-out is complete: watchers have been notified of all events up to this
+	// fannedOutRev is the revision up to which the fan-out is complete: watchers have been notified of all events up to this
 	// revision (invariant 4 in doc.go). It is written only under mu.
-	fanned atomic.Int64
+	fannedOutRev atomic.Int64
 	// asleep is set while the hub's goroutine waits for a wake-up.
-	asleep atomic.Bool
-	wake   chan struct{} // has a buffer of one
-	stop   chan struct{}
-	done   chan struct{} // closed when Hub.run returns
-	close  sync.Once
+	asleep    atomic.Bool
+	wake      chan struct{} // has a buffer of one
+	stop      chan struct{}
+	done      chan struct{} // closed when Hub.run returns
+	closeOnce sync.Once
 
 	// reads is a semaphore of size Config.MaxStoreReads.
 	reads chan struct{}
 	// attachments tracks the previous values (PrevKv) that are attached to events, and limits their total size.
 	attachments attachments
-	// previousMu ensures that only one watcher reads an event's PrevKv from the store, while the others wait for the
+	// prevKVMu ensures that only one watcher reads an event's PrevKv from the store, while the others wait for the
 	// result. The event's revision selects which of the mutexes to use.
-	previousMu [previousLocks]sync.Mutex
+	prevKVMu [numPreviousLocks]sync.Mutex
 
 	counts
 
@@ -158,20 +158,20 @@ type Hub struct {
 	mu sync.Mutex
 	// pos points to the next events that the hub will distribute to watchers.
 	pos position
-	// appended is the revision up to which the hub has added events to the logs of the watched key ranges.
-	appended int64
-	index    index
-	// wakePending is set while the hub has yet to notify watchers of new events. Meanwhile, Hub.fanned must not
+	// appendedRev is the revision up to which the hub has added events to the logs of the watched key ranges.
+	appendedRev int64
+	index       index
+	// wakePending is set while the hub has yet to notify watchers of new events. Meanwhile, Hub.fannedOutRev must not
 	// advance, because progress notifications report that revision.
 	wakePending bool
-	// previousWanted counts the watchers that want PrevKv.
-	previousWanted int
-	// previous is the cache that supplies PrevKv. It is updated only while at least one watcher wants PrevKv.
-	previous previousValues
-	// logs[logsAt:] is a queue of the spans whose logs are not empty. The hub takes spans from the front of the queue
+	// prevKVWatchers counts the watchers that want PrevKv.
+	prevKVWatchers int
+	// prevKVCache is the cache that supplies PrevKv. It is updated only while at least one watcher wants PrevKv.
+	prevKVCache previousValues
+	// cleanupQueue[cleanupHead:] is a queue of the spans whose logs are not empty. The hub takes spans from the front of the queue
 	// and drops their old events. No span appears twice.
-	logs   []*span
-	logsAt int
+	cleanupQueue []*span
+	cleanupHead  int
 
 	// These slices are scratch space of the hub's goroutine.
 	touched, found []*span
@@ -199,9 +199,9 @@ func NewHub(cfg Config) *Hub {
 		waiting: map[*Stream]int64{},
 	}
 	h.recent.update(0)
-	h.previous.maxBytes, h.previous.recent = int64(cfg.PreviousBytes), &h.recent
+	h.prevKVCache.maxBytes, h.prevKVCache.recent = int64(cfg.PreviousBytes), &h.recent
 	h.window.maxBytes, h.window.maxEvents = cfg.WindowBytes, cfg.WindowEvents
-	h.window.recent, h.window.fanned = &h.recent, &h.fanned
+	h.window.recent, h.window.fannedOutRev = &h.recent, &h.fannedOutRev
 	h.resources.init(&cfg, &h.window.published)
 	h.window.onEvents, h.window.onBulk = h.resources.addEvents, h.resources.invalidate
 	h.attachments.maxBytes, h.attachments.total, h.attachments.recent = cfg.MaxBytes/4, &h.resources.bytes, &h.recent
@@ -285,7 +285,7 @@ func (h *Hub) bind(source Source, revision int64) {
 
 // Close ends the hub and its streams. It is safe to call Publish afterwards.
 func (h *Hub) Close() {
-	h.close.Do(func() { close(h.stop) })
+	h.closeOnce.Do(func() { close(h.stop) })
 	h.resources.close()
 	if h.source != nil {
 		<-h.done
@@ -308,7 +308,7 @@ func (h *Hub) join(w *Watcher) bool {
 	if h.index.empty() {
 		h.skipToTailLocked()
 	}
-	if w.next <= h.appended {
+	if w.next <= h.appendedRev {
 		return false
 	}
 	sp := h.index.get(w.key, w.end, h.cfg.MaxPendingEvents)

@@ -31,9 +31,9 @@ func (d *Delivery) AsLarge(first int) *Delivery {
 // fillLargeDelivery fills d with a placeholder for revision w.large, whose events are too large for memory. The caller
 // of [Stream.Next] must then fetch the events with [Stream.ReadLarge].
 func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
-	d.Watcher, d.Revision, d.Large = w, w.large, true
-	s.maxShown = max(s.maxShown, w.large)
-	w.next, w.large = w.large+1, 0
+	d.Watcher, d.Revision, d.Large = w, w.largeRevision, true
+	s.maxSentRevision = max(s.maxSentRevision, w.largeRevision)
+	w.next, w.largeRevision = w.largeRevision+1, 0
 	s.nextWork = append(s.nextWork, w)
 }
 
@@ -78,7 +78,7 @@ func (s *Stream) PeekLarge(ctx context.Context, d *Delivery, fn func([]*Event) e
 		if !w.wants(e) {
 			return nil
 		}
-		e.single = true
+		e.unshared = true
 		some = append(some, e)
 		if size += e.bytes; len(some) < h.cfg.ChunkEvents && size < h.cfg.ChunkBytes {
 			return nil

@@ -58,7 +58,7 @@ func TestRecentEventsFollowTheStore(t *testing.T) {
 	require.Less(t, hub.attachments.bytes.Load(), int64(minRecentBytes))
 	// A resource that seldom changes keeps its events longer.
 	first, at := hub.resources.get([]byte("r/")), hub.resources.get([]byte("q/"))
-	require.Less(t, first.buffer.start, at.buffer.start)
+	require.Less(t, first.buffer.startRev, at.buffer.startRev)
 
 	store.bytes.Store(1 << 30)
 	change(80*mib, true)
@@ -87,7 +87,7 @@ func TestObjectsOutliveEvents(t *testing.T) {
 			Key: fmt.Appendf(nil, "p/%d", rev%50), Value: value, ModRevision: rev, CreateRevision: 1,
 		}}}, rev)
 	}
-	require.Greater(t, r.buffer.first, int64(500))
+	require.Greater(t, r.buffer.firstSeq, int64(500))
 	kv, ok := r.objects.get([]byte("p/7"), 1000)
 	require.True(t, ok)
 	require.EqualValues(t, 957, kv.ModRevision)

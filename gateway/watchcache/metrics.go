@@ -18,7 +18,7 @@ type counts struct {
 	pending, sent                                 atomic.Int64
 	overruns                                      atomic.Int64
 	caughtUpWindow, caughtUpBuffer, caughtUpStore atomic.Int64
-	previousRead                                  atomic.Int64
+	prevKVReads                                   atomic.Int64
 }
 
 func (h *Hub) register(reg prometheus.Registerer) {
@@ -58,7 +58,7 @@ func (h *Hub) register(reg prometheus.Registerer) {
 		"Times that events were dropped from memory before they were sent to watchers, which forced all watchers to catch up.",
 		&h.overruns, nil)
 	count("previous_reads_total", "Number of times that a watch event's previous value (prev_kv) had to be read from "+
-		"the store.", &h.previousRead, nil)
+		"the store.", &h.prevKVReads, nil)
 	const catchup = "Chunks of events that lagging watchers have read to catch up, by source."
 	count("catchup_chunks_total", catchup, &h.caughtUpWindow, prometheus.Labels{"source": "window"})
 	count("catchup_chunks_total", catchup, &h.caughtUpBuffer, prometheus.Labels{"source": "history"})
@@ -80,8 +80,8 @@ func resourceDesc(name, help string) *prometheus.Desc {
 	return prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "watchcache_resource", name), help, []string{"resource"}, nil)
 }
 
-// maxReported limits how many resources get their own metrics, because time series are expensive.
-const maxReported = 200
+// maxReportedResources limits how many resources get their own metrics, because time series are expensive.
+const maxReportedResources = 200
 
 var (
 	descHits    = resourceDesc("hits_total", "Reads that were answered from memory.")
@@ -110,7 +110,7 @@ func (rs *resources) Collect(metrics chan<- prometheus.Metric) {
 		tell(descHits, prometheus.CounterValue, hits)
 		tell(descMisses, prometheus.CounterValue, misses)
 		tell(descBytes, prometheus.GaugeValue, size+r.buffer.bytes.Load())
-		tell(descEvents, prometheus.GaugeValue, r.buffer.end.Load()-r.buffer.oldest())
+		tell(descEvents, prometheus.GaugeValue, r.buffer.nextSeq.Load()-r.buffer.oldest())
 		tell(descObjects, prometheus.GaugeValue, objects)
 		tell(descLag, prometheus.GaugeValue, lag)
 	}
@@ -120,7 +120,7 @@ func (rs *resources) Collect(metrics chan<- prometheus.Metric) {
 // resource name, including the API group.
 const maxLabelBytes = 320
 
-// resourcesToReport returns the resources whose metrics are exported. If there are more than maxReported, it prefers
+// resourcesToReport returns the resources whose metrics are exported. If there are more than maxReportedResources, it prefers
 // built-in resources, and then those that were cached first.
 func (rs *resources) resourcesToReport() []*resource {
 	custom := func(r *resource) int { return min(1, strings.Count(r.name, ".")) }
@@ -137,7 +137,7 @@ func (rs *resources) resourcesToReport() []*resource {
 		named[r.name] = true
 		return false
 	})
-	return all[:min(len(all), maxReported)]
+	return all[:min(len(all), maxReportedResources)]
 }
 
 // lag returns the number of published revisions that have yet to be fanned out to watchers.
@@ -145,5 +145,5 @@ func (h *Hub) lag() int64 {
 	if h.watchers.Load() == 0 {
 		return 0
 	}
-	return max(0, h.window.published.Load()-h.fanned.Load())
+	return max(0, h.window.published.Load()-h.fannedOutRev.Load())
 }

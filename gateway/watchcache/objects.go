@@ -45,8 +45,8 @@ type objects struct {
 	replaced []*mvccpb.KeyValue
 	// bytes is the memory used by the versions in o.tree and o.replaced.
 	bytes int64
-	// fresh is a reusable buffer for the events that are about to be applied to the cached objects.
-	fresh []*Event
+	// newEvents is a reusable buffer for the events that are about to be applied to the cached objects.
+	newEvents []*Event
 }
 
 func newTree() *btree.BTreeG[*mvccpb.KeyValue] {
@@ -116,7 +116,7 @@ func (o *objects) count() (keys, size, lag int64) {
 	if o.tree == nil {
 		return 0, 0, 0
 	}
-	return int64(o.tree.Len()), o.bytes, o.buffer.end.Load() - o.next
+	return int64(o.tree.Len()), o.bytes, o.buffer.nextSeq.Load() - o.next
 }
 
 // applyEventsLocked applies new events to the cached objects, and reports whether it succeeded. It empties the cache if
@@ -125,10 +125,10 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	if o.tree == nil {
 		return false
 	}
-	if o.buffer.end.Load() == o.next {
+	if o.buffer.nextSeq.Load() == o.next {
 		return true
 	}
-	fresh, ok := o.buffer.readFromSeq(o.next, o.fresh[:0])
+	fresh, ok := o.buffer.readFromSeq(o.next, o.newEvents[:0])
 	if !ok {
 		o.clearLocked()
 		return false
@@ -146,7 +146,7 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	}
 	o.next += int64(len(fresh))
 	clear(fresh)
-	o.fresh = fresh[:0]
+	o.newEvents = fresh[:0]
 	o.growLocked(delta)
 	// o.replaced keeps old versions for reads at past revisions. Those reads go back at most maxUndo events, so drop
 	// the excess from time to time.

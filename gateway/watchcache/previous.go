@@ -92,8 +92,8 @@ func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 	a.countLocked(e, int64(len(prev.Key)+len(prev.Value)+eventOverhead))
 }
 
-// setFull caches the encoding of e with PrevKv included. It clears e.prev, which is no longer needed.
-func (a *attachments) setFull(e *Event, full []byte) {
+// setWireWithPrev caches the encoding of e with PrevKv included. It clears e.prev, which is no longer needed.
+func (a *attachments) setWireWithPrev(e *Event, full []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	e.wireWithPrev.Store(&full)
@@ -103,12 +103,12 @@ func (a *attachments) setFull(e *Event, full []byte) {
 
 // countLocked records that e's previous value takes n bytes. It evicts older values if memory runs short.
 func (a *attachments) countLocked(e *Event, n int64) {
-	if e.attached == 0 {
+	if e.attachedBytes == 0 {
 		a.events = append(a.events, e)
 	}
 	n += int64(e.bytes)
-	a.growLocked(n - e.attached)
-	e.attached = n
+	a.growLocked(n - e.attachedBytes)
+	e.attachedBytes = n
 	// Evict the oldest values until the rest fit. Never evict the newest value, because it is about to be used.
 	for a.bytes.Load() > a.limit() && a.head < len(a.events)-1 {
 		old := a.events[a.head]
@@ -116,8 +116,8 @@ func (a *attachments) countLocked(e *Event, n int64) {
 		a.head++
 		old.prev.Store(nil)
 		old.wireWithPrev.Store(nil)
-		a.growLocked(-old.attached)
-		old.attached = 0
+		a.growLocked(-old.attachedBytes)
+		old.attachedBytes = 0
 		a.dropped.Add(1)
 	}
 	if a.head > len(a.events)/2 {
@@ -130,8 +130,8 @@ func (a *attachments) growLocked(delta int64) {
 	a.total.Add(delta)
 }
 
-// previousLocks is the number of locks in Hub.previousMu. It limits the concurrent reads of previous values.
-const previousLocks = 64
+// numPreviousLocks is the number of locks in Hub.prevKVMu. It limits the concurrent reads of previous values.
+const numPreviousLocks = 64
 
 // WithPrevious is like Event.Wire, but includes PrevKv. PrevKv is omitted if the key is new or its previous value is
 // compacted. WithPrevious may read from the store.
@@ -147,13 +147,13 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 	prev := e.prev.Load()
 	if prev == nil {
 		// Only the first watcher of e reads the store. The others reuse its result.
-		mu := &h.previousMu[e.revision%previousLocks]
+		mu := &h.prevKVMu[e.revision%numPreviousLocks]
 		mu.Lock()
 		defer mu.Unlock()
 		if full := e.wireWithPrev.Load(); full != nil {
 			return *full, nil
 		}
-		h.previousRead.Add(1)
+		h.prevKVReads.Add(1)
 		// As in etcd, a compacted value counts as absent.
 		if stored, err := h.source.Previous(e.kv.Key, e.revision); err == nil {
 			prev = stored
@@ -166,17 +166,17 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 		return e.wire, nil
 	}
 	full := pbencode.WithPrevious(e.wire, prev)
-	if !e.single {
-		h.attachments.setFull(e, full)
+	if !e.unshared {
+		h.attachments.setWireWithPrev(e, full)
 	}
 	return full, nil
 }
 
-// countPrevious adds delta to the number of watchers that want PrevKv.
-func (h *Hub) countPrevious(delta int) {
+// addPrevKVWatchers adds delta to the number of watchers that want PrevKv.
+func (h *Hub) addPrevKVWatchers(delta int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.previousWanted += delta; h.previousWanted <= 1 {
-		h.previous.clear()
+	if h.prevKVWatchers += delta; h.prevKVWatchers <= 1 {
+		h.prevKVCache.clear()
 	}
 }

@@ -42,7 +42,7 @@ func (s *Stream) allBegun(revision int64) bool {
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	// First read the hub's revision, and then read w.queued. In the opposite order, an event could arrive between the
 	// two reads, and we would report its revision before delivering it.
-	fanned := s.hub.fanned.Load()
+	fanned := s.hub.fannedOutRev.Load()
 	s.mu.Lock()
 	queued := w.queued
 	s.mu.Unlock()
@@ -50,7 +50,7 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 		return 0, false
 	}
 	revision = max(fanned, w.next-1)
-	s.maxShown = max(s.maxShown, revision)
+	s.maxSentRevision = max(s.maxSentRevision, revision)
 	return revision, true
 }
 
@@ -59,8 +59,8 @@ func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 //
 // REQUIRES: minRevision is at least w's start revision.
 func (s *Stream) Reached(w *Watcher, minRevision int64) (revision int64, ok bool) {
-	if s.hub.fanned.Load() < minRevision {
-		if s.hub.wakeAtRevision(s, minRevision); s.hub.fanned.Load() < minRevision {
+	if s.hub.fannedOutRev.Load() < minRevision {
+		if s.hub.wakeAtRevision(s, minRevision); s.hub.fannedOutRev.Load() < minRevision {
 			return 0, false
 		}
 	}
@@ -72,13 +72,13 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 	if s.minProgress == 0 {
 		return false
 	}
-	need := max(s.minProgress, s.maxShown)
+	need := max(s.minProgress, s.maxSentRevision)
 	// First read the hub's revision, and then look for undelivered events. In the opposite order, an event could arrive
 	// in between, and we would report its revision before delivering it.
-	fanned := s.hub.fanned.Load()
+	fanned := s.hub.fannedOutRev.Load()
 	if fanned < need {
 		s.hub.wakeAtRevision(s, need)
-		fanned = s.hub.fanned.Load()
+		fanned = s.hub.fannedOutRev.Load()
 	}
 	s.mu.Lock()
 	s.collectLocked()
@@ -107,7 +107,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 		// that starts at 20 would make its client resume too early after a reconnect.
 		return s.maybeProgress(d)
 	}
-	s.maxShown = reached
+	s.maxSentRevision = reached
 	*d = Delivery{Revision: reached}
 	return true
 }
@@ -137,7 +137,7 @@ func (h *Hub) wakeWaiting(fanned int64) {
 		if revision <= fanned {
 			delete(h.waiting, s)
 			// NB: call Poke even if the stream is awake, because the stream may be about to sleep.
-			s.Poke()
+			s.Notify()
 		}
 	}
 	h.waitingCount.Store(int32(len(h.waiting)))

@@ -84,7 +84,7 @@ func randomRound(t *testing.T, seed uint64) {
 	defer hub.mu.Unlock()
 	require.True(t, hub.index.empty())
 	t.Logf("%d events given, %d overruns, %d chunks from the window, %d from the store, %d previous values read",
-		hub.sent.Load(), hub.overruns.Load(), hub.caughtUpWindow.Load(), hub.caughtUpStore.Load(), hub.previousRead.Load())
+		hub.sent.Load(), hub.overruns.Load(), hub.caughtUpWindow.Load(), hub.caughtUpStore.Load(), hub.prevKVReads.Load())
 }
 
 // model is the state of the test's writer. The clients check their events against it.

@@ -25,16 +25,16 @@ const (
 	// maxPathBytes limits the length of a cached resource's key prefix. Prefixes need a limit of their own, because
 	// clients choose them and Config.MaxBytes does not count them.
 	maxPathBytes = 1024
-	// loadAfter is how many lists must miss the cache before a resource's objects are loaded.
-	loadAfter = 2
-	// retryAfter is how many lists must miss the cache before a failed load is tried again.
-	retryAfter = 100
+	// missesBeforeLoad is how many lists must miss the cache before a resource's objects are loaded.
+	missesBeforeLoad = 2
+	// missesBeforeRetry is how many lists must miss the cache before a failed load is tried again.
+	missesBeforeRetry = 100
 	// objectsShare keeps large resources out of the cache. A resource's objects are loaded only if their total size is
 	// at most Config.MaxBytes/objectsShare. Once loaded, they may grow to twice that limit.
 	objectsShare = 8
-	// unusedAfter is the number of consecutive cache hits on other resources that makes a resource count as unused. An
+	// hitsBeforeUnused is the number of consecutive cache hits on other resources that makes a resource count as unused. An
 	// unused resource's objects may be evicted to make room for another resource.
-	unusedAfter = 100
+	hitsBeforeUnused = 100
 )
 
 // resource is the cache of one Kubernetes resource. It holds the recent events. If the resource is small and clients
@@ -47,7 +47,7 @@ type resource struct {
 	// hits counts the reads that were served from memory. misses counts the reads that had to use the store.
 	hits, misses atomic.Int64
 	// missedLists counts the lists that have missed the cache since the last load or eviction. When it reaches
-	// loadAfter, the resource's objects are loaded. A failed load makes the count negative, to delay the next attempt.
+	// missesBeforeLoad, the resource's objects are loaded. A failed load makes the count negative, to delay the next attempt.
 	missedLists atomic.Int64
 	// lastRead is the logical time (resources.clock) of this resource's last cache hit. It is used for LRU eviction.
 	lastRead atomic.Int64
@@ -61,12 +61,12 @@ type resource struct {
 
 // resources holds the caches of all resources, and limits their total memory.
 type resources struct {
-	of       Resources // nil if keys are not grouped into resources
+	mapper   Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recentLimit
-	// events is the default capacity of an event buffer. An entry in the sizes map overrides it for one resource.
-	events int
-	sizes  map[string]int
+	// defaultBufferSize is the default capacity of an event buffer. An entry in the sizes map overrides it for one resource.
+	defaultBufferSize int
+	sizes             map[string]int
 
 	// store serves the reads that miss the cache. Hub.CachingReader sets it.
 	store evaluate.Reader
@@ -81,13 +81,13 @@ type resources struct {
 	// byPath maps each resource's key prefix to its cache. The map is copy-on-write, and mu serializes its writers.
 	byPath atomic.Pointer[map[string]*resource]
 	mu     sync.Mutex
-	// origin is the revision at which new event buffers start.
+	// bufferStartRev is the revision at which new event buffers start.
 	//
 	// Invariant: every cacheable resource that changed after this revision already has a buffer. So a new, empty buffer
 	// has missed no events.
-	origin int64
-	// created is the serial number of the newest resource.
-	created int64
+	bufferStartRev int64
+	// lastSerial is the serial number of the newest resource.
+	lastSerial int64
 
 	// ctx is canceled when the hub closes.
 	ctx    context.Context //nolint:containedctx // It is the hub's lifetime.
@@ -103,7 +103,7 @@ type resources struct {
 }
 
 func (rs *resources) init(cfg *Config, published *atomic.Int64) {
-	rs.of, rs.maxBytes, rs.events, rs.sizes = cfg.Resources, cfg.MaxBytes, cfg.BufferEvents, cfg.BufferSizes
+	rs.mapper, rs.maxBytes, rs.defaultBufferSize, rs.sizes = cfg.Resources, cfg.MaxBytes, cfg.BufferEvents, cfg.BufferSizes
 	rs.published = published
 	rs.ctx, rs.cancel = context.WithCancel(context.Background())
 	rs.byPath.Store(&map[string]*resource{})
@@ -134,7 +134,7 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	}
 	size, ok := rs.sizes[string(path)]
 	if !ok {
-		size = rs.events
+		size = rs.defaultBufferSize
 	}
 	if size <= 0 || len(all) >= maxResources {
 		return nil
@@ -145,9 +145,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	if r := all[string(path)]; r != nil || len(all) >= maxResources {
 		return r
 	}
-	rs.created++
-	r := &resource{path: string(path), name: rs.of.ResourceName(string(path)), serial: rs.created, sweptActivity: -1}
-	r.buffer.maxEvents, r.buffer.start = size, rs.origin
+	rs.lastSerial++
+	r := &resource{path: string(path), name: rs.mapper.ResourceName(string(path)), serial: rs.lastSerial, sweptActivity: -1}
+	r.buffer.maxEvents, r.buffer.startRev = size, rs.bufferStartRev
 	r.buffer.total, r.buffer.bufferTotal, r.objects.total = &rs.bytes, &rs.eventBytes, &rs.bytes
 	r.objects.buffer = &r.buffer
 	r.objects.maxBytes = 2 * rs.maxBytes / objectsShare
@@ -159,10 +159,10 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 
 // ofSpan returns the resource that contains the whole key range, or nil if there is none.
 func (rs *resources) ofSpan(span mvcc.Span) *resource {
-	if rs.of == nil || span.End == nil {
+	if rs.mapper == nil || span.End == nil {
 		return nil
 	}
-	path := rs.of.ResourcePath(span.Key)
+	path := rs.mapper.ResourcePath(span.Key)
 	if path == nil || !bytes.HasPrefix(span.End, path) && !isEndOf(span.End, path) {
 		return nil
 	}
@@ -171,13 +171,13 @@ func (rs *resources) ofSpan(span mvcc.Span) *resource {
 
 // ofWatch returns the resource that contains all keys of a watch, or nil.
 func (rs *resources) ofWatch(w *Watcher) *resource {
-	if rs.of == nil {
+	if rs.mapper == nil {
 		return nil
 	}
 	if len(w.end) > 0 {
 		return rs.ofSpan(mvcc.SpanOf(w.key, w.end))
 	}
-	return rs.getOrCreate(rs.of.ResourcePath(w.key))
+	return rs.getOrCreate(rs.mapper.ResourcePath(w.key))
 }
 
 // isEndOf reports whether [path, end) covers exactly the keys that start with path. REQUIRES: path ends with a slash.
@@ -189,11 +189,11 @@ func isEndOf(end, path []byte) bool {
 // addEvents adds each event to its resource's [eventBuffer]. The only caller is window.publish, which adds the events
 // before publishing them.
 func (rs *resources) addEvents(events []*Event) {
-	if rs.of == nil {
+	if rs.mapper == nil {
 		return
 	}
 	for len(events) > 0 {
-		path := rs.of.ResourcePath(events[0].kv.Key)
+		path := rs.mapper.ResourcePath(events[0].kv.Key)
 		n := 1
 		for n < len(events) && path != nil && bytes.HasPrefix(events[n].kv.Key, path) {
 			n++
@@ -201,7 +201,7 @@ func (rs *resources) addEvents(events []*Event) {
 		if r := rs.getOrCreate(path); r != nil {
 			r.buffer.add(events[:n])
 			rs.shrinkBuffers()
-			rs.makeRoom(r)
+			rs.enforceSizeLimit(r)
 		}
 		events = events[n:]
 	}
@@ -215,7 +215,7 @@ func (rs *resources) invalidate(b *bulk) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	// Event buffers that are created from now on must start after this delete, because they will lack its events.
-	rs.origin = b.revision
+	rs.bufferStartRev = b.revision
 	for _, r := range *rs.byPath.Load() {
 		end := []byte(r.path)
 		end[len(end)-1]++
@@ -244,9 +244,9 @@ func (rs *resources) shrinkBuffers() {
 	}
 }
 
-// makeRoom shrinks the cache to rs.maxBytes. It evicts the objects of the least recently read resources. If that is not
+// enforceSizeLimit shrinks the cache to rs.maxBytes. It evicts the objects of the least recently read resources. If that is not
 // enough, it drops r's oldest events.
-func (rs *resources) makeRoom(r *resource) {
+func (rs *resources) enforceSizeLimit(r *resource) {
 	for rs.bytes.Load() > rs.maxBytes {
 		if oldest := rs.leastRecentlyRead(nil); oldest != nil {
 			rs.evict(oldest)
@@ -281,7 +281,7 @@ func (rs *resources) leastRecentlyRead(skip *resource) (oldest *resource) {
 func (rs *resources) reset(revision int64) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	rs.origin = revision
+	rs.bufferStartRev = revision
 	for _, r := range *rs.byPath.Load() {
 		r.buffer.reset(revision)
 		r.objects.clear()
@@ -293,23 +293,23 @@ func (rs *resources) reset(revision int64) {
 //
 // REQUIRES: Hub.publishMu is held.
 func (rs *resources) prepend(base, to int64, revisions []batch) {
-	if rs.of == nil {
+	if rs.mapper == nil {
 		return
 	}
 	before := map[*resource][]*Event{}
 	for _, b := range revisions {
 		for _, e := range b.events {
-			if r := rs.getOrCreate(rs.of.ResourcePath(e.kv.Key)); r != nil {
+			if r := rs.getOrCreate(rs.mapper.ResourcePath(e.kv.Key)); r != nil {
 				before[r] = append(before[r], e)
 			}
 		}
 	}
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	if rs.origin != to {
+	if rs.bufferStartRev != to {
 		return
 	}
-	rs.origin = base
+	rs.bufferStartRev = base
 	for _, r := range *rs.byPath.Load() {
 		r.buffer.prepend(base, to, before[r])
 	}
@@ -328,7 +328,7 @@ func (rs *resources) recordListMiss(r *resource) {
 	if r.objects.isLoaded() {
 		return // The list's revision is too old or too new for the cache, so loading again would not help.
 	}
-	if r.missedLists.Add(1) < loadAfter || !r.loading.CompareAndSwap(false, true) {
+	if r.missedLists.Add(1) < missesBeforeLoad || !r.loading.CompareAndSwap(false, true) {
 		return
 	}
 	rs.startLoad(func(context.Context) {
@@ -336,7 +336,7 @@ func (rs *resources) recordListMiss(r *resource) {
 		if rs.load(r) {
 			r.missedLists.Store(0)
 		} else {
-			r.missedLists.Store(loadAfter - retryAfter)
+			r.missedLists.Store(missesBeforeLoad - missesBeforeRetry)
 		}
 	})
 }
@@ -396,7 +396,7 @@ func (rs *resources) load(r *resource) bool {
 		for rs.bytes.Load()+size > rs.maxBytes {
 			// Evict objects that have not been read recently.
 			oldest := rs.leastRecentlyRead(r)
-			if oldest == nil || rs.clock.Load()-oldest.lastRead.Load() < unusedAfter {
+			if oldest == nil || rs.clock.Load()-oldest.lastRead.Load() < hitsBeforeUnused {
 				return false
 			}
 			rs.evict(oldest)

@@ -11,14 +11,14 @@ type span struct {
 	key, end  []byte // as in Watch.Key and Watch.End
 	maxEvents int
 
-	// fresh holds new events until flush appends them to span.log. Hub.mu guards it.
-	fresh []*Event
-	// listed is set while the span is in the hub's cleanup queue (Hub.logs). This field is guarded by Hub.mu.
-	listed bool
+	// newEvents holds new events until flush appends them to span.log. Hub.mu guards it.
+	newEvents []*Event
+	// inCleanupQueue is set while the span is in the hub's cleanup queue (Hub.cleanupQueue). This field is guarded by Hub.mu.
+	inCleanupQueue bool
 	// spare is an empty slice that is kept for reuse. Only the hub's goroutine uses this field.
 	spare []*Watcher
 
-	// mu guards the fields below, and Watcher.place. No other lock is taken while it is held.
+	// mu guards the fields below, and Watcher.idleIndex. No other lock is taken while it is held.
 	mu sync.Mutex
 	// log[head:] holds the span's recent events, and span.base is the sequence number of log[head]. Old events are
 	// dropped without waiting for slow watchers.
@@ -65,14 +65,14 @@ func (sp *span) endSeqLocked() int64 { return sp.base + int64(len(sp.log)-sp.hea
 func (sp *span) flush() (idle []*Watcher) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
-	sp.log = append(sp.log, sp.fresh...)
+	sp.log = append(sp.log, sp.newEvents...)
 	if n := len(sp.log) - sp.head; n > sp.maxEvents {
 		sp.dropLocked(n - sp.maxEvents)
 	}
-	clear(sp.fresh)
-	sp.fresh = sp.fresh[:0]
-	if cap(sp.fresh) > sp.maxEvents {
-		sp.fresh = nil
+	clear(sp.newEvents)
+	sp.newEvents = sp.newEvents[:0]
+	if cap(sp.newEvents) > sp.maxEvents {
+		sp.newEvents = nil
 	}
 	return sp.takeIdleLocked()
 }
@@ -133,7 +133,7 @@ func (sp *span) dropLocked(n int) {
 // REQUIRES: w has read the whole log.
 func (sp *span) parkLocked(w *Watcher) {
 	w.cursor = sp.endSeqLocked()
-	w.round, w.place = sp.round, len(sp.idle)
+	w.round, w.idleIndex = sp.round, len(sp.idle)
 	sp.idle = append(sp.idle, w)
 	sp.maybeClearLocked()
 }
@@ -149,7 +149,7 @@ func (sp *span) leaveLocked(w *Watcher) {
 	if w.idle && w.round == sp.round {
 		last := len(sp.idle) - 1
 		moved := sp.idle[last]
-		sp.idle[w.place], moved.place = moved, w.place
+		sp.idle[w.idleIndex], moved.idleIndex = moved, w.idleIndex
 		sp.idle[last] = nil
 		sp.idle = sp.idle[:last]
 	}

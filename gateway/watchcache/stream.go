@@ -46,8 +46,8 @@ const maxSteps = 64
 type Stream struct {
 	hub  *Hub
 	wake chan struct{}
-	// announce is the callback that was registered with OnFanOut, or nil.
-	announce func()
+	// onFanOut is the callback that was registered with OnFanOut, or nil.
+	onFanOut func()
 
 	watchers []*Watcher
 	// behind is the number of watchers that are catching up. Such watchers are not attached to a span.
@@ -59,8 +59,8 @@ type Stream struct {
 	// Invariant: a watcher that is not idle appears exactly once, in work[workAt:] or nextWork.
 	nextWork []*Watcher
 
-	// maxShown is the highest revision that the stream has reported to its client in any response.
-	maxShown int64
+	// maxSentRevision is the highest revision that the stream has reported to its client in any response.
+	maxSentRevision int64
 	// latestStart is an upper bound on the start revisions of all watchers.
 	latestStart int64
 	// minProgress is the revision that all watchers must reach before the stream can answer the client's oldest
@@ -107,17 +107,17 @@ func (h *Hub) NewStream() *Stream {
 // It might still run after Close.
 //
 // REQUIRES: the stream has had no watcher yet.
-func (s *Stream) OnFanOut(announce func()) { s.announce = announce }
+func (s *Stream) OnFanOut(announce func()) { s.onFanOut = announce }
 
 // InCycle reports whether [Stream.Next] is partway through serving a list of watchers that have new events. If so,
 // calling Next again will probably return a delivery right away.
 func (s *Stream) InCycle() bool { return s.workAt < len(s.work) && s.work[s.workAt].span != nil }
 
-// Wake returns a channel that fires when [Stream.Next] may have something to deliver. [Stream.Poke] also fires it.
+// Wake returns a channel that fires when [Stream.Next] may have something to deliver. [Stream.Notify] also fires it.
 func (s *Stream) Wake() <-chan struct{} { return s.wake }
 
-// Poke wakes the stream's goroutine, now or when it next waits. Any goroutine may call it at any time.
-func (s *Stream) Poke() {
+// Notify wakes the stream's goroutine, now or when it next waits. Any goroutine may call it at any time.
+func (s *Stream) Notify() {
 	select {
 	case s.wake <- struct{}{}:
 	default: // a wake-up is already pending
@@ -130,7 +130,7 @@ func (s *Stream) unlockAndWake() {
 	s.sleeping = false
 	s.mu.Unlock()
 	if sleeping {
-		s.Poke()
+		s.Notify()
 	}
 }
 
@@ -152,16 +152,16 @@ func (s *Stream) Add(watch Watch) (w *Watcher, revision int64, err error) {
 	w = &Watcher{
 		stream: s, key: watch.Key, end: watch.End, start: watch.Start, next: watch.Start,
 		noPut: watch.NoPut, noDelete: watch.NoDelete, previous: watch.Previous,
-		owner: watch.Owner, at: len(s.watchers),
+		owner: watch.Owner, streamIndex: len(s.watchers),
 	}
 	if w.next <= 0 {
 		w.start, w.next = 0, revision+1
 	}
 	if w.previous {
-		h.countPrevious(1)
+		h.addPrevKVWatchers(1)
 	}
 	s.watchers = append(s.watchers, w)
-	s.maxShown = max(s.maxShown, revision)
+	s.maxSentRevision = max(s.maxSentRevision, revision)
 	s.latestStart = max(s.latestStart, w.start)
 	if w.next > revision {
 		w.started = true
@@ -187,7 +187,7 @@ func (s *Stream) Remove(w *Watcher) {
 	}
 	last := len(s.watchers) - 1
 	moved := s.watchers[last]
-	s.watchers[w.at], moved.at = moved, w.at
+	s.watchers[w.streamIndex], moved.streamIndex = moved, w.streamIndex
 	s.watchers[last] = nil
 	s.watchers = s.watchers[:last]
 }
@@ -198,7 +198,7 @@ func (s *Stream) forget(w *Watcher) {
 	s.hub.watchers.Add(-1)
 	s.hub.keyBytes.Add(-int64(len(w.key) + len(w.end)))
 	if w.previous {
-		s.hub.countPrevious(-1)
+		s.hub.addPrevKVWatchers(-1)
 	}
 }
 
@@ -257,7 +257,7 @@ func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 		}
 		if w.span != nil {
 			d.Revision = s.read(w)
-		} else if w.large != 0 {
+		} else if w.largeRevision != 0 {
 			s.fillLargeDelivery(w, d)
 			return Ready, nil
 		} else {
@@ -277,7 +277,7 @@ func (s *Stream) Next(ctx context.Context, d *Delivery) (Status, error) {
 			s.pendingEvents = int64(len(s.events))
 			s.hub.pending.Add(s.pendingEvents)
 			if len(s.events) > 0 {
-				s.maxShown = max(s.maxShown, d.Revision)
+				s.maxSentRevision = max(s.maxSentRevision, d.Revision)
 			}
 			if invariants.Enabled {
 				w.check(d)
@@ -348,7 +348,7 @@ func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
 	// Load the revision up to which the hub has distributed events. Do this before reading sp.log, so that the log is
 	// sure to include the events up to that revision (invariant 4 in doc.go).
-	fanned := s.hub.fanned.Load()
+	fanned := s.hub.fannedOutRev.Load()
 	sp.mu.Lock()
 	if w.cursor < sp.base {
 		sp.mu.Unlock()

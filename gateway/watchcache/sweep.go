@@ -14,7 +14,7 @@ func (h *Hub) Sweep() {
 	if len(all) >= maxResources {
 		// The cache is full, so it may have turned resources away and missed their events. If such a resource is cached
 		// later, its event buffer must start after the missed events. So advance the start revision of new buffers.
-		rs.origin = max(rs.origin, rs.published.Load())
+		rs.bufferStartRev = max(rs.bufferStartRev, rs.published.Load())
 	}
 	for path, r := range all {
 		if now := r.activity(); now != r.sweptActivity {
@@ -23,14 +23,14 @@ func (h *Hub) Sweep() {
 		}
 		// Drop the resource's events. Advance rs.origin, where new buffers start, so that a future buffer does not
 		// claim to cover the dropped revisions.
-		rs.origin = max(rs.origin, r.buffer.retire())
+		rs.bufferStartRev = max(rs.bufferStartRev, r.buffer.retire())
 		r.objects.clear()
 	}
 	rs.byPath.Store(&kept)
 }
 
 // activity counts the events and reads of r.
-func (r *resource) activity() int64 { return r.hits.Load() + r.misses.Load() + r.buffer.end.Load() }
+func (r *resource) activity() int64 { return r.hits.Load() + r.misses.Load() + r.buffer.nextSeq.Load() }
 
 // retire drops all events and disables the buffer permanently. It returns an upper bound on the revisions of
 // the dropped events.
@@ -39,6 +39,6 @@ func (b *eventBuffer) retire() (last int64) {
 	defer b.mu.Unlock()
 	b.dropLocked(len(b.events) - b.head)
 	// A reader may still hold b, so make all further reads fail.
-	last, b.start = b.start, math.MaxInt64
+	last, b.startRev = b.startRev, math.MaxInt64
 	return last
 }

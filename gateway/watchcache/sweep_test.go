@@ -35,12 +35,12 @@ func TestMetricsOfManyResources(t *testing.T) {
 	r.put("/registry/\xff/a=1", "/registry/nodes/a=1", "/registry/minions/a=1")
 	long := strings.Repeat("a", maxLabelBytes+1)
 	r.put("/registry/" + long + "/a=1")
-	for i := range 2 * maxReported {
+	for i := range 2 * maxReportedResources {
 		r.put(fmt.Sprintf("/registry/example.com/r%d/a=1", i))
 	}
 	r.put("/registry/pods/default/a=1")
 	first := scrape(t, reg)
-	require.Len(t, first, maxReported)
+	require.Len(t, first, maxReportedResources)
 	require.Contains(t, first, "pods")
 	require.NotContains(t, first, long)
 	r.put("/registry/a.example.com/late/a=1")

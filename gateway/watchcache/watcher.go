@@ -29,7 +29,7 @@ type Watcher struct {
 	noPut, noDelete   bool
 	previous, removed bool
 	owner             any
-	at                int // index in stream.watchers
+	streamIndex       int // index in stream.watchers
 
 	// next is the first revision that the watcher has not received.
 	next int64
@@ -44,9 +44,9 @@ type Watcher struct {
 	idle bool
 	// awaitedBulk is set while the watcher waits for the hub to read a bulk delete's events from the store.
 	awaitedBulk *bulk
-	// large is normally 0. If the hub cannot load the watcher's next revision into memory, this field holds that
+	// largeRevision is normally 0. If the hub cannot load the watcher's next revision into memory, this field holds that
 	// revision, and its events must be read with Stream.ReadLarge.
-	large int64
+	largeRevision int64
 
 	// cursor is the sequence number of the next event to read from span.log.
 	//
@@ -55,9 +55,9 @@ type Watcher struct {
 	// round is the value of span.round when the watcher became idle. If the two values differ, the span has since
 	// emptied its list of idle watchers.
 	round uint64
-	// place is the watcher's index in the list span.idle. The index is valid only while Watcher.round equals
+	// idleIndex is the watcher's index in the list span.idle. The index is valid only while Watcher.round equals
 	// span.round.
-	place int
+	idleIndex int
 
 	// queued is set while the watcher is in the stream's inbox. Stream.mu guards it.
 	queued bool

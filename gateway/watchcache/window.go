@@ -43,7 +43,7 @@ type segment struct {
 // keyedEvent is an event with its position in one [segment] of the window.
 type keyedEvent struct {
 	event *Event
-	place int
+	index int
 }
 
 // keyedEvents holds the events of one [segment] of the window, sorted by key and then by their original order.
@@ -71,7 +71,7 @@ func sortEvents(events []*Event) keyedEvents {
 		sorted[i] = keyedEvent{e, i}
 	}
 	slices.SortFunc(sorted, func(a, b keyedEvent) int {
-		return cmp.Or(bytes.Compare(a.event.kv.Key, b.event.kv.Key), a.place-b.place)
+		return cmp.Or(bytes.Compare(a.event.kv.Key, b.event.kv.Key), a.index-b.index)
 	})
 	return sorted
 }
@@ -91,7 +91,7 @@ func (k keyedEvents) find(start, end []byte, dst []keyedEvent) []keyedEvent {
 		dst = append(dst, k[i])
 	}
 	if keys > 1 {
-		slices.SortFunc(dst, func(a, b keyedEvent) int { return a.place - b.place })
+		slices.SortFunc(dst, func(a, b keyedEvent) int { return a.index - b.index })
 	}
 	return dst
 }
@@ -103,8 +103,8 @@ type window struct {
 	// recent is a soft limit on the memory for recent events. The window may exceed it to keep events that have yet to
 	// be distributed to watchers.
 	recent *recentLimit
-	// fanned points to [Hub.fanned], the revision up to which events have been fanned out to watchers.
-	fanned *atomic.Int64
+	// fannedOutRev points to [Hub.fannedOutRev], the revision up to which events have been fanned out to watchers.
+	fannedOutRev *atomic.Int64
 	// These two fields count the window's bytes and events.
 	bytes, events atomic.Int64
 	// published is the revision of the last batch. It is updated before that batch becomes visible to readers.
@@ -183,7 +183,7 @@ func (w *window) isFullLocked(oldestEnd int64) bool {
 	// w.fanned is the last distributed revision.
 	//
 	// NB: use <, not <=. The hub's read position can stay in a segment until the hub distributes a later revision.
-	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fanned.Load()
+	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fannedOutRev.Load()
 }
 
 // extend appends an empty segment to the window and returns that segment. It drops the oldest segments if the window is

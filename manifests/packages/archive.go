@@ -10,8 +10,8 @@ import (
 	"slices"
 )
 
-// archive writes the .tar.gz for manual installation. It contains the program and its accompanying files.
-func (r *release) archive(p *program) error {
+// writeArchive writes the .tar.gz for manual installation. It contains the program and its accompanying files.
+func (r *release) writeArchive(p *program) error {
 	folder := "pebbledash-" + r.version + "-linux-" + p.arch
 	return r.write(folder+".tar.gz", func(f *os.File) error {
 		z, err := gzip.NewWriterLevel(f, gzip.BestCompression)

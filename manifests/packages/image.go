@@ -19,23 +19,23 @@ import (
 	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
-// nobody is the image's user and group ID. It is numeric, so that Kubernetes can verify runAsNonRoot.
-const nobody = 65532
+// nonrootID is the image's user and group ID. It is numeric, so that Kubernetes can verify runAsNonRoot.
+const nonrootID = 65532
 
-// image creates an OCI archive for podman, docker and ctr. As in manifests/Containerfile, the image's only program is
+// writeImage creates an OCI archive for podman, docker and ctr. As in manifests/Containerfile, the image's only program is
 // pebbledash, and it does not run as root.
-func (r *release) image(p *program) error {
+func (r *release) writeImage(p *program) error {
 	base, err := r.layer(func(t *tarWriter) {
 		t.folder("etc", 0o755, 0)
 		t.file("etc/passwd", []byte("root:x:0:0:root:/root:/sbin/nologin\nnonroot:x:65532:65532:nonroot:/var/lib/pebbledash:/sbin/nologin\n"), 0o644)
 		t.file("etc/group", []byte("root:x:0:\nnonroot:x:65532:\n"), 0o644)
 		t.folder("etc/ssl", 0o755, 0)
 		t.folder("etc/ssl/certs", 0o755, 0)
-		t.file("etc/ssl/certs/ca-certificates.crt", authorities(), 0o644)
+		t.file("etc/ssl/certs/ca-certificates.crt", rootCertificates(), 0o644)
 		t.folder("tmp", 0o1777, 0)
 		t.folder("var", 0o755, 0)
 		t.folder("var/lib", 0o755, 0)
-		t.folder("var/lib/pebbledash", 0o700, nobody)
+		t.folder("var/lib/pebbledash", 0o700, nonrootID)
 	})
 	if err != nil {
 		return err
@@ -132,9 +132,9 @@ func (r *release) layer(fill func(*tarWriter)) (v1.Layer, error) {
 	}, tarball.WithMediaType(types.OCILayer), tarball.WithCompressedCaching)
 }
 
-// authorities returns the root certificates that browsers trust, for connections to public
+// rootCertificates returns the root certificates that browsers trust, for connections to public
 // services.
-func authorities() []byte {
+func rootCertificates() []byte {
 	var b bytes.Buffer
 	for root := range bundle.Roots() {
 		if root.Constraint == nil { // Skip roots that are only partly trusted, because PEM cannot express that.

@@ -30,7 +30,7 @@ func TestInstalled(t *testing.T) {
 	// Repackage the binary with a higher version number, to test upgrades.
 	r := &release{root: "../..", out: t.TempDir(), work: t.TempDir(), version: "v99.0.0", time: time.Unix(1_900_000_000, 0)}
 	p := &program{arch: runtime.GOARCH, binary: programOf(t), manual: []byte(".TH"), completions: map[string][]byte{"bash": {'\n'}, "fish": {'\n'}, "zsh": {'\n'}}}
-	require.NoError(t, r.packages(p))
+	require.NoError(t, r.writePackages(p))
 
 	for _, kind := range []string{"deb", "rpm"} {
 		t.Run(kind, func(t *testing.T) {

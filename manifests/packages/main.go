@@ -76,13 +76,13 @@ func (r *release) make() error {
 	p := &program{}
 	for _, arch := range append([]string{runtime.GOARCH}, others...) {
 		p.arch = arch
-		for _, step := range []func(*program) error{r.build, r.document, r.archive, r.packages, r.image, r.materials} {
+		for _, step := range []func(*program) error{r.build, r.generateDocs, r.writeArchive, r.writePackages, r.writeImage, r.writeSBOM} {
 			if err := step(p); err != nil {
 				return fmt.Errorf("%s: %w", arch, err)
 			}
 		}
 	}
-	return r.checksums()
+	return r.writeChecksums()
 }
 
 // check validates the configuration before anything is built.
@@ -172,8 +172,8 @@ func libc(compiler string) (string, error) {
 	return strings.Join(strings.Fields(string(out)), "."), nil
 }
 
-// document runs the binary of p to generate its man page and its shell completions.
-func (r *release) document(p *program) error {
+// generateDocs runs the binary of p to generate its man page and its shell completions.
+func (r *release) generateDocs(p *program) error {
 	if p.manual != nil {
 		return nil
 	}
@@ -190,8 +190,8 @@ func (r *release) document(p *program) error {
 	return nil
 }
 
-// checksums writes SHA256SUMS, for "sha256sum --check".
-func (r *release) checksums() error {
+// writeChecksums writes SHA256SUMS, for "sha256sum --check".
+func (r *release) writeChecksums() error {
 	entries, err := os.ReadDir(r.out)
 	if err != nil {
 		return err

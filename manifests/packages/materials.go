@@ -9,8 +9,8 @@ import (
 	"github.com/CycloneDX/cyclonedx-go"
 )
 
-// materials writes the software bill of materials in CycloneDX format.
-func (r *release) materials(p *program) error {
+// writeSBOM writes the software bill of materials in CycloneDX format.
+func (r *release) writeSBOM(p *program) error {
 	info, err := buildinfo.ReadFile(p.binary)
 	if err != nil {
 		return err
@@ -20,7 +20,7 @@ func (r *release) materials(p *program) error {
 		return err
 	}
 	components := []cyclonedx.Component{
-		golang("std", strings.TrimPrefix(info.GoVersion, "go")),
+		moduleComponent("std", strings.TrimPrefix(info.GoVersion, "go")),
 		{Type: cyclonedx.ComponentTypeLibrary, Name: "glibc", BOMRef: "glibc", Version: p.libc},
 	}
 	refs := []string{components[0].BOMRef, components[1].BOMRef}
@@ -28,11 +28,11 @@ func (r *release) materials(p *program) error {
 		if m.Replace != nil {
 			m = m.Replace
 		}
-		c := golang(m.Path, m.Version)
+		c := moduleComponent(m.Path, m.Version)
 		components = append(components, c)
 		refs = append(refs, c.BOMRef)
 	}
-	main := golang(info.Main.Path, r.version)
+	main := moduleComponent(info.Main.Path, r.version)
 	main.Type = cyclonedx.ComponentTypeApplication
 	main.Hashes = &[]cyclonedx.Hash{{Algorithm: cyclonedx.HashAlgoSHA256, Value: hex.EncodeToString(sum)}}
 
@@ -45,8 +45,8 @@ func (r *release) materials(p *program) error {
 	})
 }
 
-// golang returns the CycloneDX component that describes a Go module.
-func golang(path, version string) cyclonedx.Component {
+// moduleComponent returns the CycloneDX component that describes a Go module.
+func moduleComponent(path, version string) cyclonedx.Component {
 	url := "pkg:golang/" + path + "@" + strings.ReplaceAll(version, "+", "%2B")
 	return cyclonedx.Component{Type: cyclonedx.ComponentTypeLibrary, BOMRef: url, Name: path, Version: version, PackageURL: url}
 }

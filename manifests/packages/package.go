@@ -25,10 +25,10 @@ const (
 const plugin = "kubectl-pebbledash"
 
 //go:embed files/pebbledash.env
-var variables []byte
+var envFile []byte
 
-// packaged describes one file in a .deb or .rpm package.
-type packaged struct {
+// packageFile describes one file in a .deb or .rpm package.
+type packageFile struct {
 	path string
 	mode fs.FileMode
 	// content holds the file's bytes. If it is nil, the source field names a file to copy.
@@ -38,8 +38,8 @@ type packaged struct {
 	kind string
 }
 
-// packages writes the .deb and the .rpm.
-func (r *release) packages(p *program) error {
+// writePackages writes the .deb and the .rpm.
+func (r *release) writePackages(p *program) error {
 	contents, err := r.contents(p)
 	if err != nil {
 		return err
@@ -105,7 +105,7 @@ func (r *release) contents(p *program) (files.Contents, error) {
 		return nil, err
 	}
 	var contents files.Contents
-	for i, f := range []packaged{
+	for i, f := range []packageFile{
 		{path: "/usr/bin/pebbledash", mode: 0o755, source: p.binary},
 		{path: "/usr/bin/" + plugin, mode: 0o777, source: "pebbledash", kind: files.TypeSymlink},
 		{path: "/usr/lib/systemd/system/pebbledash.service", mode: 0o644, content: unit},
@@ -113,7 +113,7 @@ func (r *release) contents(p *program) (files.Contents, error) {
 		{path: "/usr/lib/systemd/system/pebbledash-backup.service", mode: 0o644, content: follower},
 		{path: "/usr/lib/sysusers.d/pebbledash.conf", mode: 0o644, content: sysusers},
 		// Only root may read this file, because its variables may hold secrets. systemd reads it as root.
-		{path: "/etc/pebbledash/pebbledash.env", mode: 0o600, content: variables, kind: files.TypeConfigNoReplace},
+		{path: "/etc/pebbledash/pebbledash.env", mode: 0o600, content: envFile, kind: files.TypeConfigNoReplace},
 		{path: "/usr/share/man/man1/pebbledash.1.gz", mode: 0o644, content: manual},
 		{path: "/usr/share/bash-completion/completions/pebbledash", mode: 0o644, content: p.completions["bash"]},
 		{path: "/usr/share/fish/vendor_completions.d/pebbledash.fish", mode: 0o644, content: p.completions["fish"]},

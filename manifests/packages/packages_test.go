@@ -32,14 +32,14 @@ func made(t *testing.T, version string) *release {
 		completions: map[string][]byte{"bash": []byte("b"), "fish": []byte("f"), "zsh": []byte("z")},
 	}
 	require.NoError(t, os.WriteFile(p.binary, []byte("program"), 0o600))
-	for _, step := range []func(*program) error{r.archive, r.packages, r.image} {
+	for _, step := range []func(*program) error{r.writeArchive, r.writePackages, r.writeImage} {
 		require.NoError(t, step(p))
 	}
 	var err error
 	p.binary, err = os.Executable()
 	require.NoError(t, err)
-	require.NoError(t, r.materials(p))
-	require.NoError(t, r.checksums())
+	require.NoError(t, r.writeSBOM(p))
+	require.NoError(t, r.writeChecksums())
 	return r
 }
 
@@ -266,7 +266,7 @@ func checkLayers(t *testing.T, img v1.Image, program string) {
 	require.Equal(t, []string{program}, executable, "the image must contain no other program")
 	data := files["/var/lib/pebbledash/"]
 	require.EqualValues(t, 0o700, data.Mode)
-	require.Equal(t, nobody, data.Uid)
+	require.Equal(t, nonrootID, data.Uid)
 	require.Contains(t, files, "/tmp/")
 	require.Positive(t, files["/etc/ssl/certs/ca-certificates.crt"].Size)
 }

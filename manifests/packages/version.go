@@ -8,8 +8,8 @@ import (
 var (
 	// These patterns parse the output of "git describe". The first matches a commit after a tag, such as
 	// v1.2.3-5-gabc123. The second matches a tagged commit, such as v1.2.3.
-	described = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?-(\d+)-(g[0-9a-f]+)$`)
-	tagged    = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?$`)
+	afterTagPattern = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?-(\d+)-(g[0-9a-f]+)$`)
+	tagPattern      = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?$`)
 )
 
 // packageVersion is a version in the form that deb and rpm packages use. Versions sort in this order: 1.0.0~rc.1,
@@ -20,9 +20,9 @@ func (r *release) packageVersion() packageVersion {
 	version, dirty := strings.CutSuffix(r.version, "-dirty")
 	var v packageVersion
 	var after []string
-	if m := described.FindStringSubmatch(version); m != nil {
+	if m := afterTagPattern.FindStringSubmatch(version); m != nil {
 		v, after = packageVersion{number: m[1], prerelease: m[2]}, m[3:]
-	} else if m := tagged.FindStringSubmatch(version); m != nil {
+	} else if m := tagPattern.FindStringSubmatch(version); m != nil {
 		v = packageVersion{number: m[1], prerelease: m[2]}
 	} else {
 		v = packageVersion{number: "0.0.0", prerelease: r.time.Format("20060102150405") + "." + version}

@@ -10,10 +10,10 @@ import (
 	"syscall"
 )
 
-// The limit on an HTTP server's connections is min(maxHTTP, FileLimit()/filesPerHTTP).
+// The limit on an HTTP server's connections is min(maxHTTPConns, FileLimit()/filesPerHTTPConn).
 const (
-	maxHTTP      = 1024
-	filesPerHTTP = 8
+	maxHTTPConns     = 1024
+	filesPerHTTPConn = 8
 )
 
 // HTTPLimiter bounds the connections of an HTTP server. At the limit it closes an old connection to make room. It never
@@ -31,7 +31,7 @@ type HTTPLimiter struct {
 
 // httpConn is a connection of an HTTP server.
 type httpConn struct {
-	place    *list.Element
+	elem     *list.Element
 	handlers int
 	// hijacked is set if a handler has taken over the connection. The HTTP server does not report when such a
 	// connection closes, so the limiter stops counting it when the handler returns.
@@ -51,7 +51,7 @@ func FileLimit() int {
 
 // LimitHTTP bounds the connections of s. It wraps s.Handler, and sets s.ConnContext and s.ConnState.
 func LimitHTTP(s *http.Server) *HTTPLimiter {
-	h := &HTTPLimiter{limit: max(1, min(maxHTTP, FileLimit()/filesPerHTTP)), conns: map[net.Conn]*httpConn{}}
+	h := &HTTPLimiter{limit: max(1, min(maxHTTPConns, FileLimit()/filesPerHTTPConn)), conns: map[net.Conn]*httpConn{}}
 	next := s.Handler
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		c, _ := r.Context().Value(connKey{}).(net.Conn)
@@ -84,13 +84,13 @@ func (h *HTTPLimiter) admit(c net.Conn) (victim net.Conn) {
 		// Evict the oldest idle connection. But if over three quarters of the connections are busy, evict a busy one,
 		// so that slow requests cannot crowd out new clients.
 		oldest := h.idle.Front()
-		if oldest == nil || h.busy.Len() > share(h.limit) {
+		if oldest == nil || h.busy.Len() > perHostLimit(h.limit) {
 			oldest = h.busy.Front()
 		}
 		victim = oldest.Value.(net.Conn)
 		h.removeLocked(victim)
 	}
-	h.conns[c] = &httpConn{place: h.idle.PushBack(c)}
+	h.conns[c] = &httpConn{elem: h.idle.PushBack(c)}
 	return victim
 }
 
@@ -114,15 +114,15 @@ func (h *HTTPLimiter) addHandlers(c net.Conn, n int) {
 	case v.hijacked:
 		h.removeLocked(c)
 	default:
-		h.listOf(v).Remove(v.place)
+		h.listOf(v).Remove(v.elem)
 		v.handlers += n
-		v.place = h.listOf(v).PushBack(c)
+		v.elem = h.listOf(v).PushBack(c)
 	}
 }
 
 func (h *HTTPLimiter) removeLocked(c net.Conn) {
 	v := h.conns[c]
-	h.listOf(v).Remove(v.place)
+	h.listOf(v).Remove(v.elem)
 	delete(h.conns, c)
 }
 

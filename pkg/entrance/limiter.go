@@ -30,9 +30,9 @@ type Config struct {
 type Limiter struct {
 	cfg              Config
 	refused, dropped atomic.Int64
-	log              throttle.Throttle
+	logThrottle      throttle.Throttle
 
-	// mu guards the fields below, and also Slot.place and Slot.released. No other lock is taken while it is held.
+	// mu guards the fields below, and also Slot.elem and Slot.released. No other lock is taken while it is held.
 	mu   sync.Mutex
 	open int
 	// pending is the list of connections that have not finished their handshake, oldest first. Its elements are *Slot.
@@ -50,8 +50,8 @@ type Slot struct {
 	conn    net.Conn
 	since   time.Time
 	from    netip.Addr
-	// place is the slot's element in Limiter.pending, or nil. Limiter.mu guards it.
-	place *list.Element
+	// elem is the slot's element in Limiter.pending, or nil. Limiter.mu guards it.
+	elem *list.Element
 	// released is set once the slot no longer counts against the limits. Limiter.mu guards it.
 	released bool
 }
@@ -83,7 +83,7 @@ func (l *Limiter) Admit(c net.Conn) (s *Slot, ok bool) {
 
 // logClosed logs that c was closed because there are too many connections.
 func (l *Limiter) logClosed(now time.Time, which string, c net.Conn) {
-	if skipped, ok := l.log.Allow(now); ok {
+	if skipped, ok := l.logThrottle.Allow(now); ok {
 		l.cfg.Logger.Warn("closed a connection because too many connections are open", slog.String("which", which), slog.String("address", c.RemoteAddr().String()),
 			slog.Int("connections", l.NumOpen()), slog.Int("suppressed", skipped))
 	}
@@ -98,7 +98,7 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 		h = &host{}
 	}
 	switch {
-	case h.open >= share(l.cfg.MaxOpen) || h.pending >= share(l.cfg.MaxPending):
+	case h.open >= perHostLimit(l.cfg.MaxOpen) || h.pending >= perHostLimit(l.cfg.MaxPending):
 		victim = l.victimLocked(s.since, h)
 	case l.open >= l.cfg.MaxOpen || l.pending.Len() >= l.cfg.MaxPending:
 		victim = l.victimLocked(s.since, nil)
@@ -114,13 +114,13 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 		h.open++
 		h.pending++
 		l.hosts[s.from] = h
-		s.place = l.pending.PushBack(s)
+		s.elem = l.pending.PushBack(s)
 	}
 	return victim, ok
 }
 
-// share returns the part of a connection limit that a single client address may use: three quarters.
-func share(n int) int { return n - n/4 }
+// perHostLimit returns the part of a connection limit that a single client address may use: three quarters.
+func perHostLimit(n int) int { return n - n/4 }
 
 // victimLocked picks a connection to evict among those that have not finished their handshake, or returns nil. If a
 // host is given, only that host's connections are candidates.
@@ -154,10 +154,10 @@ func (s *Slot) MarkEstablished() {
 }
 
 func (s *Slot) clearPendingLocked() {
-	if s.place != nil {
-		s.limiter.pending.Remove(s.place)
+	if s.elem != nil {
+		s.limiter.pending.Remove(s.elem)
 		s.limiter.hosts[s.from].pending--
-		s.place = nil
+		s.elem = nil
 	}
 }
 

@@ -52,7 +52,7 @@ func TestWritev(t *testing.T) {
 	defer stop()
 	raw, err := c1.(*conn).SyscallConn()
 	require.NoError(t, err)
-	for _, times := range []int{1, shortParts} {
+	for _, times := range []int{1, maxRawParts} {
 		parts := slices.Repeat([][]byte{[]byte("ab"), nil, []byte("c")}, times)
 		want := bytes.Join(parts, nil)
 		require.NoError(t, raw.Control(func(fd uintptr) {

@@ -9,14 +9,14 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
-// shortBytes and shortParts limit the data in one syscall.RawSyscall. Such a call must return quickly, because it holds
+// maxRawBytes and maxRawParts limit the data in one syscall.RawSyscall. Such a call must return quickly, because it holds
 // a P of Go's scheduler and delays the garbage collector.
 const (
-	shortBytes = 64 << 10
-	shortParts = 16
+	maxRawBytes = 64 << 10
+	maxRawParts = 16
 )
 
-func isShort(bytes int) bool { return !invariants.Enabled && bytes > 0 && bytes <= shortBytes }
+func useRawSyscall(bytes int) bool { return !invariants.Enabled && bytes > 0 && bytes <= maxRawBytes }
 
 func result(n, _ uintptr, errno syscall.Errno) (int, error) {
 	if errno != 0 {
@@ -27,7 +27,7 @@ func result(n, _ uintptr, errno syscall.Errno) (int, error) {
 
 // Read is read(2). REQUIRES: fd does not block.
 func Read(fd uintptr, b []byte) (int, error) {
-	if !isShort(len(b)) {
+	if !useRawSyscall(len(b)) {
 		return syscall.Read(int(fd), b)
 	}
 	return result(syscall.RawSyscall(unix.SYS_READ, fd, uintptr(unsafe.Pointer(&b[0])), uintptr(len(b))))
@@ -35,7 +35,7 @@ func Read(fd uintptr, b []byte) (int, error) {
 
 // Write is write(2). REQUIRES: fd does not block.
 func Write(fd uintptr, b []byte) (int, error) {
-	if !isShort(len(b)) {
+	if !useRawSyscall(len(b)) {
 		return syscall.Write(int(fd), b)
 	}
 	return result(syscall.RawSyscall(unix.SYS_WRITE, fd, uintptr(unsafe.Pointer(&b[0])), uintptr(len(b))))
@@ -46,14 +46,14 @@ func Writev(fd uintptr, parts [][]byte) (int, error) {
 	if len(parts) == 1 {
 		return Write(fd, parts[0])
 	}
-	var vector [shortParts]unix.Iovec
+	var vector [maxRawParts]unix.Iovec
 	bytes := 0
-	for i, p := range parts[:min(len(parts), shortParts)] {
+	for i, p := range parts[:min(len(parts), maxRawParts)] {
 		vector[i].Base = unsafe.SliceData(p)
 		vector[i].SetLen(len(p))
 		bytes += len(p)
 	}
-	if len(parts) <= shortParts && isShort(bytes) {
+	if len(parts) <= maxRawParts && useRawSyscall(bytes) {
 		return result(syscall.RawSyscall(unix.SYS_WRITEV, fd, uintptr(unsafe.Pointer(&vector[0])), uintptr(len(parts))))
 	}
 	if invariants.Enabled {

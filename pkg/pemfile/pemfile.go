@@ -38,8 +38,8 @@ func Check(content []byte) error {
 	}
 }
 
-// Authorities reads a file of CA certificates.
-func Authorities(file string) (*x509.CertPool, error) {
+// LoadCertPool reads a file of CA certificates.
+func LoadCertPool(file string) (*x509.CertPool, error) {
 	content, err := read(file)
 	if err != nil {
 		return nil, err
@@ -51,8 +51,8 @@ func Authorities(file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// Pair reads a certificate and its private key.
-func Pair(certFile, keyFile string) (tls.Certificate, error) {
+// LoadKeyPair reads a certificate and its private key.
+func LoadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
 	cert, err := read(certFile)
 	if err != nil {
 		return tls.Certificate{}, err

@@ -7,11 +7,11 @@ import (
 	"strconv"
 )
 
-const variable = "PEBBLEDASH_SEED"
+const seedEnvVar = "PEBBLEDASH_SEED"
 
 // First returns the first seed of a test. A test that needs several seeds counts up from it.
 func First() uint64 {
-	switch text := os.Getenv(variable); text {
+	switch text := os.Getenv(seedEnvVar); text {
 	case "":
 		return 1
 	case "new":
@@ -19,7 +19,7 @@ func First() uint64 {
 	default:
 		n, err := strconv.ParseUint(text, 10, 64)
 		if err != nil {
-			panic(fmt.Sprintf("%s must be a number or \"new\", not %q", variable, text))
+			panic(fmt.Sprintf("%s must be a number or \"new\", not %q", seedEnvVar, text))
 		}
 		return n
 	}

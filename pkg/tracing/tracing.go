@@ -47,7 +47,7 @@ const (
 	Reading
 	Read
 
-	steps
+	numSteps
 )
 
 // A Request holds the times at which one request passed its steps. Its methods may be called concurrently. The methods
@@ -55,7 +55,7 @@ const (
 type Request struct {
 	clock clock.Clock
 	// at holds the time of each step in Unix nanoseconds, or 0 if the request has not passed the step.
-	at [steps]atomic.Int64
+	at [numSteps]atomic.Int64
 }
 
 // New returns a Request in which no step is recorded yet.

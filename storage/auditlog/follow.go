@@ -99,9 +99,9 @@ func (l *Log) follow(ctx context.Context, member uint64) error {
 		}
 		cursor = answer[:cursorLen]
 		if err := l.commit(rows, key, cursor); err != nil {
-			if skipped, ok := l.warned.Allow(l.cfg.Clock.Now()); ok {
+			if skipped, ok := l.warnThrottle.Allow(l.cfg.Clock.Now()); ok {
 				l.cfg.Logger.Warn("cannot store another member's audit events; retrying until the events expire",
-					"expire_after", l.cfg.CatchUp, "suppressed", skipped, "error", err)
+					"expire_after", l.cfg.OutboxRetention, "suppressed", skipped, "error", err)
 			}
 			return err
 		}

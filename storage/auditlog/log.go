@@ -26,8 +26,8 @@ type Config struct {
 	// Horizon returns the retention cutoff for an etcd key. The key's audit events are dropped if they are older than
 	// the cutoff. A cutoff in the future drops them all.
 	Horizon func(key []byte) time.Time
-	// CatchUp is how long other members can copy an audit event after this member has received it (see [Log.Outbox]).
-	CatchUp time.Duration
+	// OutboxRetention is how long other members can copy an audit event after this member has received it (see [Log.Outbox]).
+	OutboxRetention time.Duration
 	// MaxBytes limits the size on disk. The oldest requests are deleted first.
 	MaxBytes int64
 	// Peers returns the IDs of the connected members. Fetch calls [Log.Outbox] on one of these members.
@@ -54,8 +54,8 @@ const (
 )
 
 var (
-	// ErrTooMany means that Find matched more than maxFound requests, or had to decode more than maxDecoded.
-	ErrTooMany = errors.New("auditlog: the query matches too many audit events")
+	// ErrTooManyEvents means that Find matched more than maxFound requests, or had to decode more than maxDecoded.
+	ErrTooManyEvents = errors.New("auditlog: the query matches too many audit events")
 
 	errClosed    = errors.New("auditlog: closed")
 	errQueueFull = errors.New("auditlog: audit events arrive faster than they can be written to disk")
@@ -64,14 +64,14 @@ var (
 
 // Log is an open audit log.
 type Log struct {
-	cfg  Config
-	db   *engine.DB
-	fuse *engine.Fuse
+	cfg     Config
+	db      *engine.DB
+	breaker *engine.Breaker
 	// wake notifies the writer that the queue is not empty.
-	wake    chan struct{}
-	stop    context.CancelFunc
-	workers sync.WaitGroup
-	warned  throttle.Throttle
+	wake         chan struct{}
+	stop         context.CancelFunc
+	workers      sync.WaitGroup
+	warnThrottle throttle.Throttle
 	// bytesSinceTrim counts the bytes written since the last trim.
 	bytesSinceTrim atomic.Int64
 	// floor is a Unix time in minutes. Requests that ended before that time may have been deleted to keep the log
@@ -116,13 +116,13 @@ func Open(cfg Config) (*Log, error) {
 
 func open(cfg Config) (*Log, error) {
 	l := &Log{cfg: cfg, wake: make(chan struct{}, 1), stop: func() {}}
-	l.fuse = engine.NewFuse(func(err error) error {
+	l.breaker = engine.NewBreaker(func(err error) error {
 		cfg.Logger.Error("this member's audit log has failed; until the member restarts, the history cannot show who made a "+
 			"change", "dir", cfg.Dir, "error", err)
 		return fmt.Errorf("auditlog: %w", err)
 	})
-	err := l.fuse.Open(engine.Config{
-		Dir: cfg.Dir, FS: cfg.FS, Log: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
+	err := l.breaker.Open(engine.Config{
+		Dir: cfg.Dir, FS: cfg.FS, EnableWAL: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
 		Logger: cfg.Logger, Clock: cfg.Clock,
 	}, func(db *engine.DB) (err error) {
 		l.db = db
@@ -146,10 +146,10 @@ func (l *Log) Close() error {
 	l.closeMu.Lock()
 	defer l.closeMu.Unlock()
 	l.closed = true
-	if l.fuse.Err() != nil {
+	if l.breaker.Err() != nil {
 		return nil // Do not close a failed database, because its Close could hang forever.
 	}
-	return l.fuse.Do(l.db.Close)
+	return l.breaker.Do(l.db.Close)
 }
 
 // do calls fn, which may use the database. It returns an error if the log is closed or has failed.
@@ -159,7 +159,7 @@ func (l *Log) do(fn func() error) error {
 	if l.closed {
 		return errClosed
 	}
-	return l.fuse.Do(fn)
+	return l.breaker.Do(fn)
 }
 
 // Add enqueues r without blocking. It ignores r if r predates the retained history of its key (see Config.Horizon).
@@ -194,7 +194,7 @@ func (l *Log) enqueue(r row) error {
 // Drop reports the loss of n requests, with a metric and a warning.
 func (l *Log) Drop(n int, reason error) {
 	l.cfg.Metrics.dropped.Add(float64(n))
-	if skipped, ok := l.warned.Allow(l.cfg.Clock.Now()); ok {
+	if skipped, ok := l.warnThrottle.Allow(l.cfg.Clock.Now()); ok {
 		l.cfg.Logger.Warn("dropped audit events; the history will show some changes without a user name", "events", n, "suppressed", skipped, "error", reason)
 	}
 }
@@ -283,7 +283,7 @@ func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 					engine.AppendPrefix(requestKey(resource, minute, name, class, last+1)))
 				for ok := it.First(); ok; ok = it.Next() {
 					if read++; read > maxDecoded {
-						return ErrTooMany
+						return ErrTooManyEvents
 					}
 					r := new(Request)
 					value, err := it.ValueAndErr()
@@ -297,7 +297,7 @@ func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 						continue
 					}
 					if found = append(found, r); len(found) > maxFound {
-						return ErrTooMany
+						return ErrTooManyEvents
 					}
 				}
 				if err := it.Error(); err != nil {

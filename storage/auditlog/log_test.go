@@ -30,7 +30,7 @@ const (
 func testConfig() (Config, *clock.Manual) {
 	now := clock.NewManual(time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC))
 	return Config{
-		Dir: "audit", FS: engine.NewMem(), Prefix: "/registry", CatchUp: time.Hour, MaxBytes: 1 << 30,
+		Dir: "audit", FS: engine.NewMem(), Prefix: "/registry", OutboxRetention: time.Hour, MaxBytes: 1 << 30,
 		Horizon: func(key []byte) time.Time {
 			retentions := map[string]time.Duration{"pods": 24 * time.Hour, "secrets": time.Hour, "events": -time.Hour}
 			return now.Now().Add(-retentions[strings.Split(string(key), "/")[2]])
@@ -99,7 +99,7 @@ func TestFind(t *testing.T) {
 	}
 	l.writeQueue()
 	_, err = l.Find(pod, at, at)
-	require.ErrorIs(t, err, ErrTooMany)
+	require.ErrorIs(t, err, ErrTooManyEvents)
 }
 
 func TestRequestsExpireWithTheHistory(t *testing.T) {
@@ -290,7 +290,7 @@ func TestOutboxAfterClockWasAhead(t *testing.T) {
 	cfg, now := testConfig()
 	l := openIdle(t, cfg)
 	l.sequence = uint64(now.Now().AddDate(1, 0, 0).UnixNano())
-	for range 2 * undatedEntries {
+	for range 2 * entriesKeptAfterClockStep {
 		l.Add(request(pod, "alice", now.Now(), 0))
 		l.writeQueue()
 	}
@@ -302,7 +302,7 @@ func TestOutboxAfterClockWasAhead(t *testing.T) {
 		entries++
 	}
 	require.NoError(t, it.Close())
-	require.Equal(t, undatedEntries, entries)
+	require.Equal(t, entriesKeptAfterClockStep, entries)
 	require.Equal(t, []string{"alice"}, usersAt(t, l, pod, now.Now()))
 }
 

@@ -15,9 +15,9 @@ import (
 const (
 	// trimInterval is how often the log deletes old requests.
 	trimInterval = 5 * time.Minute
-	// undatedEntries is how many batches of audit events stay available to other members after the clock was set back.
+	// entriesKeptAfterClockStep is how many batches of audit events stay available to other members after the clock was set back.
 	// Normally these batches expire by age (see trimOutbox).
-	undatedEntries = 100
+	entriesKeptAfterClockStep = 100
 )
 
 // maybeTrim trims the audit log if it may have outgrown Config.MaxBytes.
@@ -28,7 +28,7 @@ func (l *Log) maybeTrim(ctx context.Context) {
 }
 
 func (l *Log) tryTrim(ctx context.Context) {
-	if err := l.do(func() error { return l.trim(ctx) }); err != nil && ctx.Err() == nil && l.fuse.Err() == nil {
+	if err := l.do(func() error { return l.trim(ctx) }); err != nil && ctx.Err() == nil && l.breaker.Err() == nil {
 		l.cfg.Logger.Warn("cannot delete old audit events", "error", err)
 	}
 }
@@ -90,18 +90,18 @@ func (l *Log) deleteBefore(ctx context.Context, floor int64) (oldest int64, err 
 }
 
 // trimOutbox deletes old entries from the outbox, the table from which other members copy audit events. An entry is old
-// if it was added before floor, or if its age exceeds Config.CatchUp.
+// if it was added before floor, or if its age exceeds Config.OutboxRetention.
 func (l *Log) trimOutbox(ctx context.Context, floor time.Time) error {
 	now := l.cfg.Clock.Now()
-	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.CatchUp).UnixNano()))
+	keep := uint64(max(floor.UnixNano(), now.Add(-l.cfg.OutboxRetention).UnixNano()))
 	last, err := l.lastSequence()
 	if err != nil {
 		return err
 	}
-	if last > uint64(now.Add(l.cfg.CatchUp).UnixNano()) {
+	if last > uint64(now.Add(l.cfg.OutboxRetention).UnixNano()) {
 		// Sequence numbers are timestamps, and the newest entry's number lies in the future. So the clock must have
 		// been set back, and the ages of entries are unreliable. Keep a fixed number of entries instead.
-		keep = last + 1 - undatedEntries
+		keep = last + 1 - entriesKeptAfterClockStep
 	}
 	return l.deleteRange(ctx, numberKey(tableOutbox, 0), numberKey(tableOutbox, keep))
 }

@@ -48,7 +48,7 @@ func (st *State) AddUser(name string, hash []byte, noPassword bool) ([]Write, er
 	case st.users[name] != nil:
 		return nil, ErrUserAlreadyExist
 	}
-	u := User{Name: name, NoPassword: noPassword, Since: st.revision + 1}
+	u := User{Name: name, NoPassword: noPassword, PasswordRevision: st.revision + 1}
 	if !noPassword {
 		u.Password = hash
 	}
@@ -73,7 +73,7 @@ func (st *State) ChangePassword(name string, hash []byte) ([]Write, error) {
 		return nil, err
 	}
 	u := *old
-	u.Password, u.Since = nil, st.revision+1
+	u.Password, u.PasswordRevision = nil, st.revision+1
 	if !u.NoPassword {
 		u.Password = hash
 	}

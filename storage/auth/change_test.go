@@ -120,7 +120,7 @@ func TestLoad(t *testing.T) {
 	require.Equal(t, []string{"reader"}, st.Roles())
 	u, err := st.User("alice")
 	require.NoError(t, err)
-	require.Equal(t, &User{Name: "alice", Password: []byte("hash of alice"), Roles: []string{"reader"}, Since: 4}, u)
+	require.Equal(t, &User{Name: "alice", Password: []byte("hash of alice"), Roles: []string{"reader"}, PasswordRevision: 4}, u)
 	_, err = st.User("carol")
 	require.ErrorIs(t, err, ErrUserNotFound)
 	r, err := st.Role("reader")
@@ -260,7 +260,7 @@ func TestChanges(t *testing.T) {
 		"a user": {addUser("carol"), func(t *testing.T, st *State) {
 			t.Helper()
 			require.Contains(t, st.Users(), "carol")
-			require.Equal(t, st.Revision(), st.users["carol"].Since)
+			require.Equal(t, st.Revision(), st.users["carol"].PasswordRevision)
 		}},
 		"a user without a password": {addNoPassword("carol"), func(t *testing.T, st *State) {
 			t.Helper()
@@ -273,7 +273,7 @@ func TestChanges(t *testing.T) {
 		"a password": {password("alice", "new"), func(t *testing.T, st *State) {
 			t.Helper()
 			require.Equal(t, "new", string(st.users["alice"].Password))
-			require.Equal(t, st.Revision(), st.users["alice"].Since)
+			require.Equal(t, st.Revision(), st.users["alice"].PasswordRevision)
 			require.Equal(t, []string{"reader"}, st.users["alice"].Roles)
 		}},
 		"a password for a user without one": {password("cert", "new"), func(t *testing.T, st *State) {

@@ -98,7 +98,7 @@ func FromBuckets(buckets map[string]map[string][]byte) ([]Write, error) {
 		slices.Sort(from.Roles)
 		writes = append(writes, row(userPrefix+name, User{
 			Name: name, Password: from.Password, NoPassword: from.Options.GetNoPassword(),
-			Roles: from.Roles, Since: m.Revision,
+			Roles: from.Roles, PasswordRevision: m.Revision,
 		}))
 	}
 	return writes, nil

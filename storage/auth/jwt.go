@@ -28,7 +28,7 @@ type jwts struct {
 
 // seenJWT is a cached token that has been verified.
 type seenJWT struct {
-	who Identity
+	identity Identity
 	// expires is zero if the token does not expire.
 	expires time.Time
 }
@@ -55,11 +55,11 @@ func newJWTs(c *TokenConfig, options map[string]string) (*jwts, error) {
 	j.parser = jwt.NewParser(jwt.WithValidMethods([]string{j.method.Alg()}), jwt.WithTimeFunc(c.Clock.Now))
 	switch j.method.(type) {
 	case *jwt.SigningMethodRSA, *jwt.SigningMethodRSAPSS:
-		err = keys(j, pem.public, pem.private, jwt.ParseRSAPublicKeyFromPEM, jwt.ParseRSAPrivateKeyFromPEM)
+		err = parseKeyPair(j, pem.public, pem.private, jwt.ParseRSAPublicKeyFromPEM, jwt.ParseRSAPrivateKeyFromPEM)
 	case *jwt.SigningMethodECDSA:
-		err = keys(j, pem.public, pem.private, jwt.ParseECPublicKeyFromPEM, jwt.ParseECPrivateKeyFromPEM)
+		err = parseKeyPair(j, pem.public, pem.private, jwt.ParseECPublicKeyFromPEM, jwt.ParseECPrivateKeyFromPEM)
 	case *jwt.SigningMethodEd25519:
-		err = keys(j, pem.public, pem.private, jwt.ParseEdPublicKeyFromPEM, jwt.ParseEdPrivateKeyFromPEM)
+		err = parseKeyPair(j, pem.public, pem.private, jwt.ParseEdPublicKeyFromPEM, jwt.ParseEdPrivateKeyFromPEM)
 	case *jwt.SigningMethodHMAC:
 		if len(pem.private) == 0 {
 			return nil, errMissingKey
@@ -77,8 +77,8 @@ func newJWTs(c *TokenConfig, options map[string]string) (*jwts, error) {
 // publicKey is the interface that all of Go's public key types implement.
 type publicKey interface{ Equal(crypto.PublicKey) bool }
 
-// keys parses a key pair, and stores it in j. Either the public or the private key may be missing.
-func keys[Public, Private any](
+// parseKeyPair parses a key pair, and stores it in j. Either the public or the private key may be missing.
+func parseKeyPair[Public, Private any](
 	j *jwts, public, private []byte,
 	parsePublic func([]byte) (Public, error), parsePrivate func([]byte) (Private, error),
 ) error {
@@ -129,7 +129,7 @@ func (j *jwts) Verify(_ *State, token string) (Identity, bool) {
 	good := func(s seenJWT) bool { return s.expires.IsZero() || now.Before(s.expires) }
 	if s, ok := j.seen.get(token); ok {
 		if good(s) {
-			return s.who, true
+			return s.identity, true
 		}
 		j.seen.forget(token)
 		return Identity{}, false
@@ -144,10 +144,10 @@ func (j *jwts) Verify(_ *State, token string) (Identity, bool) {
 	if !named || !dated {
 		return Identity{}, false
 	}
-	s := seenJWT{who: Identity{User: user, Revision: uint64(revision)}}
+	s := seenJWT{identity: Identity{User: user, Revision: uint64(revision)}}
 	if exp, err := claims.GetExpirationTime(); err == nil && exp != nil {
 		s.expires = exp.Time
 	}
 	j.seen.put(token, s, now, good)
-	return s.who, true
+	return s.identity, true
 }

@@ -25,7 +25,7 @@ import (
 type simpleTokens struct {
 	ttl     time.Duration
 	cluster Members
-	// lastSharedAt is the last time that the cluster was seen using the old token format (versionShared), in Unix
+	// lastSharedAt is the last time that the cluster was seen using the old token format (versionSharedSecret), in Unix
 	// nanoseconds, or 0 if never. Tokens in the old format are accepted until one TTL after this time.
 	lastSharedAt atomic.Int64
 	// member is this member's ID. processID is a random number that is chosen on each start. Every issued token
@@ -41,8 +41,8 @@ type seenToken struct {
 	secret string
 	user   string
 	// version is the token's format version.
-	version byte
-	since   uint64
+	version          byte
+	passwordRevision uint64
 	// lastUsed is the time of the last use, in Unix nanoseconds on this member's clock.
 	lastUsed atomic.Int64
 }
@@ -58,13 +58,13 @@ type seenToken struct {
 //	user       bytes    the user's name
 //	signature  32 bytes HMAC-SHA256 of the fields above
 //
-// With versionShared, the HMAC key is the cluster-wide secret in the auth table. With versionOwn, it is the issuing
+// With versionSharedSecret, the HMAC key is the cluster-wide secret in the auth table. With versionMemberKey, it is the issuing
 // member's own key, and the secret is an extra input to the HMAC.
 const (
-	versionShared  = 1
-	versionOwn     = 2
-	tokenUser      = 1 + 5*8
-	tokenSignature = sha256.Size
+	versionSharedSecret = 1
+	versionMemberKey    = 2
+	tokenUserOffset     = 1 + 5*8
+	tokenSignatureLen   = sha256.Size
 )
 
 func newSimpleTokens(member uint64, ttl time.Duration, cluster Members) *simpleTokens {
@@ -82,9 +82,9 @@ func (t *simpleTokens) Issue(st *State, user string) (string, error) {
 	if a == nil || st.secret == "" {
 		return "", ErrAuthFailed
 	}
-	b := make([]byte, 0, tokenUser+len(user)+tokenSignature)
+	b := make([]byte, 0, tokenUserOffset+len(user)+tokenSignatureLen)
 	b = append(b, t.version())
-	for _, n := range [...]uint64{t.member, t.processID, t.serial.Add(1), uint64(t.now().Unix()), a.Since} {
+	for _, n := range [...]uint64{t.member, t.processID, t.serial.Add(1), uint64(t.now().Unix()), a.PasswordRevision} {
 		b = binary.BigEndian.AppendUint64(b, n)
 	}
 	b = append(b, user...)
@@ -97,11 +97,11 @@ func (t *simpleTokens) Issue(st *State, user string) (string, error) {
 
 // version returns the format version for new tokens. The version determines which key signs them.
 func (t *simpleTokens) version() byte {
-	if t.cluster.HaveTokenKeys() {
-		return versionOwn
+	if t.cluster.SupportsTokenKeys() {
+		return versionMemberKey
 	}
 	t.lastSharedAt.Store(t.now().UnixNano())
-	return versionShared
+	return versionSharedSecret
 }
 
 // now returns this member's time.
@@ -112,7 +112,7 @@ func (t *simpleTokens) now() time.Time {
 
 // keys returns the signing keys to try for the encoded token b, or nil if they are unknown.
 func (t *simpleTokens) keys(secret string, b []byte) [][]byte {
-	if b[0] == versionOwn {
+	if b[0] == versionMemberKey {
 		return t.cluster.TokenKeys(binary.BigEndian.Uint64(b[1:]))
 	}
 	return [][]byte{[]byte(secret)}
@@ -122,7 +122,7 @@ func (t *simpleTokens) keys(secret string, b []byte) [][]byte {
 func sign(key []byte, secret string, b []byte) []byte {
 	mac := hmac.New(sha256.New, key)
 	mac.Write(b)
-	if b[0] == versionOwn {
+	if b[0] == versionMemberKey {
 		// Make the signature depend on the auth table's secret. Disabling authentication deletes that secret, and so
 		// invalidates all tokens.
 		mac.Write([]byte(secret))
@@ -133,11 +133,11 @@ func sign(key []byte, secret string, b []byte) []byte {
 // accepts returns true if the given token format is allowed at the given time.
 func (t *simpleTokens) accepts(version byte, now time.Time) bool {
 	switch version {
-	case versionOwn:
+	case versionMemberKey:
 		// Always accept the newer format, because other members may start to issue it earlier than the local member.
 		return true
-	case versionShared:
-		return t.version() == versionShared || now.UnixNano()-t.lastSharedAt.Load() <= int64(t.ttl)
+	case versionSharedSecret:
+		return t.version() == versionSharedSecret || now.UnixNano()-t.lastSharedAt.Load() <= int64(t.ttl)
 	}
 	return false
 }
@@ -152,7 +152,7 @@ func (t *simpleTokens) Verify(st *State, token string) (Identity, bool) {
 		}
 	}
 	a := st.users[s.user]
-	if !t.accepts(s.version, now) || s.secret != st.secret || a == nil || a.Since != s.since ||
+	if !t.accepts(s.version, now) || s.secret != st.secret || a == nil || a.PasswordRevision != s.passwordRevision ||
 		now.UnixNano()-s.lastUsed.Load() > int64(t.ttl) {
 		t.seen.forget(token)
 		return Identity{}, false
@@ -167,10 +167,10 @@ func (t *simpleTokens) Verify(st *State, token string) (Identity, bool) {
 // parse verifies a token that is not cached. It returns nil if the token cannot be verified.
 func (t *simpleTokens) parse(secret, token string) *seenToken {
 	b, err := base64.RawURLEncoding.DecodeString(token)
-	if err != nil || len(b) < tokenUser+tokenSignature || !t.accepts(b[0], t.now()) || secret == "" {
+	if err != nil || len(b) < tokenUserOffset+tokenSignatureLen || !t.accepts(b[0], t.now()) || secret == "" {
 		return nil
 	}
-	signed, signature := b[:len(b)-tokenSignature], b[len(b)-tokenSignature:]
+	signed, signature := b[:len(b)-tokenSignatureLen], b[len(b)-tokenSignatureLen:]
 	if !slices.ContainsFunc(t.keys(secret, signed), func(key []byte) bool {
 		return hmac.Equal(signature, sign(key, secret, signed))
 	}) {
@@ -186,7 +186,7 @@ func (t *simpleTokens) parse(secret, token string) *seenToken {
 		return nil
 	}
 	age := theirs.Sub(time.Unix(int64(field(3)), 0))
-	s := &seenToken{secret: secret, version: b[0], user: string(signed[tokenUser:]), since: field(4)}
+	s := &seenToken{secret: secret, version: b[0], user: string(signed[tokenUserOffset:]), passwordRevision: field(4)}
 	s.lastUsed.Store(t.now().Add(-age).UnixNano())
 	return s
 }

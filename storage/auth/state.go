@@ -48,8 +48,8 @@ type User struct {
 	NoPassword bool `json:"no_password,omitempty"`
 	// Roles holds the names of the user's roles, sorted.
 	Roles []string `json:"roles,omitempty"`
-	// Since is the auth revision at which the user was created or the password was last changed.
-	Since uint64 `json:"since"`
+	// PasswordRevision is the auth revision at which the user was created or the password was last changed.
+	PasswordRevision uint64 `json:"since"`
 }
 
 // IsRoot reports whether the user may do everything.

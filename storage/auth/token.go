@@ -24,9 +24,9 @@ type Members interface {
 	// TokenKeys returns a member's recent signing keys, newest first, or nil if they are unknown. The local member's
 	// keys are always known. Keys exist only in memory, and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// HaveTokenKeys reports whether all members support per-member signing keys. Once it returns true, a member that
+	// SupportsTokenKeys reports whether all members support per-member signing keys. Once it returns true, a member that
 	// runs an older release cannot rejoin the cluster.
-	HaveTokenKeys() bool
+	SupportsTokenKeys() bool
 }
 
 // DefaultTokenTTL is the default lifetime of a token. It counts from a simple token's last use, or from the time when a

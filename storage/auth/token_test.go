@@ -58,7 +58,7 @@ func (a fakeMembers) TokenKeys(member uint64) [][]byte {
 	return keys
 }
 
-func (a fakeMembers) HaveTokenKeys() bool { return a.upgrading == nil || !*a.upgrading }
+func (a fakeMembers) SupportsTokenKeys() bool { return a.upgrading == nil || !*a.upgrading }
 
 func reads(files map[string][]byte) func(string) ([]byte, error) {
 	return func(name string) ([]byte, error) {
@@ -236,8 +236,8 @@ func TestSimpleTokensOfBackups(t *testing.T) {
 	// A forged token is also refused if it claims to be signed with a member's key.
 	b, err := base64.RawURLEncoding.DecodeString(forged)
 	require.NoError(t, err)
-	b = b[:len(b)-tokenSignature]
-	b[0] = versionOwn
+	b = b[:len(b)-tokenSignatureLen]
+	b[0] = versionMemberKey
 	b = append(b, sign([]byte("a guess"), st.secret, b)...)
 	refuses(t, first, st, base64.RawURLEncoding.EncodeToString(b))
 }

@@ -101,8 +101,8 @@ type ChangesWriter struct {
 	err     error
 }
 
-// changesBuffer is the size of a ChangesWriter's output buffer.
-const changesBuffer = 128 << 10
+// changesBufferBytes is the size of a ChangesWriter's output buffer.
+const changesBufferBytes = 128 << 10
 
 // NewChangesWriter begins a change set. It fills in head.TablesSum.
 func NewChangesWriter(out io.Writer, head ChangesHead, state *State, moments []mvcc.Moment) (*ChangesWriter, error) {
@@ -111,7 +111,7 @@ func NewChangesWriter(out io.Writer, head ChangesHead, state *State, moments []m
 	if err != nil {
 		return nil, err
 	}
-	w := &ChangesWriter{out: bufio.NewWriterSize(out, changesBuffer)}
+	w := &ChangesWriter{out: bufio.NewWriterSize(out, changesBufferBytes)}
 	w.record(kindHead, text)
 	w.state(state)
 	for _, m := range moments {

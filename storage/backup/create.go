@@ -110,8 +110,8 @@ func (c *Creation) has(f File) bool {
 	return ok && size == f.Size
 }
 
-// Has tries to reuse a stored copy of f for the new backup. It returns false if the repository has no such copy.
-func (c *Creation) Has(ctx context.Context, f File) (bool, error) {
+// TryReuse tries to reuse a stored copy of f for the new backup. It returns false if the repository has no such copy.
+func (c *Creation) TryReuse(ctx context.Context, f File) (bool, error) {
 	f.Generation = c.generationOf(f)
 	if err := f.check(); err != nil || !c.has(f) {
 		return false, err

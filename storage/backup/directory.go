@@ -28,10 +28,10 @@ const (
 const (
 	dirMode       = 0o700
 	writeCategory = "pebbledash-backup"
-	// segmentTemp is the name prefix of the temporary file to which a segment is written. Clean deletes such a file
-	// only when it is older than segmentTempLife, because another process may be writing it without a lock.
-	segmentTemp     = "segment-"
-	segmentTempLife = time.Hour
+	// segmentTempPrefix is the name prefix of the temporary file to which a segment is written. Clean deletes such a file
+	// only when it is older than segmentTempTTL, because another process may be writing it without a lock.
+	segmentTempPrefix = "segment-"
+	segmentTempTTL    = time.Hour
 )
 
 // directory is a Store in a directory. It writes an object in tmp/, syncs it, and renames it.
@@ -39,8 +39,8 @@ type directory struct {
 	fs    engine.FS
 	root  string
 	clock clock.Clock
-	// flocks enables file locks. It is false if no other process can access the file system.
-	flocks bool
+	// useFlock enables file locks. It is false if no other process can access the file system.
+	useFlock bool
 }
 
 func (d *directory) String() string { return d.root }
@@ -88,7 +88,7 @@ func (d *directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
 func (d *directory) Put(_ context.Context, name string) (Upload, error) {
 	temp := rand.Text()
 	if strings.HasPrefix(name, changesName+"/") {
-		temp = segmentTemp + temp
+		temp = segmentTempPrefix + temp
 	}
 	u := &fileUpload{d: d, name: name, temp: d.path(path.Join(tempName, temp))}
 	err := d.makeDir(d.path(tempName))
@@ -189,8 +189,8 @@ func (d *directory) Clean(context.Context) error {
 			continue
 		}
 		temp := d.path(path.Join(tempName, name))
-		if strings.HasPrefix(name, segmentTemp) {
-			if info, err := d.fs.Stat(temp); err != nil || d.clock.Since(info.ModTime()).Abs() < segmentTempLife {
+		if strings.HasPrefix(name, segmentTempPrefix) {
+			if info, err := d.fs.Stat(temp); err != nil || d.clock.Since(info.ModTime()).Abs() < segmentTempTTL {
 				continue
 			}
 		}
@@ -214,12 +214,12 @@ func (d *directory) Clean(context.Context) error {
 // of readers. Two ToCreate locks exclude each other.
 func (d *directory) Lock(_ context.Context, use LockPurpose) (Lock, error) {
 	var held flocks
-	if !d.flocks {
+	if !d.useFlock {
 		return &held, nil
 	}
-	err := held.take(d.path(lockName), use == ToPrune)
+	err := held.acquire(d.path(lockName), use == ToPrune)
 	if err == nil && use == ToCreate {
-		err = held.take(d.path(createLockName), true)
+		err = held.acquire(d.path(createLockName), true)
 	}
 	if err != nil {
 		return nil, errors.Join(err, held.Close())
@@ -232,8 +232,8 @@ func (*directory) LocksExpire() bool { return false }
 // flocks holds the open files that are locked with flock.
 type flocks []*os.File
 
-// take opens and locks the file at path. It adds the open file to l.
-func (l *flocks) take(path string, exclusive bool) error {
+// acquire opens and locks the file at path. It adds the open file to l.
+func (l *flocks) acquire(path string, exclusive bool) error {
 	how, flags := syscall.LOCK_SH, os.O_RDONLY|os.O_CREATE
 	if exclusive {
 		how, flags = syscall.LOCK_EX, os.O_RDWR|os.O_CREATE

@@ -203,14 +203,14 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minJump is the threshold for suspecting a clock jump. Consecutive backups or segments are checked for a jump only if
-// their timestamps are more than minJump apart.
-const minJump = time.Minute
+// minClockJump is the threshold for suspecting a clock jump. Consecutive backups or segments are checked for a jump only if
+// their timestamps are more than minClockJump apart.
+const minClockJump = time.Minute
 
 // jumpsOver reports whether the member's clock jumped forward past time t between span.steps[i] and span.steps[i+1].
 func (span *Span) jumpsOver(i int, t time.Time) bool {
 	from, to := span.steps[i].Time, span.steps[min(i+1, len(span.steps)-1)].Time
-	if from.Equal(t) || to.Sub(from) <= minJump {
+	if from.Equal(t) || to.Sub(from) <= minClockJump {
 		return false
 	}
 	// A long gap between two timestamps is either a real pause or a clock jump. To decide, look at the earlier and

@@ -218,9 +218,9 @@ func TestVerifyCannotCheck(t *testing.T) {
 		{mem, failing(engine.NewMem(), errorfs.OpMkdirAll, "", syscall.EROFS), syscall.EROFS},
 	} {
 		cfg := backup.Config{Dir: "r", FS: tc.repository}
-		c, got := catalog(t, cfg), backup.Verified{}
+		c, got := catalog(t, cfg), backup.VerifyResult{}
 		scratch := memScratch(tc.scratch)
-		require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), scratch, func(v backup.Verified) { got = v }))
+		require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), scratch, func(v backup.VerifyResult) { got = v }))
 		require.Empty(t, got.Damage)
 		require.ErrorIs(t, got.Err, tc.want)
 	}
@@ -236,8 +236,8 @@ func TestVerifyBesidePrune(t *testing.T) {
 	checks := catalog(t, cfg).Checks([]string{old.ID})
 	_, err = prune(t.Context(), cfg, 1)
 	require.NoError(t, err)
-	var got backup.Verified
-	require.NoError(t, open(t, cfg).Verify(t.Context(), checks, memScratch(engine.NewMem()), func(v backup.Verified) { got = v }))
+	var got backup.VerifyResult
+	require.NoError(t, open(t, cfg).Verify(t.Context(), checks, memScratch(engine.NewMem()), func(v backup.VerifyResult) { got = v }))
 	require.Empty(t, got.Damage)
 	require.ErrorContains(t, got.Err, "prune")
 }
@@ -253,7 +253,7 @@ func TestHoles(t *testing.T) {
 		damage := func() (text string) {
 			c := catalog(t, cfg)
 			scratch := memScratch(engine.NewMem())
-			require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), scratch, func(v backup.Verified) {
+			require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), scratch, func(v backup.VerifyResult) {
 				text += strings.Join(v.Damage, "\n")
 			}))
 			return text
@@ -280,7 +280,7 @@ func TestHoles(t *testing.T) {
 		// is unreadable, Verify must report a read error instead of damage.
 		c, unreadable := catalog(t, cfg), backup.Config{Dir: "r", FS: failing(cfg.FS, errorfs.OpOpen, "r/changes/", syscall.EACCES)}
 		var errs []error
-		require.NoError(t, open(t, unreadable).Verify(t.Context(), c.Checks(c.IDs), memScratch(engine.NewMem()), func(v backup.Verified) {
+		require.NoError(t, open(t, unreadable).Verify(t.Context(), c.Checks(c.IDs), memScratch(engine.NewMem()), func(v backup.VerifyResult) {
 			require.NotContains(t, strings.Join(v.Damage, "\n"), hole)
 			errs = append(errs, v.Err)
 		}))

@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// Pruned is the result of Prune.
-type Pruned struct {
+// PruneResult is the result of Prune.
+type PruneResult struct {
 	// Removed are the IDs of the removed backups.
 	Removed []string
 	// Files counts the removed backup files and [Segment] files, and Bytes is their total size.
@@ -22,7 +22,7 @@ type Pruned struct {
 // needed. If it is interrupted, the next Prune completes the work.
 //
 // It is safe to run Prune while other processes create backups. This holds even if Prune's lock expires midway.
-func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err error) {
+func (r *Repository) Prune(ctx context.Context, rule Retention) (p PruneResult, err error) {
 	if min(rule.Last, rule.Hourly, rule.Daily, rule.Weekly) < 0 || rule.Within < 0 || rule == (Retention{}) {
 		return p, errors.New("the --keep flags must not be negative, and at least one must be positive")
 	}
@@ -42,7 +42,7 @@ func (r *Repository) Prune(ctx context.Context, rule Retention) (p Pruned, err e
 		return p, fmt.Errorf("nothing was removed: %w", err)
 	}
 	ownNames := ownNamesPattern()
-	maps.DeleteFunc(unneeded, func(name string, _ int64) bool { return !ownNames.MatchString(name) || c.isCurrent(name) })
+	maps.DeleteFunc(unneeded, func(name string, _ int64) bool { return !ownNames.MatchString(name) || c.isAfterNewestBackup(name) })
 	kept := rule.keeps(c)
 	var removed, manifests []string
 	for _, id := range c.IDs {
@@ -101,9 +101,9 @@ func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[st
 	return c, stored, lock, nil
 }
 
-// isCurrent reports whether the named file was written after the newest backup was added. A backup in progress may need
+// isAfterNewestBackup reports whether the named file was written after the newest backup was added. A backup in progress may need
 // such a file.
-func (c *Catalog) isCurrent(name string) bool {
+func (c *Catalog) isAfterNewestBackup(name string) bool {
 	_, generation, ok := strings.Cut(name, generationSeparator)
 	return ok && (len(c.Backups) == 0 || generation >= c.Backups[len(c.Backups)-1].ID)
 }

@@ -88,7 +88,7 @@ func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
 	case cfg.Dir == "":
 		return nil, errors.New("no repository specified; set --repository")
 	case cfg.FS == nil:
-		r.store = &directory{fs: engine.OSFS(), root: cfg.Dir, clock: r.clock, flocks: true}
+		r.store = &directory{fs: engine.OSFS(), root: cfg.Dir, clock: r.clock, useFlock: true}
 	default:
 		r.store = &directory{fs: cfg.FS, root: cfg.Dir, clock: r.clock}
 	}
@@ -170,7 +170,7 @@ func ownNamesPattern() *regexp.Regexp {
 		backupsName + `/` + manifest,
 		filesName + `/[0-9a-f]{2}/` + sum + generation,
 		filesName + `/increments/` + incrementPrefix + `[a-z2-7]{26}` + generation,
-		tempName + `/(` + segmentTemp + `)?` + random,
+		tempName + `/(` + segmentTempPrefix + `)?` + random,
 		// An older release (commit c6eac26) uses these names for temporary files.
 		tempName + `/(` + labelName + `|` + manifest + `|\d+-` + sum + `)`,
 	}, `|`) + `)$`)

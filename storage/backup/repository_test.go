@@ -60,7 +60,7 @@ func add(ctx context.Context, cfg backup.Config, c content, m *backup.Manifest, 
 
 func addFiles(ctx context.Context, to *backup.Creation, c content) error {
 	for _, name := range slices.Sorted(maps.Keys(c)) {
-		has, err := to.Has(ctx, c.file(name))
+		has, err := to.TryReuse(ctx, c.file(name))
 		if err == nil && !has {
 			err = to.Write(ctx, c.file(name), strings.NewReader(c[name]))
 		}
@@ -71,10 +71,10 @@ func addFiles(ctx context.Context, to *backup.Creation, c content) error {
 	return nil
 }
 
-func prune(ctx context.Context, cfg backup.Config, keep int) (backup.Pruned, error) {
+func prune(ctx context.Context, cfg backup.Config, keep int) (backup.PruneResult, error) {
 	r, err := backup.Open(ctx, cfg)
 	if err != nil {
-		return backup.Pruned{}, err
+		return backup.PruneResult{}, err
 	}
 	return r.Prune(ctx, backup.Retention{Last: keep})
 }
@@ -157,7 +157,7 @@ func TestRepository(t *testing.T) {
 
 	p, err := prune(t.Context(), cfg, 1)
 	require.NoError(t, err)
-	require.Equal(t, backup.Pruned{Removed: []string{first.ID}, Files: 2, Bytes: 1}, p)
+	require.Equal(t, backup.PruneResult{Removed: []string{first.ID}, Files: 2, Bytes: 1}, p)
 	check(t, cfg, second.ID, two)
 	p, err = prune(t.Context(), cfg, 3)
 	require.NoError(t, err)

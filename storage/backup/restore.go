@@ -79,7 +79,7 @@ type Restore struct {
 	Repository *Repository
 	DB         *engine.DB
 	// Keep reports whether to restore the given row of cluster data, such as a user or an alarm. See
-	// mvcc.Adoption.Keep.
+	// mvcc.AdoptConfig.Keep.
 	Keep func(table, row string) bool
 	// Bump is added to the restored revision. If Bump is not 0, the state is also compacted at the new revision.
 	Bump int64
@@ -103,7 +103,7 @@ type Restore struct {
 
 // Run brings the database checkpoint in rs.DB forward to the plan's target point in time.
 func (rs *Restore) Run(ctx context.Context, p *Plan) (err error) {
-	if rs.Bump > 0 && rs.Bump > mvcc.MaxImported-p.Revision {
+	if rs.Bump > 0 && rs.Bump > mvcc.MaxImportedRevision-p.Revision {
 		return fmt.Errorf("--bump-revision is too large for a backup at revision %d", p.Revision)
 	}
 	if rs.routes, err = route.Decode(p.Backup.Routes); err != nil {
@@ -150,8 +150,8 @@ func (rs *Restore) adopt(ctx context.Context, bump int64) error {
 	if rs.Revision = rs.position.Revision + bump; bump > 0 {
 		rs.Compacted = rs.Revision
 	}
-	_, err := mvcc.Adopt(ctx, rs.DB, rs.groups, mvcc.Adoption{
-		At: rs.position.Revision, Revision: rs.Revision, Compacted: rs.Compacted, Keep: rs.Keep,
+	_, err := mvcc.Adopt(ctx, rs.DB, rs.groups, mvcc.AdoptConfig{
+		BackupRevision: rs.position.Revision, Revision: rs.Revision, Compacted: rs.Compacted, Keep: rs.Keep,
 	})
 	return err
 }

@@ -11,22 +11,22 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Verified is the result of Verify for one backup and the [Segment] files that follow it.
-type Verified struct {
+// VerifyResult is the result of Verify for one backup and the [Segment] files that follow it.
+type VerifyResult struct {
 	ID       string
 	Revision int64
 	// Rows counts the rows of all groups.
 	Rows mvcc.Rows
 	// Hash is etcd's HashKV of the keys at Revision, without their older versions.
 	Hash uint32
-	// EqualsMember is true if the restored data has the hash that the member reported at backup time.
-	EqualsMember bool
-	// EqualsChanges is true if this backup matches the segments that lead up to it. To check this, Verify restores the
+	// MatchesMemberHash is true if the restored data has the hash that the member reported at backup time.
+	MatchesMemberHash bool
+	// MatchesSegments is true if this backup matches the segments that lead up to it. To check this, Verify restores the
 	// previous backup, applies the segments, and compares the result's hash with this backup's hash.
-	EqualsChanges bool
+	MatchesSegments bool
 	// Segments is the number of segments that were applied. Reached is the resulting revision.
-	Segments int
-	Reached  int64
+	Segments        int
+	ReachedRevision int64
 	// Damage describes each problem that was found.
 	Damage []string
 	// Err is set if the check could not finish. It does not mean that the backup is damaged.
@@ -69,13 +69,13 @@ func (c *Catalog) Checks(ids []string) (checks []Check) {
 
 // Verify restores each backup into the scratch directory, checks its rows and its hash, and calls onResult. It returns
 // an error only if ctx ends.
-func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onResult func(Verified)) error {
+func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onResult func(VerifyResult)) error {
 	// replayedHashes holds the hash that each backup is expected to have, by backup ID. The hash comes from restoring
 	// the previous backup and applying the segments between the two.
 	replayedHashes := map[string]uint32{}
 	for _, c := range checks {
 		m := c.Plan.Backup
-		v := Verified{ID: m.ID, Revision: m.Revision}
+		v := VerifyResult{ID: m.ID, Revision: m.Revision}
 		err := r.WithRestored(ctx, m.Plan(), s, func(restored *Restored) (err error) {
 			if err := v.checkBackup(ctx, restored, m, replayedHashes); err != nil || len(c.Plan.Segments) == 0 {
 				return err
@@ -83,7 +83,7 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 			if err := restored.advance(ctx, c.Plan); err != nil {
 				return err
 			}
-			v.Segments, v.Reached = len(c.Plan.Segments), c.Plan.Revision
+			v.Segments, v.ReachedRevision = len(c.Plan.Segments), c.Plan.Revision
 			if c.next == nil {
 				_, err = v.checkRows(ctx, restored)
 			} else if replayedHashes[c.next.ID], err = restored.Hash(ctx, c.next.Revision); err != nil {
@@ -137,7 +137,7 @@ func (r *Repository) wasPruned(ctx context.Context, c Check) bool {
 // checkHole adds the hole h to v.Damage, unless the hole is expected. A hole is expected if a backup follows it and the
 // cluster compacted the missing revisions before they were backed up. checkHole returns an error if it cannot determine
 // the hole's cause.
-func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error {
+func (r *Repository) checkHole(ctx context.Context, h *Hole, v *VerifyResult) error {
 	var compacted int64
 	err := r.readSegment(ctx, h.Next, func(changes *ChangesReader) error {
 		compacted = changes.Head.Compacted
@@ -147,16 +147,16 @@ func (r *Repository) checkHole(ctx context.Context, h *Hole, v *Verified) error 
 		return err
 	}
 	if err != nil || !h.Bridged || compacted < h.From.Revision {
-		v.damage("%v", h)
+		v.addDamage("%v", h)
 	}
 	return nil
 }
 
-func (v *Verified) damage(format string, args ...any) {
+func (v *VerifyResult) addDamage(format string, args ...any) {
 	v.Damage = append(v.Damage, fmt.Sprintf(format, args...))
 }
 
-func (v *Verified) checkBackup(
+func (v *VerifyResult) checkBackup(
 	ctx context.Context, restored *Restored, m *Manifest, replayed map[string]uint32,
 ) (err error) {
 	if v.Rows, err = v.checkRows(ctx, restored); err != nil {
@@ -166,16 +166,16 @@ func (v *Verified) checkBackup(
 		return err
 	}
 	if want, ok := replayed[m.ID]; ok {
-		if v.EqualsChanges = want == v.Hash; !v.EqualsChanges {
-			v.damage("its hash is %d, but replaying the changes since the previous backup gives hash %d", v.Hash, want)
+		if v.MatchesSegments = want == v.Hash; !v.MatchesSegments {
+			v.addDamage("its hash is %d, but replaying the changes since the previous backup gives hash %d", v.Hash, want)
 		}
 	}
 	if m.Hash == nil {
 		return nil
 	}
 	got, err := restored.Hash(ctx, m.Hash.Compacted)
-	if v.EqualsMember = got == m.Hash.Sum; !v.EqualsMember && err == nil {
-		v.damage("the hash of the restored data (including old versions) is %d, but the member reported %d", got, m.Hash.Sum)
+	if v.MatchesMemberHash = got == m.Hash.Sum; !v.MatchesMemberHash && err == nil {
+		v.addDamage("the hash of the restored data (including old versions) is %d, but the member reported %d", got, m.Hash.Sum)
 	}
 	return err
 }
@@ -183,7 +183,7 @@ func (v *Verified) checkBackup(
 // maxDamage limits the number of problems that are reported for one group.
 const maxDamage = 20
 
-func (v *Verified) checkRows(ctx context.Context, restored *Restored) (all mvcc.Rows, err error) {
+func (v *VerifyResult) checkRows(ctx context.Context, restored *Restored) (all mvcc.Rows, err error) {
 	stores, err := restored.stores()
 	if err != nil {
 		return all, err
@@ -193,11 +193,11 @@ func (v *Verified) checkRows(ctx context.Context, restored *Restored) (all mvcc.
 		damaged := 0
 		rows, err := stores[i].Verify(ctx, func(key []byte) bool { return routes.Of(key) == g.ID }, func(damage string) {
 			if damaged++; damaged <= maxDamage {
-				v.damage("group %s: %s", g.Name, damage)
+				v.addDamage("group %s: %s", g.Name, damage)
 			}
 		})
 		if more := damaged - maxDamage; more > 0 {
-			v.damage("group %s: %d more problems are not shown", g.Name, more)
+			v.addDamage("group %s: %d more problems are not shown", g.Name, more)
 		}
 		if err != nil {
 			return all, fmt.Errorf("cannot verify group %q: %w", g.Name, err)

@@ -21,7 +21,7 @@ func Check(r io.ReaderAt, size int64) error {
 		return fmt.Errorf("bolt: %w", err)
 	}
 	c.seen = make([]uint64, c.pages/64+1)
-	if err := c.page(root, 0, true, nil); err != nil {
+	if err := c.checkPage(root, 0, true, nil); err != nil {
 		return fmt.Errorf("bolt: %w", err)
 	}
 	return nil
@@ -69,9 +69,9 @@ func (c *checker) readMeta(size int64) (root uint64, err error) {
 	return root, nil
 }
 
-// take returns the content of a page and its overflow pages, and marks these pages as seen. The content may lack
+// readPage returns the content of a page and its overflow pages, and marks these pages as seen. The content may lack
 // trailing padding.
-func (c *checker) take(id uint64) ([]byte, error) {
+func (c *checker) readPage(id uint64) ([]byte, error) {
 	if id < 2 || id >= c.pages {
 		return nil, fmt.Errorf("page %d is out of range", id)
 	}
@@ -124,21 +124,21 @@ func element(kind uint16, e []byte) (at, keyLen, valueLen uint32) {
 	return binary.LittleEndian.Uint32(e), binary.LittleEndian.Uint32(e[4:]), 0
 }
 
-// page checks the given page and its subtree. parentKey is the key under which the parent refers to the page.
+// checkPage checks the given page and its subtree. parentKey is the key under which the parent refers to the page.
 // inNameTree is true if the page belongs to the tree of bucket names.
-func (c *checker) page(id uint64, depth int, inNameTree bool, parentKey []byte) error {
-	b, err := c.take(id)
+func (c *checker) checkPage(id uint64, depth int, inNameTree bool, parentKey []byte) error {
+	b, err := c.readPage(id)
 	if err == nil && depth > maxDepth {
 		err = errors.New("the tree is too deep")
 	}
 	if err != nil {
 		return err
 	}
-	return c.elements(fmt.Sprintf("page %d", id), b, depth, inNameTree, parentKey)
+	return c.checkElements(fmt.Sprintf("page %d", id), b, depth, inNameTree, parentKey)
 }
 
-// elements checks the elements of a page. The page may be stored inline in a bucket's value.
-func (c *checker) elements(name string, b []byte, depth int, inNameTree bool, parentKey []byte) error {
+// checkElements checks the elements of a page. The page may be stored inline in a bucket's value.
+func (c *checker) checkElements(name string, b []byte, depth int, inNameTree bool, parentKey []byte) error {
 	if len(b) < headerLen {
 		return fmt.Errorf("%s is too short for a page header: got %d bytes", name, len(b))
 	}
@@ -162,9 +162,9 @@ func (c *checker) elements(name string, b []byte, depth int, inNameTree bool, pa
 		var err error
 		switch {
 		case kind == kindBranch:
-			err = c.page(binary.LittleEndian.Uint64(e[8:]), depth+1, inNameTree, key)
+			err = c.checkPage(binary.LittleEndian.Uint64(e[8:]), depth+1, inNameTree, key)
 		case binary.LittleEndian.Uint32(e)&flagBucket != 0:
-			err = c.bucket(e[at+keyLen:at+keyLen+valueLen], depth+1, inNameTree)
+			err = c.checkBucket(e[at+keyLen:at+keyLen+valueLen], depth+1, inNameTree)
 		case inNameTree:
 			err = fmt.Errorf("%s: element %d is not a bucket", name, i)
 		}
@@ -175,16 +175,16 @@ func (c *checker) elements(name string, b []byte, depth int, inNameTree bool, pa
 	return nil
 }
 
-// bucket checks the bucket that the given value describes. A small bucket's page is stored inline in that value.
-func (c *checker) bucket(value []byte, depth int, allowed bool) error {
+// checkBucket checks the bucket that the given value describes. A small bucket's page is stored inline in that value.
+func (c *checker) checkBucket(value []byte, depth int, allowed bool) error {
 	if len(value) < 16 || !allowed {
 		return fmt.Errorf("truncated or unexpected bucket (%d bytes)", len(value))
 	}
 	if root := binary.LittleEndian.Uint64(value); root != 0 {
-		return c.page(root, depth, false, nil)
+		return c.checkPage(root, depth, false, nil)
 	}
 	if inside := value[16:]; len(inside) < headerLen || binary.LittleEndian.Uint16(inside[8:]) != kindLeaf {
 		return errors.New("an inline bucket has no leaf page")
 	}
-	return c.elements("an inline bucket", value[16:], depth, false, nil)
+	return c.checkElements("an inline bucket", value[16:], depth, false, nil)
 }

@@ -34,11 +34,11 @@ const (
 	// maxKey and maxValue are bbolt's limits.
 	maxKey   = 32768
 	maxValue = math.MaxInt32 - 2
-	// minBranch is the minimum number of elements in a branch page.
-	minBranch = 2
+	// minBranchElements is the minimum number of elements in a branch page.
+	minBranchElements = 2
 
-	// maxWaste limits the unused space in a leaf to 1/maxWaste of the leaf's size. The last leaf of a tree is exempt.
-	maxWaste = 16
+	// maxWasteDivisor limits the unused space in a leaf to 1/maxWasteDivisor of the leaf's size. The last leaf of a tree is exempt.
+	maxWasteDivisor = 16
 )
 
 // Layout describes a bbolt file before it is written. [Plan] computes it.
@@ -61,7 +61,7 @@ func Plan(addRows func(*Writer) error) (Layout, error) {
 // Write writes the file to out. The layout must come from [Plan], and addRows must produce the same rows as it did for
 // Plan.
 func Write(out io.Writer, l Layout, addRows func(*Writer) error) error {
-	w := &Writer{out: out, next: firstPage, planned: l.namesPage}
+	w := &Writer{out: out, next: firstPage, plannedEndPage: l.namesPage}
 	for i := range uint64(2) {
 		w.writeMeta(l, i)
 	}
@@ -83,9 +83,9 @@ type Writer struct {
 	next uint64
 	err  error
 
-	// planned is the number of the first page after the buckets, as computed by [Plan]. If the buckets end earlier,
+	// plannedEndPage is the number of the first page after the buckets, as computed by [Plan]. If the buckets end earlier,
 	// padding fills the gap. The field is 0 during Plan.
-	planned uint64
+	plannedEndPage uint64
 	// names is the top-level tree, which lists the buckets.
 	names tree
 	// rows is the tree of the current bucket.
@@ -101,7 +101,7 @@ func (w *Writer) run(fill func(*Writer) error) (Layout, error) {
 	if err := fill(w); err != nil {
 		return Layout{}, err
 	}
-	w.closeBucket(w.planned)
+	w.closeBucket(w.plannedEndPage)
 	names := w.next
 	root := w.finish(&w.names, 0)
 	return Layout{root: root, namesPage: names, pages: w.next}, w.err
@@ -145,8 +145,8 @@ func (w *Writer) Reserve(rows, bytes int64, maxKey int) error {
 		return fmt.Errorf("bolt: cannot reserve pages: a key is too long: got %d bytes, want at most %d",
 			maxKey, maxReserveKey)
 	}
-	// Assume the worst case, in which 1/maxWaste of every leaf page is unused.
-	const used = PageSize - PageSize/maxWaste - headerLen
+	// Assume the worst case, in which 1/maxWasteDivisor of every leaf page is unused.
+	const used = PageSize - PageSize/maxWasteDivisor - headerLen
 	total := uint64(bytes) + uint64(rows)*elementLen
 	// Add two pages: the division rounds down, and the last leaf may be almost empty.
 	leaves := total/used + 2
@@ -190,7 +190,7 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	// If the row does not fit, either start a new leaf or extend this leaf with overflow pages. To avoid wasting space,
 	// start a new leaf only if this one is nearly full.
 	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
-	if l.count > 0 && grown > pages && (pages-l.size())*maxWaste <= pages {
+	if l.count > 0 && grown > pages && (pages-l.size())*maxWasteDivisor <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))
 	}
 	if l.count == 0 {
@@ -253,7 +253,7 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 	}
 	e := branchElement{bytes.Clone(key), page}
 	b := &t.branches[level]
-	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranch {
+	if n := len(b.elements); b.size+e.size() > PageSize && n > minBranchElements {
 		// A branch needs at least two elements, so also move the full page's last element to the new page.
 		last := b.elements[n-1]
 		b.elements = b.elements[:n-1]

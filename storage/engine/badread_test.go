@@ -24,7 +24,7 @@ func TestBadReadDuringOpen(t *testing.T) {
 				db, err := engine.Open(cfg)
 				require.NoError(t, err)
 				set(t, db, 'a', 0, 10, "a")
-				if !cfg.Log {
+				if !cfg.EnableWAL {
 					require.NoError(t, db.Flush())
 				}
 				require.NoError(t, db.Close())
@@ -36,7 +36,7 @@ func TestBadReadDuringOpen(t *testing.T) {
 				spoiled = fs.countdown.Load() <= 0
 				require.True(t, spoiled || read > 1 && err == nil)
 				require.False(t, engine.IsBroken(err))
-				require.Equal(t, map[string]int{"a": 10}, spanValues(t, open(t, mem, cfg.Log), 'a'), "read %d", read)
+				require.Equal(t, map[string]int{"a": 10}, spanValues(t, open(t, mem, cfg.EnableWAL), 'a'), "read %d", read)
 			}
 		})
 	}
@@ -50,7 +50,7 @@ func TestBadReadDuringCompaction(t *testing.T) {
 			for read, spoiled := int64(1), true; spoiled; read++ {
 				mem := engine.NewCrashableMem()
 				fs := &badReadFS{FS: mem, files: ".sst", corrupts: corrupts}
-				fuse := engine.NewFuse(func(err error) error { return err })
+				fuse := engine.NewBreaker(func(err error) error { return err })
 				cfg := config(fs, false)
 				cfg.CacheBytes, cfg.Fatal = 1, fuse.Fatal
 				db, err := engine.Open(cfg)
@@ -82,7 +82,7 @@ func TestBadReadDuringFuseOpen(t *testing.T) {
 		cfg := config(fs, false)
 		cfg.CacheBytes = 1
 		var db *engine.DB
-		err := engine.NewFuse(func(err error) error { return err }).Open(cfg, func(opened *engine.DB) (err error) {
+		err := engine.NewBreaker(func(err error) error { return err }).Open(cfg, func(opened *engine.DB) (err error) {
 			db = opened
 			flushVersions(t, db)
 			lower, upper := spanBounds('a')

@@ -15,12 +15,12 @@ const (
 	maxHoldGrowth = 16 << 20
 	// evictionStep is the smallest step for shrinking the cache, in bytes.
 	evictionStep = 1 << 20
-	// busyMisses is the number of misses per second above which the cache may double. At that rate, misses cost about
+	// highMissRate is the number of misses per second above which the cache may double. At that rate, misses cost about
 	// 1% of a CPU.
-	busyMisses = 2000
-	// If misses stay at or below calmMisses per second for calmTime, the cache shrinks by a quarter.
-	calmMisses = 200
-	calmTime   = 30 * time.Second
+	highMissRate = 2000
+	// If misses stay at or below lowMissRate per second for shrinkDelay, the cache shrinks by a quarter.
+	lowMissRate = 200
+	shrinkDelay = 30 * time.Second
 )
 
 // Cache is a block cache whose size adapts to demand. It is safe for concurrent use. It stays valid as long as its
@@ -43,8 +43,8 @@ type Cache struct {
 	unreserve func()
 	// misses is Pebble's miss count at the last Fit.
 	misses int64
-	// calmFor is the length of the current period of few cache misses (at most calmMisses per second).
-	calmFor time.Duration
+	// lowMissDuration is the length of the current period of few cache misses (at most lowMissRate per second).
+	lowMissDuration time.Duration
 }
 
 // NewCache returns a cache with the given maximum size. The caller must call Unref.
@@ -112,22 +112,22 @@ func (c *Cache) Fit(elapsed time.Duration, minBytes int64) (freed bool) {
 	defer c.mu.Unlock()
 	misses, before := m.Misses-c.misses, c.budget
 	c.misses = m.Misses
-	if c.calmFor += elapsed; float64(misses) > calmMisses*elapsed.Seconds() {
-		c.calmFor = 0
+	if c.lowMissDuration += elapsed; float64(misses) > lowMissRate*elapsed.Seconds() {
+		c.lowMissDuration = 0
 	}
 	switch {
 	case elapsed == 0:
 		c.budget = minBytes
 	case c.holders > 0:
 		// A full scan is running (see LimitGrowth). It reads each block only once, so ignore the cache misses.
-	case float64(misses) > busyMisses*elapsed.Seconds():
+	case float64(misses) > highMissRate*elapsed.Seconds():
 		// Misses are frequent, but a larger cache helps only if the current space is being used. Misses in a mostly
 		// empty cache can come from LSM compactions, which do not cache the blocks that they read.
 		if m.Size >= (c.budget-minBytes)/2 {
 			c.budget *= 2
 		}
-	case c.calmFor >= calmTime:
-		c.budget, c.calmFor = c.budget/4*3, 0
+	case c.lowMissDuration >= shrinkDelay:
+		c.budget, c.lowMissDuration = c.budget/4*3, 0
 	}
 	c.budget = min(max(c.budget, minBytes), c.blocks.MaxSize())
 	if c.budget != before && c.holders == 0 {

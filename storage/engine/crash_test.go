@@ -139,11 +139,11 @@ func TestDurableReads(t *testing.T) {
 	require.True(t, durable())
 }
 
-// TestFlushed checks that Config.Flushed is called after a flush.
+// TestFlushed checks that Config.OnFlush is called after a flush.
 func TestFlushed(t *testing.T) {
 	cfg := config(engine.NewMem(), false)
 	var flushes atomic.Int32
-	cfg.Flushed = func() { flushes.Add(1) }
+	cfg.OnFlush = func() { flushes.Add(1) }
 	db, err := engine.Open(cfg)
 	require.NoError(t, err)
 	commitBatch(t, db, 0, rand.New(rand.NewPCG(1, 1)), false)

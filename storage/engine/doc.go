@@ -37,7 +37,7 @@
 //
 //	failstop.go     stopping a database after a fatal disk error
 //	badread.go      detection of bad disk reads that Pebble would overlook
-//	fuse.go         the Fuse, which lets the process outlive a failed database
+//	breaker.go      the Breaker, which lets the process outlive a failed database
 //	guard.go        the Guard, which turns a panic or runtime.Goexit in one call into an error
 //	damage.go       recognition of a damaged database
 package engine

@@ -81,8 +81,8 @@ type Config struct {
 	Dir string
 	// FS defaults to the operating system's file system.
 	FS FS
-	// Log enables the write-ahead log. Without it, a crash rolls the database back to its last memtable flush.
-	Log bool
+	// EnableWAL enables the write-ahead log. Without it, a crash rolls the database back to its last memtable flush.
+	EnableWAL bool
 	// CacheBytes bounds the block cache, if Cache is nil.
 	CacheBytes int64
 	Cache      *Cache
@@ -93,9 +93,9 @@ type Config struct {
 	Packed bool
 	// Logger receives Pebble's own messages.
 	Logger *slog.Logger
-	// Flushed is called after each flush that made data durable. It must not
+	// OnFlush is called after each flush that made data durable. It must not
 	// block.
-	Flushed func()
+	OnFlush func()
 	// Stalls, if not nil, keeps track of Pebble's write stalls. Clock measures their duration.
 	Stalls *Stalls
 	Clock  clock.Clock
@@ -110,7 +110,7 @@ type Config struct {
 	// noBlobFiles keeps all values next to their keys.
 	noBlobFiles bool
 	// manifestBytes and longManifest, if not 0, override the constants of the same names. Only tests set them.
-	manifestBytes, longManifest int64
+	manifestBytes, longManifestBytes int64
 }
 
 // Open opens the database, or creates an empty one.
@@ -122,7 +122,7 @@ func Open(cfg Config) (*DB, error) {
 		return nil, errors.New("engine: Config.Fatal must be set")
 	}
 	stop := newFailStop(cfg.Fatal)
-	stop.guardLog = cfg.handleCorruption != nil // A Fuse must survive a failure of the write-ahead log.
+	stop.walErrorsFatal = cfg.handleCorruption != nil // A Fuse must survive a failure of the write-ahead log.
 	cfg.Fatal = func(err error) {
 		if pebble.IsCorruptionError(err) {
 			stop.corrupt.Store(true)
@@ -139,7 +139,7 @@ func Open(cfg Config) (*DB, error) {
 	opts := &pebble.Options{
 		FS:                          cfg.FS,
 		FormatMajorVersion:          formatVersion,
-		DisableWAL:                  !cfg.Log,
+		DisableWAL:                  !cfg.EnableWAL,
 		CacheSize:                   cfg.CacheBytes,
 		MemTableSize:                cfg.MemTableBytes,
 		MemTableStopWritesThreshold: cfg.runs(),
@@ -155,7 +155,7 @@ func Open(cfg Config) (*DB, error) {
 	// Turn on Pebble's detection of slow disk operations. It is off by default for a custom file system.
 	opts.WithFSDefaults()
 	stop.FS = &preallocFS{opts.FS}
-	manifests := &shortManifestFS{FS: &markerFS{&bufferedFS{stop}}, minBytes: cmp.Or(cfg.longManifest, longManifest), hasLog: cfg.Log}
+	manifests := &shortManifestFS{FS: &markerFS{&bufferedFS{stop}}, minBytes: cmp.Or(cfg.longManifestBytes, longManifestBytes), hasWAL: cfg.EnableWAL}
 	opts.FS = manifests
 	if cfg.Cache != nil {
 		opts.Cache = cfg.Cache.blocks
@@ -163,7 +163,7 @@ func Open(cfg Config) (*DB, error) {
 	}
 	setTableOptions(opts)
 	if cfg.Packed {
-		pack(opts)
+		setPackedOptions(opts)
 	} else if !cfg.noBlobFiles {
 		separation := valueSeparation
 		separation.MaxBlobReferenceDepth *= cfg.runs() / minRuns
@@ -171,7 +171,7 @@ func Open(cfg Config) (*DB, error) {
 	}
 	// Pebble may defer an ingestion until a later flush. Forbid this if there is no write-ahead log, because the
 	// ingestion would not be durable. Also forbid it during an excise, which must finish before guardExcise returns.
-	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.Log || stop.excises.Load() > 0 }
+	opts.Experimental.DisableIngestAsFlushable = func() bool { return !cfg.EnableWAL || stop.excises.Load() > 0 }
 	// NB: leave IngestSplit and EnableDeleteOnlyCompactionExcises off. failStop does not guard their excises.
 	db, err := stop.open(cfg.Dir, opts)
 	if err != nil {

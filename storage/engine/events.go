@@ -54,8 +54,8 @@ func listener(cfg Config) *pebble.EventListener {
 				return
 			}
 			failures.Store(0)
-			if cfg.Flushed != nil {
-				cfg.Flushed()
+			if cfg.OnFlush != nil {
+				cfg.OnFlush()
 			}
 		},
 	}

@@ -69,7 +69,7 @@ func TestBadReadDuringExcise(t *testing.T) {
 			for read, spoiled := int64(1), true; spoiled; read++ {
 				mem := engine.NewCrashableMem()
 				fs := &badReadFS{FS: mem, files: ".sst", corrupts: c.corrupts}
-				fuse := engine.NewFuse(func(err error) error { return err })
+				fuse := engine.NewBreaker(func(err error) error { return err })
 				cfg := config(fs, !c.replaces)
 				cfg.CacheBytes, cfg.MemTableBytes, cfg.Fatal = 1, 1<<20, fuse.Fatal
 				db, err := engine.Open(cfg)
@@ -100,7 +100,7 @@ func TestBadReadDuringExcise(t *testing.T) {
 					runtime.Gosched()
 				}
 
-				it, err := open(t, mem.CrashClone(engine.CrashCloneCfg{}), cfg.Log).NewIter(nil)
+				it, err := open(t, mem.CrashClone(engine.CrashCloneCfg{}), cfg.EnableWAL).NewIter(nil)
 				require.NoError(t, err)
 				rows := values(t, it)
 				require.NoError(t, it.Close())

@@ -13,13 +13,13 @@ func ListenerOf(cfg Config) *pebble.EventListener { return listener(cfg) }
 
 // WithManifests returns cfg with overrides for the constants manifestBytes and longManifest.
 func WithManifests(cfg Config, manifestBytes, longManifest int64) Config {
-	cfg.manifestBytes, cfg.longManifest = manifestBytes, longManifest
+	cfg.manifestBytes, cfg.longManifestBytes = manifestBytes, longManifest
 	return cfg
 }
 
 // WithLongManifest sets the size at which OpenReadOnly treats Pebble's MANIFEST file as oversized.
 func WithLongManifest(cfg ReadConfig, long int64) ReadConfig {
-	cfg.longManifest = long
+	cfg.longManifestBytes = long
 	return cfg
 }
 

@@ -31,8 +31,8 @@ type failStop struct {
 	vfs.FS
 	// fatal receives the failures that occur after Open has returned.
 	fatal func(error)
-	// guardLog makes every failure of a write-ahead log fatal.
-	guardLog bool
+	// walErrorsFatal makes every failure of a write-ahead log fatal.
+	walErrorsFatal bool
 	// openErr receives the first failure that occurs during Open.
 	openErr chan error
 	// opening is set while Open runs.
@@ -127,7 +127,7 @@ func (fs *failStop) ReuseForWrite(oldname, newname string, category vfs.DiskWrit
 
 // wrapNew handles the result of opening a file for writing.
 func (fs *failStop) wrapNew(f vfs.File, name string, err error) (vfs.File, error) {
-	guardedLog := fs.guardLog && strings.HasSuffix(name, logSuffix)
+	guardedLog := fs.walErrorsFatal && strings.HasSuffix(name, logSuffix)
 	if err := fs.check(err, guardedLog); err != nil {
 		return nil, err
 	}

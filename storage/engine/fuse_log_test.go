@@ -38,7 +38,7 @@ func TestFuseSurvivesFailedLog(t *testing.T) {
 			}
 			return nil
 		}))
-		fuse := engine.NewFuse(func(err error) error { return err })
+		fuse := engine.NewBreaker(func(err error) error { return err })
 		var db *engine.DB
 		require.NoError(t, fuse.Open(config(reopeningFS{fs}, true), func(opened *engine.DB) error {
 			db = opened

@@ -186,7 +186,7 @@ func open(t *testing.T, fs engine.FS, log bool) *engine.DB {
 
 func config(fs engine.FS, log bool) engine.Config {
 	return engine.Config{
-		Dir: "db", FS: fs, Log: log, CacheBytes: 1 << 20, MemTableBytes: 64 << 10,
+		Dir: "db", FS: fs, EnableWAL: log, CacheBytes: 1 << 20, MemTableBytes: 64 << 10,
 		Logger: slog.New(slog.DiscardHandler),
 		Fatal:  func(err error) { panic(err) },
 	}

@@ -19,7 +19,7 @@ func TestLogsAreLong(t *testing.T) {
 	const memtable = 1 << 20
 	open := func(dir string) *engine.DB {
 		db, err := engine.Open(engine.Config{
-			Dir: dir, Log: true, MemTableBytes: memtable,
+			Dir: dir, EnableWAL: true, MemTableBytes: memtable,
 			Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
 		})
 		require.NoError(t, err)

@@ -30,19 +30,19 @@ const (
 	tagNewBlob        = 107 // blob file ID, file number, file size, total size of the values, creation time
 	tagDeletedBlob    = 108 // blob file ID, file number
 
-	tableEnd    = 1
-	tableMarked = 2  // tag of the "marked for LSM compaction" attribute
-	tableTime   = 6  // creation time of the table (a string)
-	tablePartOf = 66 // number of a virtual table's backing file
-	tableBlobs  = 69 // tag of the list of blob files that the table uses
+	tableEnd     = 1
+	tableMarked  = 2  // tag of the "marked for LSM compaction" attribute
+	tableTime    = 6  // creation time of the table (a string)
+	tableBacking = 66 // number of a virtual table's backing file
+	tableBlobs   = 69 // tag of the list of blob files that the table uses
 )
 
 // errUnknownManifest means that a manifest has a field or a sequence of edits that shortManifest does not
 // support.
 var errUnknownManifest = errors.New("engine: unsupported record in Pebble's MANIFEST file")
 
-// listing holds the live files and counters that result from applying all edits in Pebble's MANIFEST file.
-type listing struct {
+// manifestState holds the live files and counters that result from applying all edits in Pebble's MANIFEST file.
+type manifestState struct {
 	comparer []byte
 	// numbers holds the newest values of tagLog, tagNextFile and tagLastSequence, indexed by tag.
 	numbers  [tagLastSequence + 1]uint64
@@ -64,8 +64,8 @@ type (
 		level, number uint64
 		// backing is the number of the file that holds a virtual table's data.
 		backing uint64
-		// isPart is set for a virtual table, which is a part of another SSTable file.
-		isPart bool
+		// isVirtual is set for a virtual table, which is a part of another SSTable file.
+		isVirtual bool
 		// field holds the raw bytes that describe this table in the manifest, including the leading tag.
 		field []byte
 	}
@@ -79,7 +79,7 @@ type (
 // shortManifest reads a manifest, and returns an equivalent one that lists only the live files. This saves memory in
 // Open: to load a manifest, Pebble allocates ten times the file's size.
 func shortManifest(in io.Reader) ([]byte, error) {
-	l := listing{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
+	l := manifestState{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
 	records := record.NewReader(in, 0)
 	var buf bytes.Buffer
 	for {
@@ -94,7 +94,7 @@ func shortManifest(in io.Reader) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := l.take(buf.Bytes()); err != nil {
+		if err := l.applyRecord(buf.Bytes()); err != nil {
 			return nil, err
 		}
 	}
@@ -118,12 +118,12 @@ func shortManifest(in io.Reader) ([]byte, error) {
 	return out.Bytes(), nil
 }
 
-// take decodes one record of the manifest, and applies it to the list of files.
-func (l *listing) take(row []byte) error {
+// applyRecord decodes one record of the manifest, and applies it to the list of files.
+func (l *manifestState) applyRecord(row []byte) error {
 	r := fieldReader{rest: row}
 	var e edit
 	for len(r.rest) > 0 {
-		if err := l.field(&r, &e); err != nil {
+		if err := l.decodeField(&r, &e); err != nil {
 			return err
 		}
 	}
@@ -133,8 +133,8 @@ func (l *listing) take(row []byte) error {
 	return l.apply(&e)
 }
 
-// field decodes the next tagged field of a record in Pebble's manifest.
-func (l *listing) field(r *fieldReader, e *edit) error {
+// decodeField decodes the next tagged field of a record in Pebble's manifest.
+func (l *manifestState) decodeField(r *fieldReader, e *edit) error {
 	began := r.rest
 	switch tag := r.number(); tag {
 	case tagComparer:
@@ -183,7 +183,7 @@ func (l *listing) field(r *fieldReader, e *edit) error {
 }
 
 // apply applies an edit to l. It fails for an edit that Pebble would refuse, or would not write.
-func (l *listing) apply(e *edit) error {
+func (l *manifestState) apply(e *edit) error {
 	wrong := func(what string, number uint64) error {
 		return fmt.Errorf("%w: %s %d", errUnknownManifest, what, number)
 	}
@@ -233,13 +233,13 @@ func (l *listing) apply(e *edit) error {
 
 // backed reports whether l contains the backing file of the virtual table t. It returns true for an ordinary table,
 // which needs no backing file.
-func (l *listing) backed(t tableField) bool {
+func (l *manifestState) backed(t tableField) bool {
 	_, ok := l.backings[t.backing]
-	return ok || !t.isPart
+	return ok || !t.isVirtual
 }
 
 // encode returns the list of files as a single version edit, in the format of Pebble's MANIFEST file.
-func (l *listing) encode() []byte {
+func (l *manifestState) encode() []byte {
 	number := binary.AppendUvarint
 	out := number(nil, tagComparer)
 	out = number(out, uint64(len(l.comparer)))
@@ -299,8 +299,8 @@ func (r *fieldReader) tableFields(t *tableField) error {
 			return nil
 		case tableMarked, tableTime:
 			r.string()
-		case tablePartOf:
-			t.backing, t.isPart = r.number(), true
+		case tableBacking:
+			t.backing, t.isVirtual = r.number(), true
 		case tableBlobs:
 			r.number()
 			for n := r.number(); n > 0 && !r.truncated; n-- {

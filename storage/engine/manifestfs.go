@@ -14,9 +14,9 @@ const (
 	// manifestBytes is a soft limit on the size of a manifest. The limit is low because the whole manifest is read by
 	// Open and copied by each checkpoint. With Pebble's default of 128 MiB, Open can take 1.2 GB of memory and 20 s.
 	manifestBytes = 1 << 20
-	// longManifest is the size at which a manifest counts as oversized. To save memory, Open strips the obsolete
+	// longManifestBytes is the size at which a manifest counts as oversized. To save memory, Open strips the obsolete
 	// entries from such a manifest before Pebble reads it.
-	longManifest = 4 * manifestBytes
+	longManifestBytes = 4 * manifestBytes
 )
 
 // shortManifestFS is a file system that reduces the memory needed to open a database. When Pebble reads a large
@@ -27,11 +27,11 @@ type shortManifestFS struct {
 	vfs.FS
 	// minBytes is the size below which a manifest is not shortened.
 	minBytes int64
-	// hasLog is set if the database has a write-ahead log. If so, Open checks the manifest for damage. Without this
+	// hasWAL is set if the database has a write-ahead log. If so, Open checks the manifest for damage. Without this
 	// check, Pebble would drop the tables listed after the damage but still replay the log, which would leave a gap in
 	// the data. Without a log, such damage only rolls the database back to an earlier state, and the caller must detect
 	// the rollback.
-	hasLog bool
+	hasWAL bool
 	// opened is set once the database is open. Manifests are then no longer shortened, because Pebble's checkpoints
 	// must copy the original file.
 	opened atomic.Bool
@@ -44,7 +44,7 @@ func (fs *shortManifestFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, 
 		return f, err
 	}
 	info, err := f.Stat()
-	if err == nil && fs.hasLog {
+	if err == nil && fs.hasWAL {
 		if err := checkManifest(f, name, info.Size()); err != nil {
 			return nil, errors.Join(err, f.Close())
 		}

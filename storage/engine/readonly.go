@@ -19,14 +19,14 @@ type ReadConfig struct {
 	Dir string
 	// FS defaults to the operating system's file system. It is not written to.
 	FS FS
-	// Log is set if the database has a write-ahead log. A damaged manifest is then an error, as it is for [Open].
-	Log bool
+	// HasWAL is set if the database has a write-ahead log. A damaged manifest is then an error, as it is for [Open].
+	HasWAL bool
 	// CacheBytes bounds the block cache.
 	CacheBytes int64
 	// Fatal must be set. It is called on an unrecoverable error, and the calling goroutine then exits.
 	Fatal func(err error)
 
-	longManifest int64 // if not 0, overrides the constant longManifest; only tests set it
+	longManifestBytes int64 // if not 0, overrides the constant longManifest; only tests set it
 }
 
 // OpenReadOnly opens a database without changing its files. It replays the write-ahead log into memory. The database
@@ -39,7 +39,7 @@ func OpenReadOnly(cfg ReadConfig) (*DB, error) {
 		cfg.FS = vfs.Default
 	}
 	opts := &pebble.Options{
-		FS:                 &shortManifestFS{FS: ReadOnlyFS(cfg.FS), minBytes: cmp.Or(cfg.longManifest, longManifest), hasLog: cfg.Log},
+		FS:                 &shortManifestFS{FS: ReadOnlyFS(cfg.FS), minBytes: cmp.Or(cfg.longManifestBytes, longManifestBytes), hasWAL: cfg.HasWAL},
 		ReadOnly:           true,
 		FormatMajorVersion: formatVersion,
 		CacheSize:          cfg.CacheBytes,

@@ -49,7 +49,7 @@ func TestSlowDisk(t *testing.T) {
 			}))
 			stalls := &engine.Stalls{}
 			db, err := engine.Open(engine.Config{
-				Dir: "db", FS: fs, Log: name == "log", CacheBytes: 1 << 20, MemTableBytes: 1 << 20, Stalls: stalls,
+				Dir: "db", FS: fs, EnableWAL: name == "log", CacheBytes: 1 << 20, MemTableBytes: 1 << 20, Stalls: stalls,
 				Logger: slog.New(messageWaiter{slog.DiscardHandler, "disk is slow", seen, new(atomic.Bool)}),
 				Fatal:  func(err error) { t.Error(err) },
 			})

@@ -13,8 +13,8 @@ type Stalls struct {
 	count, slow atomic.Int64
 
 	mu sync.Mutex // guards the fields below
-	// ended is the total duration of the stalls that have ended.
-	ended time.Duration
+	// endedDuration is the total duration of the stalls that have ended.
+	endedDuration time.Duration
 	// current is a function that measures the ongoing stall, or nil if there is no stall.
 	current func() time.Duration
 }
@@ -39,7 +39,7 @@ func (s *Stalls) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.current != nil {
-		s.ended, s.current = s.ended+s.current(), nil
+		s.endedDuration, s.current = s.endedDuration+s.current(), nil
 	}
 }
 
@@ -48,9 +48,9 @@ func (s *Stalls) total() time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.current == nil {
-		return s.ended
+		return s.endedDuration
 	}
-	return s.ended + s.current()
+	return s.endedDuration + s.current()
 }
 
 // SlowDisk counts a slow file operation.

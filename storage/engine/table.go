@@ -36,8 +36,8 @@ func setTableOptions(opts *pebble.Options) {
 // decompresses a whole block.
 const packedBlockBytes = 128 << 10
 
-// pack implements Config.Packed: it selects strong compression, and avoids LSM compactions.
-func pack(opts *pebble.Options) {
+// setPackedOptions implements Config.Packed: it selects strong compression, and avoids LSM compactions.
+func setPackedOptions(opts *pebble.Options) {
 	for i := range opts.Levels {
 		opts.Levels[i].BlockSize = packedBlockBytes
 		// FastCompression shrinks the data 20-fold. Zstandard reaches 30-fold, but takes four times as long.
@@ -62,7 +62,7 @@ func NewTableWriter(db *DB, fs FS, path string) (*TableWriter, error) {
 	opts := &pebble.Options{}
 	setTableOptions(opts)
 	if db.packed {
-		pack(opts)
+		setPackedOptions(opts)
 	}
 	opts.EnsureDefaults()
 	f, err := fs.Create(path, vfs.WriteCategoryUnspecified)

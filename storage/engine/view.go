@@ -11,9 +11,9 @@ import (
 // Range is the key range [Lower, Upper).
 type Range struct{ Lower, Upper []byte }
 
-// flushWithin is how long NewFileIters waits for a memtable flush before forcing one. It must be positive, because
+// forceFlushDelay is how long NewFileIters waits for a memtable flush before forcing one. It must be positive, because
 // Pebble treats 0 as "wait forever".
-const flushWithin = time.Millisecond
+const forceFlushDelay = time.Millisecond
 
 // NewFileIter waits until the rows in [lower, upper) are flushed, and returns an iterator over them. The iterator pins
 // no memtables, so it may be kept for hours.
@@ -48,7 +48,7 @@ func NewFileIters(ctx context.Context, db *DB, ranges []Range) (its []*Iterator,
 			its, err = nil, fmt.Errorf("engine: cannot open a read view: %w", err)
 		}
 	}()
-	if err := view.WaitForFileOnlySnapshot(ctx, flushWithin); err != nil {
+	if err := view.WaitForFileOnlySnapshot(ctx, forceFlushDelay); err != nil {
 		return nil, err
 	}
 	for _, r := range ranges {

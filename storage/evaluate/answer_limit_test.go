@@ -23,7 +23,7 @@ const (
 
 func largeKey(i int) []byte { return fmt.Appendf(nil, "k%03d", i) }
 
-// newLargeBench returns a store with large values. The evaluator calls Config.Meanwhile after it has read one, so
+// newLargeBench returns a store with large values. The evaluator calls Config.OnYield after it has read one, so
 // bench.meanwhileCalls counts such reads.
 func newLargeBench(t *testing.T) *bench {
 	t.Helper()

@@ -9,7 +9,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A delete of many keys (more than Limits.Listed) is logged as a bulk delete. Its log entry must state how many keys it
+// A delete of many keys (more than Limits.MaxListedKeys) is logged as a bulk delete. Its log entry must state how many keys it
 // deletes. Counting them during evaluation would block other requests, so the work is split:
 //
 //  1. Evaluation rejects the request with an UncountedError.
@@ -30,7 +30,7 @@ type keyCount struct {
 	store *mvcc.Store
 	mvcc.Selection
 	// Selected holds the count and its revision. Selected.At is 0 until the keys have been counted.
-	mvcc.Selected
+	mvcc.SelectionStats
 	// attempts is how many times these keys have been counted.
 	attempts int
 }
@@ -54,7 +54,7 @@ type selectionID struct {
 	end string
 }
 
-func (c *keyCount) name() selectionID {
+func (c *keyCount) id() selectionID {
 	k := selectionID{c.store.Group(), c.Lease, string(c.Span.Key), string(c.Span.End)}
 	if c.Span.End == nil {
 		k.end = "\x00"
@@ -84,34 +84,34 @@ func (u *UncountedError) Count(ctx context.Context) (Counts, error) {
 	maps.Copy(counts, countsOf(ctx))
 	for _, c := range u.need {
 		n, err := c.count(ctx)
-		if errors.Is(err, mvcc.ErrUnsettled) {
+		if errors.Is(err, mvcc.ErrCountBusy) {
 			// The store cannot count these keys now. The request will ask for the count again when it is retried.
 			continue
 		}
 		if err != nil {
 			return nil, err
 		}
-		counts[c.name()] = &keyCount{c.store, c.Selection, n, c.attempts + 1}
+		counts[c.id()] = &keyCount{c.store, c.Selection, n, c.attempts + 1}
 	}
 	return counts, nil
 }
 
-// Unsettled reports whether [UncountedError.Count] had to skip a key range, because the store was busy with a large
+// WasBusy reports whether [UncountedError.Count] had to skip a key range, because the store was busy with a large
 // write or a compaction. If so, the caller should pause before it retries the request.
 //
 // REQUIRES: counts is the result of u.Count(ctx).
-func (u *UncountedError) Unsettled(ctx context.Context, counts Counts) bool {
+func (u *UncountedError) WasBusy(ctx context.Context, counts Counts) bool {
 	before := countsOf(ctx)
-	return slices.ContainsFunc(u.need, func(c *keyCount) bool { return counts[c.name()] == before[c.name()] })
+	return slices.ContainsFunc(u.need, func(c *keyCount) bool { return counts[c.id()] == before[c.id()] })
 }
 
-func (c *keyCount) count(ctx context.Context) (mvcc.Selected, error) {
-	if c.At != 0 {
-		if n, ok, err := c.store.Reselect(ctx, c.Selection, c.Selected); ok || err != nil {
+func (c *keyCount) count(ctx context.Context) (mvcc.SelectionStats, error) {
+	if c.Revision != 0 {
+		if n, ok, err := c.store.RecountSelection(ctx, c.Selection, c.SelectionStats); ok || err != nil {
 			return n, err
 		}
 	}
-	return c.store.Select(ctx, c.Selection)
+	return c.store.CountSelection(ctx, c.Selection)
 }
 
 const (
@@ -128,36 +128,36 @@ const (
 	maxRangeScanChecks = maxScanChecks + 1
 )
 
-// errMany means that there are too many keys to delete one by one.
-var errMany = errors.New("evaluate: too many keys to delete one by one")
+// errTooManyKeys means that there are too many keys to delete one by one.
+var errTooManyKeys = errors.New("evaluate: too many keys to delete one by one")
 
 // listAllowance returns how many more keys the request may delete one by one, or -1 if there is no limit.
 func (r *request) listAllowance() int {
-	if r.s.limits.Listed == 0 {
+	if r.s.limits.MaxListedKeys == 0 {
 		return -1
 	}
 	// Always allow a few keys, so that a small range does not become a bulk delete.
-	return max(r.s.limits.Listed-len(r.changes), r.s.limits.Listed/64)
+	return max(r.s.limits.MaxListedKeys-len(r.changes), r.s.limits.MaxListedKeys/64)
 }
 
 // boundedContext is a context that limits the length of a scan. A scan calls Err at regular intervals. After a fixed
-// number of calls, Err returns errMany.
+// number of calls, Err returns errTooManyKeys.
 type boundedContext struct {
 	context.Context
 	steps int
 }
 
-// Err uses up one step, and returns errMany if no step was left.
+// Err uses up one step, and returns errTooManyKeys if no step was left.
 func (c *boundedContext) Err() error {
 	if c.steps--; c.steps < 0 {
-		return errMany
+		return errTooManyKeys
 	}
 	return c.Context.Err()
 }
 
-// mustList reports whether the keys in span must be deleted one by one instead of with a bulk delete. This is the case
+// needsListing reports whether the keys in span must be deleted one by one instead of with a bulk delete. This is the case
 // if another operation of the same request writes to span, or if the request has reached its limit of bulk deletes.
-func (r *request) mustList(span mvcc.Span) bool {
+func (r *request) needsListing(span mvcc.Span) bool {
 	if r.numBulk >= maxBulk || len(r.s.w.changed.appendIn(nil, span)) > 0 {
 		return true
 	}
@@ -179,12 +179,12 @@ func (r *request) mustList(span mvcc.Span) bool {
 func (r *request) countFirst() error {
 	var spans []mvcc.Span
 	for _, op := range r.ops {
-		if d, ok := op.(*DeleteRange); ok && len(d.End) > 0 && !d.PrevKV && !r.mustList(mvcc.SpanOf(d.Key, d.End)) {
+		if d, ok := op.(*DeleteRange); ok && len(d.End) > 0 && !d.PrevKV && !r.needsListing(mvcc.SpanOf(d.Key, d.End)) {
 			spans = append(spans, mvcc.SpanOf(d.Key, d.End))
 		}
 	}
 	if countsOf(r.ctx) == nil {
-		if few, err := r.areFew(spans); few || err != nil {
+		if few, err := r.fitsListLimit(spans); few || err != nil {
 			return err
 		}
 	}
@@ -202,13 +202,13 @@ func (r *request) countFirst() error {
 	return nil
 }
 
-// areFew reports whether the spans hold few enough keys to delete one by one. The limit applies to the whole
+// fitsListLimit reports whether the spans hold few enough keys to delete one by one. The limit applies to the whole
 // transaction, so each operation other than these range deletes counts as one key.
-func (r *request) areFew(spans []mvcc.Span) (bool, error) {
-	left := r.s.limits.Listed - (len(r.ops) - len(spans))
+func (r *request) fitsListLimit(spans []mvcc.Span) (bool, error) {
+	left := r.s.limits.MaxListedKeys - (len(r.ops) - len(spans))
 	for _, span := range spans {
-		kvs, err := r.listSome(&boundedContext{r.scanContext(), maxRangeScanChecks}, &DeleteRange{}, span, max(left, r.s.limits.Listed/64))
-		if errors.Is(err, errMany) {
+		kvs, err := r.listWithLimit(&boundedContext{r.scanContext(), maxRangeScanChecks}, &DeleteRange{}, span, max(left, r.s.limits.MaxListedKeys/64))
+		if errors.Is(err, errTooManyKeys) {
 			return false, nil
 		}
 		if err != nil {
@@ -262,15 +262,15 @@ func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*m
 // recount updates c with the current number of keys to delete. It takes an earlier count from the request's context,
 // and corrects it for the writes since then. It returns false if the earlier count is missing or too old.
 func (r *request) recount(c *keyCount) (ok bool, err error) {
-	if known := r.counts[c.name()]; known != nil {
-		c.Selected = known.Selected
+	if known := r.counts[c.id()]; known != nil {
+		c.SelectionStats = known.SelectionStats
 		return true, nil
 	}
-	before := countsOf(r.ctx)[c.name()]
+	before := countsOf(r.ctx)[c.id()]
 	if before == nil {
 		return false, nil
 	}
-	c.Selected, c.attempts = before.Selected, before.attempts
+	c.SelectionStats, c.attempts = before.SelectionStats, before.attempts
 	w := &r.s.w
 	for _, d := range w.overlay.bulk {
 		if d.Touches(c.Span) {
@@ -283,13 +283,13 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 	for _, k := range w.keysIn(c.Span) {
 		keys[k] = struct{}{}
 	}
-	if ok, err = c.store.ChangedSince(r.scanContext(), c.Span, c.At, c.recountLimit(), keys); !ok || err != nil {
+	if ok, err = c.store.ChangedSince(r.scanContext(), c.Span, c.Revision, c.recountLimit(), keys); !ok || err != nil {
 		return false, err
 	}
 	for name := range keys {
 		r.s.step()
 		key := []byte(name)
-		was, there, err := c.store.HeadAt(key, c.At)
+		was, there, err := c.store.HeadAt(key, c.Revision)
 		if errors.Is(err, mvcc.ErrCompacted) {
 			return false, nil
 		}
@@ -300,14 +300,14 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		c.Change(c.Selection, key, was, there, now, is)
+		c.ApplyChange(c.Selection, key, was, there, now, is)
 	}
 	// Cache the count for the rest of this request. This is safe because no other operation of the request writes to
 	// the range of a bulk delete.
 	if r.counts == nil {
 		r.counts = Counts{}
 	}
-	r.counts[c.name()] = c
+	r.counts[c.id()] = c
 	return true, nil
 }
 

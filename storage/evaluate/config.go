@@ -5,8 +5,8 @@ type Config struct {
 	Leases Leases
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
-	// Present returns the greatest revision that clients may see. This field may be nil if there is only one group.
-	Present func() int64
+	// CurrentRevision returns the greatest revision that clients may see. This field may be nil if there is only one group.
+	CurrentRevision func() int64
 	// Compacted returns the revision of the latest compaction. If the field is nil, the revision is read from the
 	// state.
 	//
@@ -32,9 +32,9 @@ type Config struct {
 	// NextAt is like Next, but the caller chooses the revision, which must exceed all earlier ones. A migration uses it
 	// to keep the source cluster's revisions. This field is set only for a [MultiGroup].
 	NextAt func(revision int64)
-	// Meanwhile is a callback for urgent tasks. The evaluator calls it periodically during a long evaluation. The
+	// OnYield is a callback for urgent tasks. The evaluator calls it periodically during a long evaluation. The
 	// callback must not call the evaluator.
-	Meanwhile func()
+	OnYield func()
 }
 
 // Limits holds the upper bounds on the changes of one request.
@@ -42,7 +42,7 @@ type Limits struct {
 	// Bytes limits the size of the changes. A request that exceeds it fails with TooLarge.
 	Bytes    int
 	TooLarge error
-	// Listed is the maximum number of deleted keys that a request may list in its log entry, or 0 for no limit. A
+	// MaxListedKeys is the maximum number of deleted keys that a request may list in its log entry, or 0 for no limit. A
 	// larger delete becomes a bulk delete.
-	Listed int
+	MaxListedKeys int
 }

@@ -27,11 +27,11 @@ type bench struct {
 	panicked int
 	// taken counts the revisions that were assigned to requests.
 	taken int
-	// meanwhileCalls counts the calls of Config.Meanwhile.
+	// meanwhileCalls counts the calls of Config.OnYield.
 	meanwhileCalls int
 	// maxBytes, if not 0, is the value to use for Limits.Bytes.
 	maxBytes int
-	// maxListed is the value for Limits.Listed: the most keys that a request deletes one by one.
+	// maxListed is the value for Limits.MaxListedKeys: the most keys that a request deletes one by one.
 	maxListed int
 	// lease is the ID of the only lease that exists.
 	lease int64
@@ -66,11 +66,11 @@ func newBench(t *testing.T) *bench {
 	revision := b.store.Revision()
 	b.eval = evaluate.New(b.store, mvcc.CoreGroup, evaluate.Config{
 		Leases: someLeases{b: b}, MinTTL: 2,
-		Next:      func() int64 { revision++; b.taken++; return revision },
-		Panicked:  func(evaluate.Op, any, []byte) { b.panicked++ },
-		Meanwhile: func() { b.meanwhileCalls++ },
+		Next:     func() int64 { revision++; b.taken++; return revision },
+		Panicked: func(evaluate.Op, any, []byte) { b.panicked++ },
+		OnYield:  func() { b.meanwhileCalls++ },
 		Limits: func() evaluate.Limits {
-			return evaluate.Limits{Bytes: cmp.Or(b.maxBytes, 1<<30), TooLarge: errLimit, Listed: b.maxListed}
+			return evaluate.Limits{Bytes: cmp.Or(b.maxBytes, 1<<30), TooLarge: errLimit, MaxListedKeys: b.maxListed}
 		},
 	})
 	return b
@@ -215,11 +215,11 @@ func TestValuesAreForgotten(t *testing.T) {
 	runtime.KeepAlive(b)
 }
 
-// The evaluator must not recover from a panic in the Config.Meanwhile callback. The callback runs raft, and a panic in
+// The evaluator must not recover from a panic in the Config.OnYield callback. The callback runs raft, and a panic in
 // raft must stop the process.
 func TestPanicInMeanwhile(t *testing.T) {
 	e := evaluate.New(newBench(t).store, mvcc.CoreGroup, evaluate.Config{
-		Leases: noLeases{}, Next: func() int64 { return 2 }, Meanwhile: func() { panic("raft") },
+		Leases: noLeases{}, Next: func() int64 { return 2 }, OnYield: func() { panic("raft") },
 		Limits: func() evaluate.Limits { return evaluate.Limits{Bytes: 1 << 20} },
 	})
 	e.SetYieldInterval(1)

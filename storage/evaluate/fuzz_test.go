@@ -74,8 +74,8 @@ func newFuzzHistory(t *testing.T, data []byte) *fuzzHistory {
 	src := &choices{data: data, rest: rand.NewPCG(1, 4)}
 	h := &fuzzHistory{t: t, src: src, rng: rand.New(src), s: newScript(t), model: sim.NewModel()}
 	h.gen = sim.NewHistoryFrom(src, nil).Generator
-	h.gen.BigValue = 200
-	h.gen.Rewrites = h.rng.IntN(2) == 0
+	h.gen.MaxBigValueBytes = 200
+	h.gen.AllowDuplicateKeys = h.rng.IntN(2) == 0
 	return h
 }
 

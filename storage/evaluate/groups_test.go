@@ -75,7 +75,7 @@ func newGroupScript(tb testing.TB) *groupScript {
 	require.NoError(tb, err)
 	stores := map[mvcc.GroupID]*mvcc.Store{}
 	cfg := evaluate.Config{
-		Leases: s, MinTTL: 2, Next: s.next, Present: s.present, Compacted: s.decided,
+		Leases: s, MinTTL: 2, Next: s.next, CurrentRevision: s.present, Compacted: s.decided,
 		Panicked: func(evaluate.Op, any, []byte) { s.panicked++ }, Mirroring: s.isMirroring,
 	}
 	for _, g := range s.table.Groups() {
@@ -104,7 +104,7 @@ func TestMultiGroupShowsNoMore(t *testing.T) {
 	require.EqualValues(t, 7, s.space.Revision())
 	multi := evaluate.NewMultiGroup(s.space, evaluate.Config{
 		Leases: s, MinTTL: 2, Compacted: s.decided,
-		Next: func() int64 { return 5 }, Present: func() int64 { return 4 },
+		Next: func() int64 { return 5 }, CurrentRevision: func() int64 { return 4 },
 	})
 	multi.Begin()
 	unchanged := &evaluate.Txn{Success: []evaluate.Op{

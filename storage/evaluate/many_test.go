@@ -23,7 +23,7 @@ func (b *bench) putMany() {
 	require.NoError(b.t, errs[0])
 }
 
-// requireMeanwhile checks that fn causes repeated calls of Config.Meanwhile.
+// requireMeanwhile checks that fn causes repeated calls of Config.OnYield.
 func (b *bench) requireMeanwhile(what string, fn func()) {
 	b.t.Helper()
 	before := b.meanwhileCalls
@@ -31,7 +31,7 @@ func (b *bench) requireMeanwhile(what string, fn func()) {
 	require.Greater(b.t, b.meanwhileCalls-before, manyKeys/1100, what)
 }
 
-// TestOthersHaveTheirTurn checks that every loop over many keys calls Config.Meanwhile. These loops include
+// TestOthersHaveTheirTurn checks that every loop over many keys calls Config.OnYield. These loops include
 // the scan over deleted keys, and the cleanup that runs after an entry has been applied.
 func TestOthersHaveTheirTurn(t *testing.T) {
 	b := newBench(t)
@@ -131,7 +131,7 @@ func TestUnsettled(t *testing.T) {
 		u = revoke(ctx)
 		counts, err := u.Count(ctx)
 		require.NoError(t, err)
-		require.True(t, u.Unsettled(ctx, counts))
+		require.True(t, u.WasBusy(ctx, counts))
 		ctx = counts.With(ctx)
 	}
 	_, err := batch.Commit()
@@ -139,7 +139,7 @@ func TestUnsettled(t *testing.T) {
 	b.eval.Applied()
 	counts, err := u.Count(ctx)
 	require.NoError(t, err)
-	require.False(t, u.Unsettled(ctx, counts))
+	require.False(t, u.WasBusy(ctx, counts))
 	require.Nil(t, revoke(counts.With(ctx)))
 }
 

@@ -72,7 +72,7 @@ func (m *Mirror) Check() error {
 		if rev.Revision <= last {
 			return fmt.Errorf("evaluate: migrated revision %d is out of order: the previous revision is %d", rev.Revision, last)
 		}
-		if last = rev.Revision; last > mvcc.MaxImported {
+		if last = rev.Revision; last > mvcc.MaxImportedRevision {
 			return fmt.Errorf("evaluate: migrated revision %d exceeds the highest supported revision", last)
 		}
 		sub := int64(-1)
@@ -83,7 +83,7 @@ func (m *Mirror) Check() error {
 					last, c.Sub, sub)
 			}
 			sub = c.Sub
-			if len(c.Key) == 0 || !c.Deleted && (c.Create <= 0 || c.Create > last || c.Version <= 0 || c.Version > mvcc.MaxImported) {
+			if len(c.Key) == 0 || !c.Deleted && (c.Create <= 0 || c.Create > last || c.Version <= 0 || c.Version > mvcc.MaxImportedRevision) {
 				return fmt.Errorf("evaluate: the migrated change at revision %d, sub-revision %d has an invalid "+
 					"key, create revision or version",
 					last, sub)
@@ -93,9 +93,9 @@ func (m *Mirror) Check() error {
 	return nil
 }
 
-// mayRun returns ErrMirroring for an ordinary write during a migration, and ErrNotMirroring for a Mirror while no
+// checkMirroring returns ErrMirroring for an ordinary write during a migration, and ErrNotMirroring for a Mirror while no
 // migration is running.
-func (s *stage) mayRun(op Op) error {
+func (s *stage) checkMirroring(op Op) error {
 	mirroring := s.cfg.Mirroring != nil && s.cfg.Mirroring()
 	switch op.(type) {
 	case *Mirror:
@@ -162,7 +162,7 @@ func (r *request) mirror(ctx context.Context, m *Mirror, res *Result) error {
 // mirrorGrant grants a lease, or updates its TTL.
 func (r *request) mirrorGrant(g LeaseGrant) {
 	r.beforeChanges = append(r.beforeChanges, func(e *mvcc.Effects) { e.LeaseGrant(g.ID, g.TTL) })
-	r.lease(g.ID, true)
+	r.setLeaseExists(g.ID, true)
 }
 
 // mirrorRevoke revokes a lease during a migration. It does nothing if keys remain attached to the lease.
@@ -175,7 +175,7 @@ func (r *request) mirrorRevoke(id int64) error {
 		return err
 	}
 	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.LeaseRevoke(id) })
-	r.lease(id, false)
+	r.setLeaseExists(id, false)
 	return nil
 }
 
@@ -192,7 +192,7 @@ func (r *request) mirrorChange(main int64, c *MirrorChange) error {
 		v.value = c.Value
 		v.head = mvcc.Head{Create: c.Create, Version: c.Version, Lease: c.Lease, Mod: main}
 	}
-	r.add(change{main: main, sub: c.Sub, key: c.Key, name: string(c.Key), v: v, leaseBefore: before.Lease})
+	r.add(change{main: main, sub: c.Sub, key: c.Key, keyString: string(c.Key), v: v, leaseBefore: before.Lease})
 	return nil
 }
 

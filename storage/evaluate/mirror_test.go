@@ -218,7 +218,7 @@ func TestMirrorLeavesRoomForWrites(t *testing.T) {
 		m := evaluate.Mirror{After: 1, Revisions: []evaluate.MirrorRevision{{Revision: revision, Changes: []evaluate.MirrorChange{change}}}}
 		return m.Check()
 	}
-	require.NoError(t, check(mvcc.MaxImported, mvcc.MaxImported))
+	require.NoError(t, check(mvcc.MaxImportedRevision, mvcc.MaxImportedRevision))
 	require.ErrorContains(t, check(math.MaxInt64, 1), "exceeds the highest supported revision")
 	require.ErrorContains(t, check(2, math.MaxInt64), "invalid")
 }

@@ -17,9 +17,9 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// joined maps a lease ID to the list of groups that use the lease. It holds only the lists that this batch has
+	// groupsByLease maps a lease ID to the list of groups that use the lease. It holds only the lists that this batch has
 	// changed.
-	joined map[int64][]mvcc.GroupID
+	groupsByLease map[int64][]mvcc.GroupID
 }
 
 // groupBuilder collects one group's share of a batch's effects.
@@ -39,7 +39,7 @@ type GroupEffects struct {
 
 // NewMultiGroup returns a MultiGroup that evaluates requests against the given [Space].
 func NewMultiGroup(space Space, cfg Config) *MultiGroup {
-	m := &MultiGroup{router: space, joined: map[int64][]mvcc.GroupID{}, stage: stage{cfg: cfg, state: space}}
+	m := &MultiGroup{router: space, groupsByLease: map[int64][]mvcc.GroupID{}, stage: stage{cfg: cfg, state: space}}
 	m.init(m)
 	return m
 }
@@ -53,14 +53,14 @@ func (m *MultiGroup) Needs(op Op) mvcc.GroupSet { return Needs(op, m.router, m.c
 func (m *MultiGroup) Begin() {
 	m.reset()
 	m.base = m.newest
-	if m.cfg.Present != nil {
+	if m.cfg.CurrentRevision != nil {
 		// NB: evaluate the batch at the highest revision that clients may see, because the answers will report this
 		// revision. The groups that the batch touches have no newer changes.
-		m.newest = m.cfg.Present()
+		m.newest = m.cfg.CurrentRevision()
 	}
 	m.begin()
 	m.effects = nil
-	clear(m.joined)
+	clear(m.groupsByLease)
 }
 
 // Len returns the current size of the batch's effects.
@@ -74,7 +74,7 @@ func (m *MultiGroup) Len() int {
 
 // Groups is like Leases.Groups, but also reflects the requests evaluated so far. The caller must not modify the result.
 func (m *MultiGroup) Groups(id int64) []mvcc.GroupID {
-	if groups, ok := m.joined[id]; ok {
+	if groups, ok := m.groupsByLease[id]; ok {
 		return groups
 	}
 	return m.cfg.Leases.Groups(id)
@@ -104,7 +104,7 @@ func (m *MultiGroup) mayAttach(id int64) error {
 // mayRevoke implements [scope].
 func (m *MultiGroup) mayRevoke(int64) error { return nil }
 
-func (m *MultiGroup) of(g mvcc.GroupID) *groupBuilder {
+func (m *MultiGroup) builderFor(g mvcc.GroupID) *groupBuilder {
 	for _, p := range m.effects {
 		if p.group == g {
 			return p
@@ -116,11 +116,11 @@ func (m *MultiGroup) of(g mvcc.GroupID) *groupBuilder {
 }
 
 // core returns the buffer for the core group's effects. It implements [scope].
-func (m *MultiGroup) core() *mvcc.Effects { return m.of(mvcc.CoreGroup).effects }
+func (m *MultiGroup) core() *mvcc.Effects { return m.builderFor(mvcc.CoreGroup).effects }
 
 // change implements [scope].
 func (m *MultiGroup) change(ch *change) {
-	p := m.of(m.router.Of(ch.key))
+	p := m.builderFor(m.router.Of(ch.key))
 	m.setRevision(p, ch.main)
 	ch.encode(p.effects)
 	if id := ch.v.head.Lease; id != 0 && p.group != mvcc.CoreGroup {
@@ -146,7 +146,7 @@ func (m *MultiGroup) setRevision(p *groupBuilder, main int64) {
 }
 
 // advanceRevision implements [scope]. It raises the revision through an effect in the core group, and changes no key.
-func (m *MultiGroup) advanceRevision(main int64) { m.setRevision(m.of(mvcc.CoreGroup), main) }
+func (m *MultiGroup) advanceRevision(main int64) { m.setRevision(m.builderFor(mvcc.CoreGroup), main) }
 
 // join adds group g to core's list of the groups that use the lease.
 func (m *MultiGroup) join(id int64, g mvcc.GroupID) {
@@ -154,7 +154,7 @@ func (m *MultiGroup) join(id int64, g mvcc.GroupID) {
 	if slices.Contains(before, g) {
 		return
 	}
-	m.joined[id] = append(slices.Clip(before), g)
+	m.groupsByLease[id] = append(slices.Clip(before), g)
 	m.core().LeaseJoin(id, g)
 }
 
@@ -168,5 +168,5 @@ func (m *MultiGroup) revoked(id int64) {
 	for _, g := range slices.Sorted(slices.Values(m.Groups(id))) {
 		m.core().LeaseLeave(id, g)
 	}
-	m.joined[id] = nil
+	m.groupsByLease[id] = nil
 }

@@ -6,8 +6,8 @@ import "github.com/pebbledash/pebbledash/storage/mvcc"
 type Router interface {
 	// Of returns the group that owns key.
 	Of(key []byte) mvcc.GroupID
-	// Touches returns the groups that own keys in span.
-	Touches(span mvcc.Span) mvcc.GroupSet
+	// OwnersOf returns the groups that own keys in span.
+	OwnersOf(span mvcc.Span) mvcc.GroupSet
 }
 
 // Needs returns the groups that a request touches. For a transaction, it considers all compares and both branches. For
@@ -39,7 +39,7 @@ func needs(op Op, r Router) (groups mvcc.GroupSet) {
 		return touches(r, op.Key, op.End)
 	case *Mirror:
 		// A Mirror may write any key.
-		return r.Touches(mvcc.SpanOf([]byte{0}, []byte{0}))
+		return r.OwnersOf(mvcc.SpanOf([]byte{0}, []byte{0}))
 	case *Txn:
 		for i := range op.Compare {
 			groups |= touches(r, op.Compare[i].Key, op.Compare[i].End)
@@ -59,5 +59,5 @@ func touches(r Router, key, end []byte) mvcc.GroupSet {
 	if len(end) == 0 {
 		return mvcc.GroupSet(0).With(r.Of(key))
 	}
-	return r.Touches(mvcc.SpanOf(key, end))
+	return r.OwnersOf(mvcc.SpanOf(key, end))
 }

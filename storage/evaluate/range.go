@@ -19,8 +19,8 @@ type source interface {
 	// scan must check ctx before it opens the cursor. The cursor itself checks ctx only every thousand keys, and a
 	// transaction can have thousands of scans that each read fewer keys.
 	scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, error)
-	knownCount(span mvcc.Span) (int64, bool)
-	noteCount(span mvcc.Span, n int64)
+	cachedCount(span mvcc.Span) (int64, bool)
+	setCachedCount(span mvcc.Span, n int64)
 }
 
 // revisionView is a [source] that reads keys at a fixed revision.
@@ -38,10 +38,11 @@ func (v revisionView) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, er
 	return v.state.Scan(ctx, span, v.rev)
 }
 
-func (v revisionView) knownCount(span mvcc.Span) (int64, bool) {
-	return v.state.KnownCount(span, v.rev)
+func (v revisionView) cachedCount(span mvcc.Span) (int64, bool) {
+	return v.state.CachedCount(span, v.rev)
 }
-func (v revisionView) noteCount(span mvcc.Span, n int64) { v.state.NoteCount(span, v.rev, n) }
+
+func (v revisionView) setCachedCount(span mvcc.Span, n int64) { v.state.SetCachedCount(span, v.rev, n) }
 
 // viewAt returns a view of the state at rev. If rev is zero or less, it uses head, the current revision.
 func viewAt(state Reader, rev, head int64) (revisionView, error) {
@@ -68,9 +69,9 @@ func Read(ctx context.Context, state Reader, currentRev int64, r *Range) (Result
 	return res, err
 }
 
-// MaxExcess is the maximum number of bytes per key by which Extent.Bytes overestimates a result's size. The bound does
+// MaxOverestimatePerKey is the maximum number of bytes per key by which Extent.Bytes overestimates a result's size. The bound does
 // not hold for keys-only ranges, because Extent.Bytes may still count the values.
-const MaxExcess = 5
+const MaxOverestimatePerKey = 5
 
 // Extent is the size of a range's result.
 type Extent struct {
@@ -206,7 +207,7 @@ func runGet(ctx context.Context, src source, r *Range) (Result, error) {
 	if err != nil || kv == nil {
 		return Result{}, err
 	}
-	if err := checkAfter(ctx, kv); err != nil {
+	if err := checkContextIfLarge(ctx, kv); err != nil {
 		return Result{}, err
 	}
 	res := Result{Count: 1}
@@ -228,12 +229,12 @@ func dropValue(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 	return kv
 }
 
-// largeValue is the minimum size of a value for which [checkAfter] checks the context.
+// largeValue is the minimum size of a value for which [checkContextIfLarge] checks the context.
 const largeValue = 32 << 10
 
-// checkAfter returns ctx.Err() if kv has a large value. A scan checks its context only every thousand keys, and a
+// checkContextIfLarge returns ctx.Err() if kv has a large value. A scan checks its context only every thousand keys, and a
 // thousand large values take too long. In a write, the check also lets raft run (see request.scanContext).
-func checkAfter(ctx context.Context, kv *mvccpb.KeyValue) error {
+func checkContextIfLarge(ctx context.Context, kv *mvccpb.KeyValue) error {
 	if len(kv.GetValue()) < largeValue {
 		return nil
 	}
@@ -246,7 +247,7 @@ func readKV(ctx context.Context, cur mvcc.Cursor, keysOnly bool) (*mvccpb.KeyVal
 	if err != nil {
 		return nil, err
 	}
-	return kv, checkAfter(ctx, kv)
+	return kv, checkContextIfLarge(ctx, kv)
 }
 
 // collect reads the keys of a range.
@@ -315,7 +316,7 @@ func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r
 // countFrom returns the total number of keys in span. The caller has already read n keys from cur, up to lastKey.
 // countFrom may consume the rest of cur.
 func countFrom(src source, cur mvcc.Cursor, span mvcc.Span, n int64, lastKey []byte) (int64, error) {
-	total, known := src.knownCount(span)
+	total, known := src.cachedCount(span)
 	if !known {
 		rest, err := cur.CountRest()
 		if err != nil {
@@ -325,13 +326,13 @@ func countFrom(src source, cur mvcc.Cursor, span mvcc.Span, n int64, lastKey []b
 	}
 	if n > 0 && total > n {
 		// Cache the number of remaining keys for the next page.
-		src.noteCount(mvcc.Span{Key: append(bytes.Clone(lastKey), 0), End: span.End}, total-n)
+		src.setCachedCount(mvcc.Span{Key: append(bytes.Clone(lastKey), 0), End: span.End}, total-n)
 	}
 	return total, nil
 }
 
 func countAll(ctx context.Context, src source, span mvcc.Span) (int64, error) {
-	if n, ok := src.knownCount(span); ok {
+	if n, ok := src.cachedCount(span); ok {
 		return n, nil
 	}
 	cur, err := src.scan(ctx, span)

@@ -65,8 +65,8 @@ type request struct {
 	version int64
 }
 
-// forget clears r.changes, and saves the slice for the next request to reuse.
-func (r *request) forget() {
+// releaseChanges clears r.changes, and saves the slice for the next request to reuse.
+func (r *request) releaseChanges() {
 	if cap(r.changes) > maxReusedChanges {
 		r.changes = r.s.changes[:cap(r.s.changes)] // Drop the grown buffer, and reuse the original one.
 	}
@@ -142,8 +142,8 @@ func renumber(kvs []*mvccpb.KeyValue, provisionalRev, finalRev int64) {
 type change struct {
 	main, sub int64
 	key       []byte
-	// name is a string copy of the key, for map lookups.
-	name        string
+	// keyString is a string copy of the key, for map lookups.
+	keyString   string
 	v           *version
 	leaseBefore int64
 	// bulk is set if the change is a bulk delete. change.key is then the first deleted key.
@@ -194,7 +194,7 @@ func (r *request) tombstone() *version {
 // scanContext returns the context to use for scanning keys. Each call of its Err method gives raft a turn to run, so
 // that a long scan does not delay heartbeats.
 func (r *request) scanContext() context.Context {
-	if r.s.cfg.Meanwhile == nil {
+	if r.s.cfg.OnYield == nil {
 		return r.ctx
 	}
 	return yieldingContext{r.ctx, r.s}
@@ -236,8 +236,8 @@ func (r *request) commit() {
 			continue
 		}
 		c.v.entry = in.number
-		in.keys.add(c.name)
-		s.overlay.put(c.name, c.v)
+		in.keys.add(c.keyString)
+		s.overlay.put(c.keyString, c.v)
 	}
 	if r.jumpTo > s.newest {
 		s.noteRevisions(in, r.jumpTo, r.jumpTo)
@@ -286,7 +286,7 @@ func (r *request) change(key []byte, v *version, leaseBefore int64) {
 			v.head.Create = r.main
 		}
 	}
-	r.add(change{main: r.main, sub: r.sub, key: key, name: string(key), v: v, leaseBefore: leaseBefore})
+	r.add(change{main: r.main, sub: r.sub, key: key, keyString: string(key), v: v, leaseBefore: leaseBefore})
 	r.sub++
 }
 
@@ -303,15 +303,15 @@ func (r *request) add(c change) {
 	r.changes = append(r.changes, c)
 	r.size += changeBytes(c.key, c.v.value)
 	if r.multiOp {
-		r.s.w.note(c.name, c.v)
+		r.s.w.note(c.keyString, c.v)
 	}
 }
 
 // changeBytes returns the approximate encoded size of a change.
 func changeBytes(key, value []byte) int { return 24 + len(key) + len(value) }
 
-// lease marks the given lease as granted or revoked by the request.
-func (r *request) lease(id int64, granted bool) {
+// setLeaseExists marks the given lease as granted or revoked by the request.
+func (r *request) setLeaseExists(id int64, granted bool) {
 	if r.leases == nil {
 		r.leases = map[int64]bool{}
 	}

@@ -104,7 +104,7 @@ func (r *request) previous(key []byte) (*mvccpb.KeyValue, error) {
 	if err != nil {
 		return nil, err
 	}
-	return kv, checkAfter(r.scanContext(), kv)
+	return kv, checkContextIfLarge(r.scanContext(), kv)
 }
 
 func (r *request) deleteRange(d *DeleteRange, res *Result) error {
@@ -112,7 +112,7 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 		return r.deleteKey(d, res)
 	}
 	kvs, err := r.list(d)
-	if errors.Is(err, errMany) {
+	if errors.Is(err, errTooManyKeys) {
 		if res.Deleted, err = r.deleteBulk(mvcc.Selection{Span: mvcc.SpanOf(d.Key, d.End)}); err == nil {
 			res.Revision = r.currentRevision()
 		}
@@ -129,24 +129,24 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 	return nil
 }
 
-// list returns the keys of a range, or errMany if there are too many to delete one by one.
+// list returns the keys of a range, or errTooManyKeys if there are too many to delete one by one.
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
 	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		// Try to list the keys, and give up with errMany if there are too many. Skip this scan if the context carries
+		// Try to list the keys, and give up with errTooManyKeys if there are too many. Skip this scan if the context carries
 		// key counts, because that means an earlier attempt of this request already found too many keys.
-		kvs, err := []*mvccpb.KeyValue(nil), errMany
+		kvs, err := []*mvccpb.KeyValue(nil), errTooManyKeys
 		if countsOf(r.ctx) == nil {
-			kvs, err = r.listSome(&boundedContext{r.scanContext(), maxRangeScanChecks}, d, span, most)
+			kvs, err = r.listWithLimit(&boundedContext{r.scanContext(), maxRangeScanChecks}, d, span, most)
 		}
-		if !errors.Is(err, errMany) || !r.mustList(span) {
+		if !errors.Is(err, errTooManyKeys) || !r.needsListing(span) {
 			return kvs, err
 		}
 	}
-	return r.listSome(r.scanContext(), d, span, math.MaxInt)
+	return r.listWithLimit(r.scanContext(), d, span, math.MaxInt)
 }
 
-func (r *request) listSome(ctx context.Context, d *DeleteRange, span mvcc.Span, most int) (kvs []*mvccpb.KeyValue, err error) {
+func (r *request) listWithLimit(ctx context.Context, d *DeleteRange, span mvcc.Span, most int) (kvs []*mvccpb.KeyValue, err error) {
 	cur, err := r.s.w.scan(ctx, span)
 	if err != nil {
 		return nil, err
@@ -155,7 +155,7 @@ func (r *request) listSome(ctx context.Context, d *DeleteRange, span mvcc.Span, 
 	size, answer := r.size, r.answer
 	for cur.Next() {
 		if len(kvs) == most {
-			return nil, errMany
+			return nil, errTooManyKeys
 		}
 		kv, err := readKV(ctx, cur, !d.PrevKV)
 		if err != nil {
@@ -239,7 +239,7 @@ func (r *request) readRange(g *Range, res *Result) error {
 	}
 	if r.main != 0 && max(g.MinMod, g.MaxMod, g.MinCreate, g.MaxCreate) >= r.main {
 		r.deferredFilters = append(r.deferredFilters, deferredFilter{g, res})
-		g = r.loosen(g)
+		g = r.relaxFilters(g)
 	}
 	out, err := runRange(r.scanContext(), src, g)
 	if err != nil {
@@ -257,10 +257,10 @@ type deferredFilter struct {
 	res *Result
 }
 
-// loosen returns a copy of g with relaxed MinMod and MinCreate filters, which let through the keys that this request
+// relaxFilters returns a copy of g with relaxed MinMod and MinCreate filters, which let through the keys that this request
 // has written. Those keys cannot be filtered yet, because their final revision is unknown. [deferredFilter.finish]
 // filters them later.
-func (r *request) loosen(g *Range) *Range {
+func (r *request) relaxFilters(g *Range) *Range {
 	loose := *g
 	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
 	if g.Limit > 0 {
@@ -307,7 +307,7 @@ func (r *request) grant(g *LeaseGrant, res *Result) error {
 	}
 	ttl := res.TTL
 	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.LeaseGrant(g.ID, ttl) })
-	r.lease(g.ID, true)
+	r.setLeaseExists(g.ID, true)
 	res.Revision = r.currentRevision()
 	return nil
 }
@@ -320,8 +320,8 @@ func OnlyIfDue(ctx context.Context, isDue func(id int64) bool) context.Context {
 	return context.WithValue(ctx, dueKey{}, isDue)
 }
 
-// mustSpare reports whether [OnlyIfDue] excludes the lease from the request.
-func (r *request) mustSpare(id int64) bool {
+// isNotDue reports whether [OnlyIfDue] excludes the lease from the request.
+func (r *request) isNotDue(id int64) bool {
 	isDue, ok := r.ctx.Value(dueKey{}).(func(int64) bool)
 	// isDue knows only applied leases. If a grant is in flight, the ID belongs to a new lease.
 	return ok && (r.s.overlay.leases[id].exists || !isDue(id))
@@ -329,14 +329,14 @@ func (r *request) mustSpare(id int64) bool {
 
 // revoke deletes the lease's keys, in key order, and then the lease.
 func (r *request) revoke(g *LeaseRevoke, res *Result) error {
-	if !r.s.leaseExists(g.ID) || r.mustSpare(g.ID) {
+	if !r.s.leaseExists(g.ID) || r.isNotDue(g.ID) {
 		return lease.ErrNotFound
 	}
 	if err := r.s.scope.mayRevoke(g.ID); err != nil {
 		return err
 	}
-	keys, err := r.someLeaseKeys(g.ID)
-	if errors.Is(err, errMany) {
+	keys, err := r.boundedLeaseKeys(g.ID)
+	if errors.Is(err, errTooManyKeys) {
 		_, err = r.deleteBulk(mvcc.Selection{Lease: g.ID})
 	}
 	if err != nil {
@@ -347,26 +347,26 @@ func (r *request) revoke(g *LeaseRevoke, res *Result) error {
 		r.change(key, r.tombstone(), g.ID)
 	}
 	r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.LeaseRevoke(g.ID) })
-	r.lease(g.ID, false)
+	r.setLeaseExists(g.ID, false)
 	res.Revision = r.currentRevision()
 	return nil
 }
 
-// someLeaseKeys is like leaseKeys, but returns errMany if there are too many keys to delete one by one.
-func (r *request) someLeaseKeys(id int64) ([][]byte, error) {
+// boundedLeaseKeys is like leaseKeys, but returns errTooManyKeys if there are too many keys to delete one by one.
+func (r *request) boundedLeaseKeys(id int64) ([][]byte, error) {
 	most := r.listAllowance()
 	switch {
 	case most < 0:
 		return r.leaseKeys(r.scanContext(), id, most)
 	case countsOf(r.ctx) != nil:
 		// The context carries key counts only if an earlier attempt at this request found too many keys.
-		return nil, errMany
+		return nil, errTooManyKeys
 	default:
 		return r.leaseKeys(&boundedContext{r.scanContext(), maxScanChecks}, id, most)
 	}
 }
 
-// leaseKeys returns the keys of a lease, or errMany if their number exceeds limit. A limit of -1 means no limit.
+// leaseKeys returns the keys of a lease, or errTooManyKeys if their number exceeds limit. A limit of -1 means no limit.
 func (r *request) leaseKeys(ctx context.Context, id int64, limit int) ([][]byte, error) {
 	w := &r.s.w
 	keys, err := r.s.state.AttachedKeys(ctx, id, limit+1)
@@ -374,7 +374,7 @@ func (r *request) leaseKeys(ctx context.Context, id int64, limit int) ([][]byte,
 		return nil, err
 	}
 	if limit >= 0 && len(keys) > limit {
-		return nil, errMany
+		return nil, errTooManyKeys
 	}
 	keys = slices.DeleteFunc(keys, func(k []byte) bool {
 		if w.unapplied(k) != nil {
@@ -406,7 +406,7 @@ func (r *request) leaseKeys(ctx context.Context, id int64, limit int) ([][]byte,
 
 func (r *request) checkpoint(g *LeaseCheckpoint, res *Result) error {
 	for _, l := range g.Remaining {
-		if !r.mustSpare(l.ID) {
+		if !r.isNotDue(l.ID) {
 			r.afterChanges = append(r.afterChanges, func(e *mvcc.Effects) { e.LeaseCheckpoint(l.ID, l.Seconds) })
 		}
 	}

@@ -43,7 +43,7 @@ type stage struct {
 	steps int
 	// yieldInterval is how many keys an evaluation processes before it pauses to let raft run.
 	yieldInterval int
-	// yielding is set while stage.yield runs the caller's hook, Config.Meanwhile.
+	// yielding is set while stage.yield runs the caller's hook, Config.OnYield.
 	yielding bool
 	scope    scope
 	// limits is the result of Config.Limits. It is refreshed for each new log entry.
@@ -123,16 +123,16 @@ func (s *stage) SetYieldInterval(n int) { s.yieldInterval = n }
 func (s *stage) step() {
 	if s.steps++; s.steps >= s.yieldInterval {
 		s.steps = 0
-		if s.cfg.Meanwhile != nil {
+		if s.cfg.OnYield != nil {
 			s.yield()
 		}
 	}
 }
 
-// yield pauses a long evaluation for urgent work, such as raft's heartbeats (see Config.Meanwhile).
+// yield pauses a long evaluation for urgent work, such as raft's heartbeats (see Config.OnYield).
 func (s *stage) yield() {
 	s.yielding = true
-	s.cfg.Meanwhile()
+	s.cfg.OnYield()
 	// NB: do not reset the flag with defer. If the call above panics, the flag must stay set, so that the panic handler
 	// can tell that the panic came from outside the request.
 	s.yielding = false
@@ -166,19 +166,19 @@ func (s *stage) Do(ctx context.Context, op Op) (Result, error) {
 	r := request{
 		s: s, ctx: ctx, head: s.newest, compacted: max(s.lastCompaction, s.cfg.Compacted()), changes: s.changes,
 	}
-	if s.cfg.Present != nil {
-		r.head = max(r.head, s.cfg.Present())
+	if s.cfg.CurrentRevision != nil {
+		r.head = max(r.head, s.cfg.CurrentRevision())
 	}
-	if err := s.mayRun(op); err != nil {
+	if err := s.checkMirroring(op); err != nil {
 		return Result{}, err
 	}
 	switch op.(type) {
 	case *Txn, *Mirror:
 		r.multiOp = true
 	}
-	defer r.forget()
+	defer r.releaseChanges()
 	res, err := r.evaluate(op)
-	s.w.forget()
+	s.w.resetOwn()
 	if err != nil {
 		return Result{}, err
 	}

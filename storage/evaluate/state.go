@@ -16,10 +16,10 @@ type Reader interface {
 	// Get returns the key at revision rev, or nil if it does not exist.
 	Get(key []byte, rev int64) (*mvccpb.KeyValue, error)
 	Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error)
-	// KnownCount returns the cached number of keys in span. With the cache, a paginated list counts its keys only once.
-	KnownCount(span mvcc.Span, rev int64) (int64, bool)
-	// NoteCount caches n as the number of keys in span at revision rev.
-	NoteCount(span mvcc.Span, rev, n int64)
+	// CachedCount returns the cached number of keys in span. With the cache, a paginated list counts its keys only once.
+	CachedCount(span mvcc.Span, rev int64) (int64, bool)
+	// SetCachedCount caches n as the number of keys in span at revision rev.
+	SetCachedCount(span mvcc.Span, rev, n int64)
 	Compacted() int64
 }
 

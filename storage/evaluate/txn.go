@@ -76,7 +76,7 @@ func (r *request) txn(t *Txn, res *Result) error {
 	if err := r.checkTxn(t, &b); err != nil {
 		return err
 	}
-	if r.s.limits.Listed > 0 && DeletesRanges(t) {
+	if r.s.limits.MaxListedKeys > 0 && DeletesRanges(t) {
 		r.ops = b.appendOps(t, nil)
 		if err := r.countFirst(); err != nil {
 			return err
@@ -93,7 +93,7 @@ func (r *request) txn(t *Txn, res *Result) error {
 func (r *request) holds(c *Compare) (bool, error) {
 	if len(c.End) == 0 && c.Target != CompareValue {
 		h, _, err := r.s.w.head(c.Key)
-		return err == nil && relation(compareHead(h, c), c.Result), err
+		return err == nil && satisfies(compareHead(h, c), c.Result), err
 	}
 	return holds(r.scanContext(), &r.s.w, c)
 }
@@ -152,7 +152,7 @@ func holds(ctx context.Context, src source, c *Compare) (bool, error) {
 		if err != nil || kv == nil {
 			return err == nil && holdsIfMissing(c), err
 		}
-		return relation(compareKV(kv, c), c.Result), checkAfter(ctx, kv)
+		return satisfies(compareKV(kv, c), c.Result), checkContextIfLarge(ctx, kv)
 	}
 	cur, err := src.scan(ctx, mvcc.SpanOf(c.Key, c.End))
 	if err != nil {
@@ -166,7 +166,7 @@ func holds(ctx context.Context, src source, c *Compare) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		if !relation(compareKV(kv, c), c.Result) {
+		if !satisfies(compareKV(kv, c), c.Result) {
 			return false, nil
 		}
 	}
@@ -178,7 +178,7 @@ func holds(ctx context.Context, src source, c *Compare) (bool, error) {
 
 // holdsIfMissing reports whether c is true for a missing key or an empty range.
 func holdsIfMissing(c *Compare) bool {
-	return c.Target != CompareValue && relation(compareHead(mvcc.Head{}, c), c.Result)
+	return c.Target != CompareValue && satisfies(compareHead(mvcc.Head{}, c), c.Result)
 }
 
 func compareKV(kv *mvccpb.KeyValue, c *Compare) int {
@@ -205,7 +205,7 @@ func compareHead(h mvcc.Head, c *Compare) int {
 	return 0
 }
 
-func relation(order int, want CompareResult) bool {
+func satisfies(order int, want CompareResult) bool {
 	switch want {
 	case CompareEqual:
 		return order == 0

@@ -36,8 +36,8 @@ func (w *workingState) note(key string, v *version) {
 	w.changed.add(key)
 }
 
-// forget discards the current request's changes. It keeps the unapplied changes of earlier requests.
-func (w *workingState) forget() {
+// resetOwn discards the current request's changes. It keeps the unapplied changes of earlier requests.
+func (w *workingState) resetOwn() {
 	w.bulk = nil
 	if len(w.own) == 0 {
 		return
@@ -103,13 +103,13 @@ func (w *workingState) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, e
 	if err != nil {
 		return nil, err
 	}
-	return &mergedCursor{w: w, base: base, over: over}, nil
+	return &mergedCursor{w: w, base: base, unappliedKeys: over}, nil
 }
 
-// knownCount and noteCount do nothing, because cached counts do not cover unapplied changes.
-func (w *workingState) knownCount(mvcc.Span) (int64, bool) { return 0, false }
+// cachedCount and setCachedCount do nothing, because cached counts do not cover unapplied changes.
+func (w *workingState) cachedCount(mvcc.Span) (int64, bool) { return 0, false }
 
-func (w *workingState) noteCount(mvcc.Span, int64) {}
+func (w *workingState) setCachedCount(mvcc.Span, int64) {}
 
 // keysIn returns the keys of span that have an unapplied version, sorted.
 func (w *workingState) keysIn(span mvcc.Span) []string {
@@ -123,9 +123,9 @@ func (w *workingState) keysIn(span mvcc.Span) []string {
 
 // mergedCursor iterates over the store's keys and the unapplied keys, in key order.
 type mergedCursor struct {
-	w    *workingState
-	base *mvcc.Scanner
-	over []string
+	w             *workingState
+	base          *mvcc.Scanner
+	unappliedKeys []string
 
 	baseKey  []byte
 	baseOK   bool
@@ -148,14 +148,14 @@ func (m *mergedCursor) Next() bool {
 		if m.Err() != nil {
 			return false
 		}
-		if len(m.over) == 0 {
+		if len(m.unappliedKeys) == 0 {
 			m.current = nil
 			m.currentKey, m.baseRead = m.baseKey, false
 			return m.baseOK
 		}
 		order := -1
 		if m.baseOK {
-			order = strings.Compare(m.over[0], string(m.baseKey))
+			order = strings.Compare(m.unappliedKeys[0], string(m.baseKey))
 		}
 		if order > 0 {
 			m.current = nil
@@ -165,8 +165,8 @@ func (m *mergedCursor) Next() bool {
 		if order == 0 {
 			m.baseRead = false // Skip the store's version, which the unapplied one replaces.
 		}
-		key := m.over[0]
-		m.over = m.over[1:]
+		key := m.unappliedKeys[0]
+		m.unappliedKeys = m.unappliedKeys[1:]
 		v := m.w.unapplied([]byte(key))
 		if v.deleted {
 			continue

@@ -15,8 +15,8 @@ import (
 // applier applies committed entries on a separate goroutine, so that a slow disk does not block raft. A sole voter may
 // bypass the goroutine with [applier.applyNow].
 type applier struct {
-	g      *Group
-	flight inflightQueue
+	g        *Group
+	inflight inflightQueue
 	// index is the index of the last applied entry.
 	index atomic.Uint64
 	// applyMu is held while entries are applied. It guards conf, entries and failed. Acquire it before mu.
@@ -147,7 +147,7 @@ func (a *applier) do(t task) error {
 		return a.restore(t.m, t.snapshot)
 	}
 	for entries := t.m.GetEntries(); len(entries) > 0; {
-		n, err := a.applySome(entries, t.m.GetResponses()[0])
+		n, err := a.applyBatch(entries, t.m.GetResponses()[0])
 		if err != nil {
 			return err
 		}
@@ -160,9 +160,9 @@ func (a *applier) do(t task) error {
 // but those entries can be much larger once they are decompressed.
 const maxBatchBytes = 16 << 20
 
-// applySome applies as many entries as fit in one batch, answers their requests, and returns how many it applied. If it
+// applyBatch applies as many entries as fit in one batch, answers their requests, and returns how many it applied. If it
 // has applied all the entries, it acknowledges them by sending the response message to raft.
-func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
+func (a *applier) applyBatch(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
 		return 0, fmt.Errorf("entry %d is out of order: the last applied entry is %d", first, before)
 	}
@@ -170,7 +170,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	a.entries = a.entries[:0]
 	var note appliedNote
 	for n < len(entries) && batch.Len() < maxBatchBytes {
-		if data := entries[n].GetData(); n > 0 && (a.isLong(data) || isFence(data)) {
+		if data := entries[n].GetData(); n > 0 && (a.needsNewBatch(data) || isFence(data)) {
 			// Leave this entry for the next batch. A very large entry does not fit in the current batch, and
 			// Line.Applied requires a fence to be the first entry of a batch.
 			break
@@ -212,7 +212,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	// writes. Requests that wrote nothing also wait, because their evaluation may have seen these effects. The client's
 	// next read must not see older data.
 	for _, e := range a.entries {
-		f, own := a.flight.take(e.epoch, e.number, e.piece)
+		f, own := a.inflight.take(e.epoch, e.number, e.piece)
 		if !own {
 			continue
 		}
@@ -234,7 +234,7 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	if answered > 0 {
 		a.g.counts.committed.Add(int64(answered))
 	}
-	_ = a.g.inbox.apply(note)
+	_ = a.g.inbox.putApplied(note)
 	if out.ConfChanged {
 		a.g.cfg.Observer.Configured()
 	}
@@ -242,8 +242,8 @@ func (a *applier) applySome(entries []*raftpb.Entry, response *raftpb.Message) (
 	return n, nil
 }
 
-// isLong reports whether data is a very large entry, or the last piece of one. Such an entry must start a new batch.
-func (a *applier) isLong(data []byte) bool {
+// needsNewBatch reports whether data is a very large entry, or the last piece of one. Such an entry must start a new batch.
+func (a *applier) needsNewBatch(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }
 

@@ -45,7 +45,7 @@ func Bootstrap(l *Log, store *mvcc.Store, voters []uint64, memberRows map[uint64
 }
 
 // Bootstrapped reports whether the log has ever been written.
-func (l *Log) Bootstrapped() bool { return l.begun }
+func (l *Log) Bootstrapped() bool { return l.bootstrapped }
 
 // IsUnused reports whether the log has stored no entry and no new term since it was bootstrapped.
 func (l *Log) IsUnused() bool {
@@ -60,7 +60,7 @@ func (l *Log) Bootstrap(index, term uint64) error {
 	if err := l.logs.Write([]raftlog.Change{{Group: l.group, Restart: begins}}, true); err != nil {
 		return fmt.Errorf("group: cannot initialize the raft log: %w", err)
 	}
-	l.begun = true
+	l.bootstrapped = true
 	l.truncated, l.last, l.written = index, index, index
 	l.terms = []termRun{{index, term}}
 	l.sizes = []sizeMark{{index: index}}
@@ -71,7 +71,7 @@ func (l *Log) Bootstrap(index, term uint64) error {
 // BeginEmpty bootstraps an empty log at index 0, for a replica that will receive a snapshot. It
 // does nothing if the log is already bootstrapped.
 func (l *Log) BeginEmpty() error {
-	if l.begun {
+	if l.bootstrapped {
 		return nil
 	}
 	return l.Bootstrap(0, 0)

@@ -493,7 +493,7 @@ func (c *cluster) request() {
 		op = &evaluate.Put{Key: []byte(key), Value: fmt.Append(nil, k.n), Lease: 1 + c.rng.Int64N(3), PrevKV: true}
 	case 8, 9:
 		n := c.sequencer()
-		k.readDone, k.readRev = make(chan error, 1), n.line.Present()
+		k.readDone, k.readRev = make(chan error, 1), n.line.Current()
 		epoch := n.line.Epoch()
 		if !n.isSequencer() || n.group.seq.epoch != epoch {
 			k.readDone <- ErrNotSequencer
@@ -590,9 +590,9 @@ func (c *cluster) quiet() bool {
 		last, err := n.log.LastIndex()
 		require.NoError(c.t, err)
 		reads := &n.group.reads
-		inFlight, _ := n.group.applier.flight.size()
+		inFlight, _ := n.group.applier.inflight.size()
 		if n.hasMail() || len(n.writer.queue)+len(n.group.applier.queue)+len(n.group.queue) > 0 ||
-			len(reads.waiting)+len(reads.asked)+inFlight > 0 ||
+			len(reads.waiting)+len(reads.inflight)+inFlight > 0 ||
 			n.group.AppliedIndex() != commit || last != commit || n.group.rn.BasicStatus().Lead != leader.id {
 			return false
 		}
@@ -643,7 +643,7 @@ func (c *cluster) judge() {
 		hashes = append(hashes, fmt.Sprintf("%x at %d, compacted %d, leases %s, %+v, %s",
 			hash, rev, compacted, leases, n.store.Applied(), contents(t, n.store)))
 		if n.isSequencer() {
-			require.Equal(t, rev, n.line.Present())
+			require.Equal(t, rev, n.line.Current())
 			require.Equal(t, rev, n.line.Closed())
 		}
 	}

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// worthCompressing is a size threshold, in bytes. Shorter data is left uncompressed.
-	worthCompressing = 512
+	// minCompressBytes is a size threshold, in bytes. Shorter data is left uncompressed.
+	minCompressBytes = 512
 	// maxExpansion is a generous bound on S2's compression ratio. Data that declares a higher ratio is damaged.
 	maxExpansion = 1 << 24
 )
@@ -41,7 +41,7 @@ func (c *compressor) free(b []byte) {
 func (c *compressor) pack(data []byte) []byte {
 	packed := c.compress(data)
 	if len(packed) == len(data) {
-		if cap(data)-len(data) <= len(data)/4+worthCompressing {
+		if cap(data)-len(data) <= len(data)/4+minCompressBytes {
 			return data
 		}
 		packed = bytes.Clone(data)
@@ -52,7 +52,7 @@ func (c *compressor) pack(data []byte) []byte {
 
 // compress returns the compressed data, or data itself if compression would save less than an eighth.
 func (c *compressor) compress(data []byte) []byte {
-	if len(data) < worthCompressing || len(data) >= worthSampling && looksRandom(data) {
+	if len(data) < minCompressBytes || len(data) >= minBytesToSample && looksRandom(data) {
 		return data
 	}
 	dst := c.scratch
@@ -74,24 +74,24 @@ func (c *compressor) compress(data []byte) []byte {
 }
 
 const (
-	// sampled is the number of bytes that looksRandom examines, each from a different 8-byte word.
-	sampled       = 512
-	worthSampling = 8 * sampled
+	// sampleSize is the number of bytes that looksRandom examines, each from a different 8-byte word.
+	sampleSize       = 512
+	minBytesToSample = 8 * sampleSize
 )
 
 // looksRandom reports whether all byte values are about equally frequent, as in encrypted or compressed data. S2 cannot
-// shrink such data. REQUIRES: len(data) >= worthSampling.
+// shrink such data. REQUIRES: len(data) >= minBytesToSample.
 func looksRandom(data []byte) bool {
 	var counts [256]uint16
-	step := len(data) / sampled
-	for i := range sampled {
+	step := len(data) / sampleSize
+	for i := range sampleSize {
 		// Take evenly spaced samples, but shift each by 0 to 7 bytes. The data might be an array of 64-bit integers,
 		// and we must not sample the same byte of every integer.
 		counts[data[i*step&^7+i%8]]++
 	}
 	// Measure how uneven the counts are by summing their squares. For random data, the sum is close to the constant
 	// below. For text, it is many times larger.
-	const expected = sampled + sampled*(sampled-1)/256
+	const expected = sampleSize + sampleSize*(sampleSize-1)/256
 	sum := 0
 	for _, n := range counts {
 		sum += int(n) * int(n)

@@ -112,7 +112,7 @@ func TestConfChange(t *testing.T) {
 	require.False(t, r.IsSoleVoter())
 	answered := make(chan error, 1)
 	go func() { answered <- r.confirm() }()
-	for r.inbox.reading.Load() == 0 {
+	for r.inbox.pendingReads.Load() == 0 {
 		r.inLoop(t, func() {})
 	}
 	unanswered := make(chan error, 1)
@@ -120,7 +120,7 @@ func TestConfChange(t *testing.T) {
 		_, err := r.Do(t.Context(), unchanged("a"))
 		unanswered <- err
 	}()
-	for r.inbox.reading.Load() < 2 {
+	for r.inbox.pendingReads.Load() < 2 {
 		r.inLoop(t, func() {})
 	}
 	r.stop(t)

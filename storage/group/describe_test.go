@@ -76,7 +76,7 @@ func describe(data []byte, keys []string) Described {
 
 // Flying returns a description of each entry in flight.
 func (h *Hand) Flying(keys []string) (all []string) {
-	f := &h.applier.flight
+	f := &h.applier.inflight
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, e := range f.entries {

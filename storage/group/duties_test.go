@@ -241,7 +241,7 @@ func TestMessagesStay(t *testing.T) {
 	r := &recorder{Transport: a}
 	a.group.cfg.Transport = r
 	for i := range 10 {
-		a.propose(put("k", bytes.Repeat([]byte{byte(i)}, i*worthPlaceholder)))
+		a.propose(put("k", bytes.Repeat([]byte{byte(i)}, i*defaultPlaceholderThreshold)))
 		if i == 5 {
 			c.cutOff(a)
 			clear(c.cut)
@@ -356,7 +356,7 @@ func TestInFlightIsBounded(t *testing.T) {
 	defer c.end()
 	a := c.elect(1)
 	a.onLoop(func(g *Group) {
-		g.placeholderFrom = 2 * maxMessageBytes
+		g.placeholderThreshold = 2 * maxMessageBytes
 		for range entries {
 			require.NoError(t, g.proposeToRaft(make([]byte, maxMessageBytes)))
 		}

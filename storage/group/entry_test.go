@@ -58,8 +58,8 @@ func TestCompress(t *testing.T) {
 		smaller bool
 	}{
 		{nil, false},
-		{bytes.Repeat([]byte("a"), worthCompressing/2), false},
-		{bytes.Repeat([]byte("a"), worthCompressing), true},
+		{bytes.Repeat([]byte("a"), minCompressBytes/2), false},
+		{bytes.Repeat([]byte("a"), minCompressBytes), true},
 		{bytes.Repeat([]byte("some words "), 100_000), true},
 		{random, false},
 		{append(random, bytes.Repeat([]byte("a"), 400)...), false},
@@ -88,7 +88,7 @@ func TestCompress(t *testing.T) {
 // TestLooksRandom checks that S2 compression is skipped only for incompressible data.
 func TestLooksRandom(t *testing.T) {
 	rng := rand.NewChaCha8([32]byte{2})
-	for n := worthSampling; n < 2<<20; n = n*5/4 + 1 {
+	for n := minBytesToSample; n < 2<<20; n = n*5/4 + 1 {
 		random := make([]byte, n)
 		_, _ = rng.Read(random)
 		require.True(t, looksRandom(random), "%d bytes", n)
@@ -153,7 +153,7 @@ func TestEntriesKeepTheirMemory(t *testing.T) {
 	defer r.log.mu.Unlock()
 	require.NotEmpty(t, r.log.tail)
 	for _, e := range r.log.tail {
-		require.LessOrEqual(t, cap(e.Data), len(e.Data)*3/2+2*worthCompressing)
+		require.LessOrEqual(t, cap(e.Data), len(e.Data)*3/2+2*minCompressBytes)
 	}
 }
 

@@ -21,8 +21,8 @@ type seqState struct {
 	drain bool
 	// The entries in flight were last proposed under this raft leader and in this term.
 	lead, term uint64
-	// quiet counts the ticks for which the entries in flight have made no progress (see quietTicks).
-	quiet int
+	// stalledTicks counts the ticks for which the entries in flight have made no progress (see reproposeTicks).
+	stalledTicks int
 	// dropped is set if raft has refused a proposal. No more entries are proposed until proposeAgain retries the
 	// entries in flight.
 	dropped bool
@@ -65,7 +65,7 @@ func (g *Group) endEpoch(err error) {
 	}
 	g.seq = seqState{}
 	g.setSole()
-	g.counts.lost.Add(int64(g.applier.flight.fail(err)))
+	g.counts.lost.Add(int64(g.applier.inflight.fail(err)))
 	g.failQueue(ErrNotSequencer)
 }
 
@@ -113,7 +113,7 @@ func (g *Group) proposeFence() {
 // resumeIfDrained checks whether all entries in flight have been applied. If so, it resumes the work that was waiting
 // for them.
 func (g *Group) resumeIfDrained() {
-	if n, _ := g.applier.flight.size(); n > 0 || g.eval.InFlight() > 0 {
+	if n, _ := g.applier.inflight.size(); n > 0 || g.eval.InFlight() > 0 {
 		return
 	}
 	g.seq.drain = false

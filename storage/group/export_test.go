@@ -64,10 +64,10 @@ func OpenByHand(cfg Config, duringEval func()) (*Hand, error) {
 	// Create the evaluator as Open does, but make it also call duringEval.
 	evaluation := cfg.Evaluation
 	evaluation.Next = func() int64 { return cfg.Line.Next(cfg.ID) }
-	evaluation.Meanwhile = func() { duringEval(); g.yieldToRaft() }
+	evaluation.OnYield = func() { duringEval(); g.yieldToRaft() }
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
 	g.eval.SetYieldInterval(1)
-	g.placeholderFrom = 0
+	g.placeholderThreshold = 0
 	h := &Hand{Group: g, ticks: make(chan time.Time, 1)}
 	g.ticks = h.ticks
 	return h, nil
@@ -147,7 +147,7 @@ func (h *Hand) Apply() error {
 
 // InFlight returns how many entries are in flight.
 func (h *Hand) InFlight() int {
-	n, _ := h.applier.flight.size()
+	n, _ := h.applier.inflight.size()
 	return n
 }
 
@@ -156,8 +156,8 @@ func (h *Hand) Held() bool { return h.seq.hold != nil }
 
 // Quiet reports whether the group has no pending requests and has applied all entries that it knows to be committed.
 func (h *Hand) Quiet() bool {
-	n, _ := h.applier.flight.size()
-	return n == 0 && len(h.queue)+len(h.reads.waiting)+len(h.reads.asked)+len(h.incoming)+h.restoring == 0 &&
+	n, _ := h.applier.inflight.size()
+	return n == 0 && len(h.queue)+len(h.reads.waiting)+len(h.reads.inflight)+len(h.incoming)+h.restoring == 0 &&
 		h.rn.BasicStatus().GetCommit() == h.AppliedIndex()
 }
 

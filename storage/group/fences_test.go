@@ -13,7 +13,7 @@ func fence(epoch uint64) []byte { return (&entry{kind: KindFence, epoch: epoch})
 // place returns the epoch and the number of the last entry that took effect on a replica.
 func (n *node) place() [2]uint64 {
 	at := n.store.Applied()
-	return [2]uint64{at.Epoch, at.Number}
+	return [2]uint64{at.Epoch, at.EntryNumber}
 }
 
 // TestFences: an old or repeated fence changes nothing and is not reported. A newer one ends the
@@ -130,7 +130,7 @@ func TestFenceBeginsABatch(t *testing.T) {
 	p.failed(t, ErrLeaderChanged)
 	q.failed(t, ErrLeaderChanged)
 	require.Equal(t, "k=new@2 ", contents(t, a.store))
-	require.EqualValues(t, 1, a.line.Present(), "nobody has told it of 2")
+	require.EqualValues(t, 1, a.line.Current(), "nobody has told it of 2")
 }
 
 // TestFenceIsRepeated: a fence that is lost is proposed again.

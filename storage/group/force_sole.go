@@ -62,7 +62,7 @@ type Unapplied struct {
 // restore.
 func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	applied := store.Applied()
-	epoch, number, pieces := applied.Epoch, applied.Number, slices.Clone(store.Staged())
+	epoch, number, pieces := applied.Epoch, applied.EntryNumber, slices.Clone(store.Staged())
 	l.mu.Lock()
 	committed, last := l.hard.GetCommit(), l.last
 	l.mu.Unlock()

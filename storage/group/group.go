@@ -158,11 +158,11 @@ type Group struct {
 	appending int
 	// writing counts all unfinished log appends, with or without entries.
 	writing int
-	// unwritten is a hard state that will be written with the next append of entries (see Group.log).
-	unwritten *raftpb.HardState
-	// taken is the number of requests in the most recently evaluated batch.
-	taken      int
-	compressor compressor
+	// deferredHardState is a hard state that will be written with the next append of entries (see Group.log).
+	deferredHardState *raftpb.HardState
+	// lastBatchLen is the number of requests in the most recently evaluated batch.
+	lastBatchLen int
+	compressor   compressor
 	// realData holds the data of large entries that were just proposed. Raft is given short placeholders instead, so
 	// that it does not copy the data (see placeholder.go).
 	realData [][]byte
@@ -170,23 +170,23 @@ type Group struct {
 	realDataTerm uint64
 	// realDataSize is the total size in bytes of the entry data in Group.realData.
 	realDataSize int
-	// placeholderFrom is a size in bytes. For entries at least this large, raft is given a short placeholder instead of
+	// placeholderThreshold is a size in bytes. For entries at least this large, raft is given a short placeholder instead of
 	// the data.
-	placeholderFrom int
-	role            raft.StateType
-	// leaderless counts the ticks for which no leader has been known.
-	leaderless int
+	placeholderThreshold int
+	role                 raft.StateType
+	// leaderlessTicks counts the ticks for which no leader has been known.
+	leaderlessTicks int
 	// ticks is the ticker's channel. It is nil until the loop runs.
 	ticks <-chan time.Time
 	// yieldBox is scratch space for Group.yieldToRaft.
 	yieldBox inputs
-	// ledTerm is the term last passed to Observer.LeadershipChanged.
-	ledTerm uint64
-	seq     seqState
-	reads   readQueue
-	queue   []*Proposal
-	// cutting holds the requests of the entry that Group.cut is splitting, so that failAll can find them.
-	cutting []*Proposal
+	// leaderTerm is the term last passed to Observer.LeadershipChanged.
+	leaderTerm uint64
+	seq        seqState
+	reads      readQueue
+	queue      []*Proposal
+	// splitProposals holds the requests of the entry that Group.split is splitting, so that failAll can find them.
+	splitProposals []*Proposal
 	// lenAfterScan is the queue's length after the last scan for cancelled requests. The next scan waits until the
 	// length has doubled, or until a tick resets this field.
 	lenAfterScan int
@@ -233,7 +233,7 @@ func Open(cfg Config) (*Group, error) {
 	cfg.PieceBytes = cmp.Or(cfg.PieceBytes, defaultPieceBytes)
 	g := &Group{
 		cfg: cfg, stop: make(chan struct{}), stopped: make(chan struct{}), ready: make(chan struct{}),
-		unconfirmed: map[*unconfirmed]struct{}{}, placeholderFrom: worthPlaceholder,
+		unconfirmed: map[*unconfirmed]struct{}{}, placeholderThreshold: defaultPlaceholderThreshold,
 	}
 	if cfg.Core == nil {
 		g.cfg.Core = g
@@ -258,9 +258,9 @@ func Open(cfg Config) (*Group, error) {
 	}
 	// Store the hard state with the next log append. Opening the log may have corrected the term or the commit index in
 	// memory, and raft assumes that both are on disk already.
-	g.unwritten = cfg.Log.hard
+	g.deferredHardState = cfg.Log.hard
 	cfg.Log.setSnapshotSource(g.snapshotSource)
-	cfg.Log.unreadable = g.handleReadError
+	cfg.Log.onReadError = g.handleReadError
 	cfg.Log.setRaftApplied(applied.Index)
 	g.rn, err = raft.NewRawNode(&raft.Config{
 		ID:                       cfg.Replica,
@@ -284,7 +284,7 @@ func Open(cfg Config) (*Group, error) {
 	}
 	evaluation := cfg.Evaluation
 	evaluation.Next = func() int64 { return cfg.Line.Next(cfg.ID) }
-	evaluation.Meanwhile = g.yieldToRaft
+	evaluation.OnYield = g.yieldToRaft
 	g.eval = evaluate.New(cfg.Store, cfg.ID, evaluation)
 	// Number the ReadIndex requests from a random start, so that a late answer from before a restart matches no new
 	// request.
@@ -384,9 +384,9 @@ func (g *Group) campaignAlone() {
 
 func (g *Group) tick() {
 	g.rn.Tick()
-	g.leaderless++
+	g.leaderlessTicks++
 	if g.rn.BasicStatus().Lead != raft.None {
-		g.leaderless = 0
+		g.leaderlessTicks = 0
 	}
 	g.reads.ticks++
 	// Allow dropAbandoned to scan the queue for cancelled requests again.
@@ -399,7 +399,7 @@ func (g *Group) tick() {
 	if !g.seq.fenced {
 		g.proposeFence()
 	}
-	g.seq.quiet++
+	g.seq.stalledTicks++
 	g.proposeAgain()
 }
 
@@ -473,7 +473,7 @@ func (g *Group) send(ms []*raftpb.Message) {
 func (g *Group) handleReady() {
 	for {
 		for g.rn.HasReady() {
-			g.handleOne(g.rn.Ready())
+			g.handleOneReady(g.rn.Ready())
 		}
 		// Issue a ReadIndex request for the waiting reads. This may give raft more work, so check HasReady again.
 		g.reads.serve(g)
@@ -484,13 +484,13 @@ func (g *Group) handleReady() {
 	g.publish()
 }
 
-func (g *Group) handleOne(rd raft.Ready) {
+func (g *Group) handleOneReady(rd raft.Ready) {
 	g.resolvePlaceholders(&rd)
 	if rd.SoftState != nil {
 		g.role = rd.RaftState
 		g.reads.leaderChanged(g)
-		if g.role != raft.StateLeader && g.ledTerm != 0 {
-			g.setLeads(0)
+		if g.role != raft.StateLeader && g.leaderTerm != 0 {
+			g.setLeaderTerm(0)
 		}
 		if g.seq.epoch != 0 && rd.Lead != raft.None {
 			if !g.seq.fenced {
@@ -559,7 +559,7 @@ func (g *Group) log(m *raftpb.Message) {
 	// (docs/protocol.md, section 8).
 	if len(m.GetEntries()) == 0 && !g.cfg.Log.changesVote(m) {
 		if m.Term != nil {
-			g.unwritten = hardStateOf(m)
+			g.deferredHardState = hardStateOf(m)
 		}
 		if len(m.GetResponses()) == 0 {
 			return
@@ -593,10 +593,10 @@ func (g *Group) log(m *raftpb.Message) {
 func (g *Group) addCommit(m *raftpb.Message) {
 	switch {
 	case m.Term != nil:
-		g.unwritten = nil
-	case g.unwritten != nil && len(m.GetEntries()) > 0:
-		m.Term, m.Vote, m.Commit = g.unwritten.Term, g.unwritten.Vote, g.unwritten.Commit
-		g.unwritten = nil
+		g.deferredHardState = nil
+	case g.deferredHardState != nil && len(m.GetEntries()) > 0:
+		m.Term, m.Vote, m.Commit = g.deferredHardState.Term, g.deferredHardState.Vote, g.deferredHardState.Commit
+		g.deferredHardState = nil
 	}
 }
 
@@ -608,12 +608,12 @@ func (g *Group) write(m *raftpb.Message) {
 	g.cfg.Writer.submit(appendRequest{log: g.cfg.Log, msg: m, done: g.inbox.step})
 }
 
-// fewRequests is the largest batch that the loop applies inline. Handing it to the applier would take longer.
-const fewRequests = 2
+// maxInlineRequests is the largest batch that the loop applies inline. Handing it to the applier would take longer.
+const maxInlineRequests = 2
 
 // mayApplyInline reports whether the loop may apply entries itself, which requires a sole voter and light load.
 func (g *Group) mayApplyInline() bool {
-	return g.isAlone() && g.taken <= fewRequests && g.inbox.queued.Load() == 0
+	return g.isAlone() && g.lastBatchLen <= maxInlineRequests && g.inbox.queued.Load() == 0
 }
 
 // noteApplied updates the state of the group's loop after the applier has applied a batch of committed entries.
@@ -626,14 +626,14 @@ func (g *Group) noteApplied(a appliedNote) {
 			c.fn(c.index)
 		}
 		if a.own > 0 {
-			g.seq.quiet = 0
+			g.seq.stalledTicks = 0
 			g.proposePending()
 		}
 	}
 	if a.response != nil {
 		g.step(a.response)
 		g.cfg.Log.setRaftApplied(g.rn.BasicStatus().Applied)
-		if g.ledTerm == 0 && g.isAlone() {
+		if g.leaderTerm == 0 && g.isAlone() {
 			g.campaignAlone()
 		}
 	}
@@ -646,14 +646,14 @@ func (g *Group) noteApplied(a appliedNote) {
 	}
 	// Announce our leadership once an entry of our own term is applied. By then, we have applied everything that
 	// earlier leaders committed.
-	if term := g.rn.BasicStatus().GetTerm(); g.role == raft.StateLeader && g.ledTerm != term && a.term == term {
-		g.setLeads(term)
+	if term := g.rn.BasicStatus().GetTerm(); g.role == raft.StateLeader && g.leaderTerm != term && a.term == term {
+		g.setLeaderTerm(term)
 	}
 	g.resumeIfDrained()
 }
 
-func (g *Group) setLeads(term uint64) {
-	g.ledTerm = term
+func (g *Group) setLeaderTerm(term uint64) {
+	g.leaderTerm = term
 	g.cfg.Observer.LeadershipChanged(term)
 }
 
@@ -680,14 +680,14 @@ func (g *Group) publish() {
 // failAll fails all pending requests when the loop ends.
 func (g *Group) failAll() {
 	box := g.inbox.close()
-	for _, p := range slices.Concat(g.queue, g.cutting, box.proposals) {
+	for _, p := range slices.Concat(g.queue, g.splitProposals, box.proposals) {
 		if p != nil {
 			p.fail(ErrStopped)
 		}
 	}
 	g.reads.waiting = append(g.reads.waiting, box.reads...)
 	g.reads.fail(g, ErrStopped)
-	g.applier.flight.fail(ErrStopped)
+	g.applier.inflight.fail(ErrStopped)
 	for u := range g.unconfirmed {
 		u.fail(ErrStopped)
 	}

@@ -50,7 +50,7 @@ func TestAnswers(t *testing.T) {
 	require.Equal(t, index, status.Commit)
 	require.Equal(t, []uint64{status.Term}, r.seen.leads)
 	require.Equal(t, []uint64{status.Term}, r.seen.fences)
-	require.EqualValues(t, 3, r.line.Present())
+	require.EqualValues(t, 3, r.line.Current())
 	require.EqualValues(t, 3, r.line.Closed())
 }
 
@@ -232,7 +232,7 @@ func TestCompactionFollowsEarlierWrites(t *testing.T) {
 	defer r.stop(t)
 	first := r.do(t, put("k", 1)).Revision
 	var visible int64
-	r.seen.onCompacted = func() { visible = r.line.Present() }
+	r.seen.onCompacted = func() { visible = r.line.Current() }
 	release := r.block(t)
 	before := r.AppliedIndex()
 	var wg sync.WaitGroup

@@ -62,8 +62,8 @@ type inbox struct {
 	wake chan struct{}
 	// queued counts the requests that await evaluation, either in the inbox or in Group.queue.
 	queued atomic.Int64
-	// reading counts the reads that await confirmation of leadership, either in the inbox or in the loop's [readQueue].
-	reading atomic.Int64
+	// pendingReads counts the reads that await confirmation of leadership, either in the inbox or in the loop's [readQueue].
+	pendingReads atomic.Int64
 
 	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held
 	box    inputs
@@ -106,12 +106,12 @@ func (in *inbox) setAwaitsAppend(awaitsAppend bool) {
 	in.awaitsAppend = awaitsAppend
 }
 
-func (in *inbox) read(r *read) error {
+func (in *inbox) putRead(r *read) error {
 	return in.put(func(l *inputs) error {
-		if in.reading.Load() >= maxQueued {
+		if in.pendingReads.Load() >= maxQueued {
 			return ErrTooManyRequests
 		}
-		in.reading.Add(1)
+		in.pendingReads.Add(1)
 		l.reads = append(l.reads, r)
 		return nil
 	})
@@ -122,7 +122,7 @@ func (in *inbox) step(m *raftpb.Message) {
 	_ = in.put(func(l *inputs) error { l.steps = append(l.steps, m); return nil })
 }
 
-func (in *inbox) apply(a appliedNote) error {
+func (in *inbox) putApplied(a appliedNote) error {
 	// Wake the loop at once if it has work to do: beginning an epoch, running callbacks, or proposing the next piece of
 	// a split entry.
 	urgent := a.fence != 0 || len(a.calls) > 0 || a.own > a.evaluated

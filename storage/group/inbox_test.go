@@ -34,7 +34,7 @@ func TestInboxWakes(t *testing.T) {
 
 	in.setAwaitsAppend(true)
 	require.NoError(t, request())
-	require.NoError(t, in.apply(appliedNote{epoch: 1, own: 1, evaluated: 1}))
+	require.NoError(t, in.putApplied(appliedNote{epoch: 1, own: 1, evaluated: 1}))
 	require.False(t, wakes())
 	in.step(&raftpb.Message{})
 	require.True(t, wakes())
@@ -45,7 +45,7 @@ func TestInboxWakes(t *testing.T) {
 		{fence: 1}, {epoch: 1, own: 1, evaluated: 1, calls: []appliedCall{{}}}, {epoch: 1, own: 1}, // a piece
 	} {
 		in.setAwaitsAppend(true)
-		require.NoError(t, in.apply(urgent))
+		require.NoError(t, in.putApplied(urgent))
 		require.True(t, wakes())
 	}
 	in.setAwaitsAppend(true)

@@ -7,18 +7,18 @@ type inflightQueue struct {
 	mu      sync.Mutex // guards the fields below. No other lock is taken while it is held
 	entries []inflightEntry
 	bytes   int
-	// fed is the number of entries, from the front, that have been proposed to raft.
-	fed int
-	// fedBytes is the total size of the entries that have been proposed to raft, entries[:fed].
-	fedBytes int
+	// numProposed is the number of entries, from the front, that have been proposed to raft.
+	numProposed int
+	// proposedBytes is the total size of the entries that have been proposed to raft, entries[:fed].
+	proposedBytes int
 }
 
 type inflightEntry struct {
 	epoch, number uint64
 	// piece is this entry's zero-based position among the pieces of a large entry. It is 0 if this is not a piece.
-	piece uint64
-	cut   bool
-	data  []byte
+	piece   uint64
+	isPiece bool
+	data    []byte
 	// waiting lists the requests that are answered when the entry has been applied.
 	waiting []*Proposal
 	// evaluated is set if the group's evaluator built this entry. The evaluator must then be notified once the entry is
@@ -46,16 +46,16 @@ func (q *inflightQueue) size() (entries, bytes int) {
 func (q *inflightQueue) next() ([]byte, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.fed == len(q.entries) {
+	if q.numProposed == len(q.entries) {
 		return nil, false
 	}
-	e := &q.entries[q.fed]
+	e := &q.entries[q.numProposed]
 	// Propose only a few pieces at a time. Always allow one, or an oversized piece would wait forever.
-	if e.cut && q.fed > 0 && q.fedBytes+len(e.data) > maxFedBytes {
+	if e.isPiece && q.numProposed > 0 && q.proposedBytes+len(e.data) > maxProposedBytes {
 		return nil, false
 	}
-	q.fed++
-	q.fedBytes += len(e.data)
+	q.numProposed++
+	q.proposedBytes += len(e.data)
 	return e.data, true
 }
 
@@ -63,19 +63,19 @@ func (q *inflightQueue) next() ([]byte, bool) {
 func (q *inflightQueue) hasUnproposed() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.fed < len(q.entries)
+	return q.numProposed < len(q.entries)
 }
 
 // rewind marks all entries in flight as not yet proposed to raft, so that they are proposed again, oldest first.
 func (q *inflightQueue) rewind() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.fed, q.fedBytes = 0, 0
+	q.numProposed, q.proposedBytes = 0, 0
 }
 
-// wait attaches the proposals to the newest entry in flight, so that they are answered once that entry is applied. It
+// attachToNewest attaches the proposals to the newest entry in flight, so that they are answered once that entry is applied. It
 // returns false if no entry is in flight.
-func (q *inflightQueue) wait(ps []*Proposal) bool {
+func (q *inflightQueue) attachToNewest(ps []*Proposal) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if len(q.entries) == 0 {
@@ -101,9 +101,9 @@ func (q *inflightQueue) takeLocked() inflightEntry {
 	q.entries[0] = inflightEntry{}
 	q.entries = q.entries[1:]
 	q.bytes -= len(e.data)
-	if q.fed > 0 {
-		q.fed--
-		q.fedBytes -= len(e.data)
+	if q.numProposed > 0 {
+		q.numProposed--
+		q.proposedBytes -= len(e.data)
 	}
 	return e
 }
@@ -118,7 +118,7 @@ func (q *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflig
 	if len(q.entries) == 0 || q.entries[0].epoch != epoch {
 		return inflightEntry{}, false
 	}
-	if e := &q.entries[0]; e.number > number && (e.number != number+1 || !e.cut || e.piece >= uint64(stagedPieces)) {
+	if e := &q.entries[0]; e.number > number && (e.number != number+1 || !e.isPiece || e.piece >= uint64(stagedPieces)) {
 		return inflightEntry{}, false
 	}
 	return q.takeLocked(), true
@@ -128,7 +128,7 @@ func (q *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflig
 func (q *inflightQueue) fail(err error) (waited int) {
 	q.mu.Lock()
 	entries := q.entries
-	q.entries, q.bytes, q.fed, q.fedBytes = nil, 0, 0, 0
+	q.entries, q.bytes, q.numProposed, q.proposedBytes = nil, 0, 0, 0
 	q.mu.Unlock()
 	for _, e := range entries {
 		for _, p := range e.waiting {

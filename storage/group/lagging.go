@@ -33,7 +33,7 @@ func (g *Group) isNearlyCaughtUp(id uint64) bool {
 // yieldsElection reports whether this replica should hold off campaigning, so that another replica can win. A replica
 // that yields still votes.
 func (g *Group) yieldsElection() bool {
-	return g.cfg.Behind != nil && g.leaderless < yieldTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
+	return g.cfg.Behind != nil && g.leaderlessTicks < yieldTimeouts*g.cfg.ElectionTicks && g.cfg.Behind()
 }
 
 // maybeCampaignInstead starts an election if this replica has just refused to vote for a candidate with an outdated

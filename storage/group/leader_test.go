@@ -142,7 +142,7 @@ func (n *node) onLoop(fn func(*Group)) {
 
 // inFlight returns how many of a replica's entries are not applied.
 func (n *node) inFlight() int {
-	entries, _ := n.group.applier.flight.size()
+	entries, _ := n.group.applier.inflight.size()
 	return entries
 }
 
@@ -322,7 +322,7 @@ func TestLostConfirmation(t *testing.T) {
 		require.Len(t, answer, 1)
 		require.NoError(t, <-answer)
 	}
-	require.Zero(t, a.group.inbox.reading.Load())
+	require.Zero(t, a.group.inbox.pendingReads.Load())
 
 	// After a restart, ReadIndex requests must get very different numbers, so that a late answer cannot match a new
 	// request.
@@ -478,7 +478,7 @@ func TestOutOfPlace(t *testing.T) {
 	c.settle()
 	p.succeeded(t)
 	epoch := a.seq.epoch
-	require.Equal(t, []uint64{epoch, 1}, []uint64{a.store.Applied().Epoch, a.store.Applied().Number})
+	require.Equal(t, []uint64{epoch, 1}, []uint64{a.store.Applied().Epoch, a.store.Applied().EntryNumber})
 	for _, wrong := range []struct{ epoch, number uint64 }{
 		{epoch - 1, 1}, {epoch - 1, 2}, {epoch + 1, 1}, {epoch + 1, 2}, {0, 0}, {epoch, 0}, {epoch, 1}, {epoch, 3},
 	} {
@@ -495,7 +495,7 @@ func TestOutOfPlace(t *testing.T) {
 	for _, n := range c.nodes {
 		require.Equal(t, "k=1@2 ", contents(t, n.store))
 		at := n.store.Applied()
-		require.Equal(t, []uint64{epoch, 1, 0}, []uint64{at.Epoch, at.Number, at.Completed})
+		require.Equal(t, []uint64{epoch, 1, 0}, []uint64{at.Epoch, at.EntryNumber, at.Completed})
 		id, _, err := n.store.Decision()
 		require.NoError(t, err)
 		require.Zero(t, id)

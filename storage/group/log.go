@@ -24,7 +24,7 @@ const sizeStep = 1 << 20
 // methods may be called concurrently.
 type Logs interface {
 	// Load calls fn for each entry of a group's log, in order. It also reports whether the log was ever written.
-	Load(g mvcc.GroupID, fn func(p raftlog.Position, bytes int) error) (s raftlog.Stored, exists bool, err error)
+	Load(g mvcc.GroupID, fn func(p raftlog.Position, bytes int) error) (s raftlog.LogState, exists bool, err error)
 	// Read calls fn for the entries in [lo, hi) until fn returns false.
 	Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool) error
 	// Write writes the changes atomically. If sync is set, they are durable when Write returns. If the disk fails,
@@ -76,16 +76,16 @@ type Log struct {
 	raftApplied uint64
 	// hasRaftApplied is set once setRaftApplied has been called.
 	hasRaftApplied bool
-	// begun is set if the log has ever been written to disk (see [Log.Bootstrapped]).
-	begun bool
+	// bootstrapped is set if the log has ever been written to disk (see [Log.Bootstrapped]).
+	bootstrapped bool
 	// restarting is set while the log is being reset to begin after a snapshot. It disables truncation.
 	restarting bool
 	// source, if set, returns the metadata of the snapshot that this replica could send right now.
 	source func() (index, term uint64, conf *raftpb.ConfState)
 
-	// unreadable is an optional hook that is called when an entry cannot be read from disk. It returns the error to
+	// onReadError is an optional hook that is called when an entry cannot be read from disk. It returns the error to
 	// pass to raft. It must be set before raft reads the log.
-	unreadable func(index uint64, err error) error
+	onReadError func(index uint64, err error) error
 }
 
 // termRun is a run of entries with the same term, starting at index.
@@ -109,9 +109,9 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 	if err != nil || !begun {
 		return l, err
 	}
-	l.begun = true
-	l.truncated, l.last = stored.Begins.Index, stored.Begins.Index
-	l.terms = []termRun{{l.truncated, stored.Begins.Term}}
+	l.bootstrapped = true
+	l.truncated, l.last = stored.Truncated.Index, stored.Truncated.Index
+	l.terms = []termRun{{l.truncated, stored.Truncated.Term}}
 	l.sizes = []sizeMark{{index: l.truncated}}
 	if err := proto.Unmarshal(stored.HardState, l.hard); err != nil {
 		return nil, fmt.Errorf("group: cannot decode the stored raft HardState: %w", err)
@@ -125,12 +125,12 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 				e.Index, e.Term, before)
 		}
 		l.last = e.Index
-		l.note(e.Term, sizes[i])
+		l.recordAppended(e.Term, sizes[i])
 	}
 	l.written = l.last
 	// Raft expects the current term to be at least the term at which the log begins. A newly created log has no stored
 	// hard state, so raise the term here.
-	if term := stored.Begins.Term; l.hard.GetTerm() < term {
+	if term := stored.Truncated.Term; l.hard.GetTerm() < term {
 		l.hard.Term, l.hard.Vote = &term, nil
 	}
 	return l, nil
@@ -184,7 +184,7 @@ func (l *Log) knownCommitted(index uint64) (uint64, error) {
 // change returns the raftlog.Change that stores the raft message m. ok is false if there is nothing to write. Once the
 // group is open, only the log writer calls this method.
 func (l *Log) change(m *raftpb.Message) (c raftlog.Change, ok bool) {
-	c.Group, c.Before, c.Entries = l.group, l.written, m.GetEntries()
+	c.Group, c.PrevLastIndex, c.Entries = l.group, l.written, m.GetEntries()
 	if m.Term != nil {
 		c.HardState = encodeHardState(hardStateOf(m))
 	}
@@ -247,7 +247,7 @@ func (l *Log) put(e *raftpb.Entry) {
 		l.cut(e.GetIndex())
 	}
 	l.last = e.GetIndex()
-	l.note(e.GetTerm(), len(e.GetData()))
+	l.recordAppended(e.GetTerm(), len(e.GetData()))
 	l.tail = append(l.tail, e)
 	l.tailSize += len(e.GetData())
 }
@@ -267,8 +267,8 @@ func (l *Log) cut(index uint64) {
 	l.last = index - 1
 }
 
-// note records the term and size of a newly appended entry in l.terms, l.bytes and l.sizes.
-func (l *Log) note(term uint64, bytes int) {
+// recordAppended records the term and size of a newly appended entry in l.terms, l.bytes and l.sizes.
+func (l *Log) recordAppended(term uint64, bytes int) {
 	if l.terms[len(l.terms)-1].term != term {
 		l.terms = append(l.terms, termRun{l.last, term})
 	}
@@ -396,8 +396,8 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		if first, _ := l.FirstIndex(); lo < first {
 			return nil, raft.ErrCompacted // the log was truncated during the read
 		}
-		if l.unreadable != nil {
-			err = l.unreadable(lo, err)
+		if l.onReadError != nil {
+			err = l.onReadError(lo, err)
 		}
 		return nil, err
 	}

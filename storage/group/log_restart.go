@@ -36,7 +36,7 @@ func (l *Log) finishRestore(store *mvcc.Store) error {
 	defer l.mu.Unlock()
 	// A replica creates its log before it accepts any snapshot, so a missing log means that data was lost. Do not
 	// create a new log: the replica would forget its vote, and could vote twice in one term.
-	if !l.begun || index < l.truncated {
+	if !l.bootstrapped || index < l.truncated {
 		return nil // Log.start will report that the data directory is damaged.
 	}
 	got, err := l.termLocked(index)

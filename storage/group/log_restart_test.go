@@ -149,7 +149,7 @@ func TestTruncationsRaceRestarts(t *testing.T) {
 		wg.Wait()
 		stored, _, err := l.store.Load(mvcc.CoreGroup, func(raftlog.Position, int) error { return errors.New("an entry is left") })
 		require.NoError(t, err)
-		require.Equal(t, raftlog.Position{Index: at, Term: term}, stored.Begins)
+		require.Equal(t, raftlog.Position{Index: at, Term: term}, stored.Truncated)
 		require.Equal(t, fmt.Sprintf("(%d.%d]", at, term), render(t, l.log))
 	}
 	l.close(t)

@@ -18,8 +18,8 @@ import (
 type LogWriter struct {
 	logs  Logs
 	clock clock.Clock
-	// seconds, if set, observes the duration of each synced write.
-	seconds prometheus.Observer
+	// syncSeconds, if set, observes the duration of each synced write.
+	syncSeconds prometheus.Observer
 	// began is the start time of the current write, or nil.
 	began atomic.Pointer[time.Time]
 	// writeMu is held during a write. It guards LogWriter.failed and LogWriter.changes. Acquire it before mu.
@@ -46,7 +46,7 @@ type appendRequest struct {
 // NewLogWriter starts a LogWriter. It reports the duration of each synced write to the given observer, which may be
 // nil.
 func NewLogWriter(logs Logs, clk clock.Clock, seconds prometheus.Observer) *LogWriter {
-	w := &LogWriter{logs: logs, clock: clk, seconds: seconds, wake: make(chan struct{}, 1), stopped: make(chan struct{})}
+	w := &LogWriter{logs: logs, clock: clk, syncSeconds: seconds, wake: make(chan struct{}, 1), stopped: make(chan struct{})}
 	go w.run()
 	return w
 }
@@ -60,8 +60,8 @@ func (w *LogWriter) Close() {
 	<-w.stopped
 }
 
-// Stalled returns how long the current write has been running, or 0.
-func (w *LogWriter) Stalled() time.Duration {
+// CurrentWriteDuration returns how long the current write has been running, or 0.
+func (w *LogWriter) CurrentWriteDuration() time.Duration {
 	if began := w.began.Load(); began != nil {
 		return w.clock.Since(*began)
 	}
@@ -159,8 +159,8 @@ func (w *LogWriter) commit() {
 		w.began.Store(&began)
 		defer func() {
 			w.began.Store(nil)
-			if w.seconds != nil {
-				w.seconds.Observe(w.clock.Since(began).Seconds())
+			if w.syncSeconds != nil {
+				w.syncSeconds.Observe(w.clock.Since(began).Seconds())
 			}
 		}()
 	}

@@ -20,8 +20,8 @@ type counts struct {
 	// abandoned counts the requests whose callers stopped waiting.
 	abandoned             atomic.Int64
 	leaderChanges, fences atomic.Int64
-	// worked is incremented regularly during a long evaluation, to show that the loop is not stuck.
-	worked                  atomic.Int64
+	// workDone is incremented regularly during a long evaluation, to show that the loop is not stuck.
+	workDone                atomic.Int64
 	snapshotsSent, restored atomic.Int64
 	// restoring counts the snapshots that are being restored.
 	restoring atomic.Int64
@@ -29,7 +29,7 @@ type counts struct {
 
 // WorkDone returns a counter that keeps increasing during a long evaluation. Its growth shows that the loop is
 // not stuck.
-func (g *Group) WorkDone() int64 { return g.counts.worked.Load() }
+func (g *Group) WorkDone() int64 { return g.counts.workDone.Load() }
 
 // Refused returns how many entries raft has refused to log.
 func (g *Group) Refused() int64 { return g.counts.refused.Load() }
@@ -42,7 +42,7 @@ func (g *Group) Restoring() int64 { return g.counts.restoring.Load() }
 
 // InFlight returns how many entries were proposed here and are not applied yet.
 func (g *Group) InFlight() int64 {
-	n, _ := g.applier.flight.size()
+	n, _ := g.applier.inflight.size()
 	return int64(n)
 }
 
@@ -63,11 +63,11 @@ type metricDef struct {
 // sample holds a group's statistics at the time of one scrape. The group's metrics are computed from it.
 type sample struct {
 	*Group
-	status         Status
-	applied        uint64
-	first, entries uint64
-	tailBytes      int
-	flying, flight int
+	status                         Status
+	applied                        uint64
+	first, entries                 uint64
+	tailBytes                      int
+	inflightEntries, inflightBytes int
 }
 
 // NewCollector returns a collector for groups. names[i] is the name of groups[i].
@@ -95,11 +95,11 @@ func NewCollector(names []string, groups []*Group) *Collector {
 	gauge("proposals_pending", "Requests that wait for evaluation on this member.",
 		func(s *sample) float64 { return float64(s.Queued()) })
 	gauge("reads_pending", "Number of reads waiting for raft to confirm that this member is the leader.",
-		func(s *sample) float64 { return float64(s.inbox.reading.Load()) })
+		func(s *sample) float64 { return float64(s.inbox.pendingReads.Load()) })
 	gauge("inflight_entries", "Entries that were proposed here and are not applied yet.",
-		func(s *sample) float64 { return float64(s.flying) })
+		func(s *sample) float64 { return float64(s.inflightEntries) })
 	gauge("inflight_bytes", "Bytes of the entries that were proposed here and are not applied yet.",
-		func(s *sample) float64 { return float64(s.flight) })
+		func(s *sample) float64 { return float64(s.inflightBytes) })
 	gauge("log_first_index", "Index of the first entry in the log. A member that needs earlier entries gets a snapshot.",
 		func(s *sample) float64 { return float64(s.first) })
 	gauge("log_entries", "Entries in the log.", func(s *sample) float64 { return float64(s.entries) })
@@ -148,7 +148,7 @@ func (c *Collector) Collect(ch chan<- prometheus.Metric) {
 		// Read the applied index first, so that it does not exceed the commit index.
 		s := sample{Group: g, applied: g.AppliedIndex(), status: g.Status()}
 		s.first, s.entries, s.tailBytes = g.cfg.Log.size()
-		s.flying, s.flight = g.applier.flight.size()
+		s.inflightEntries, s.inflightBytes = g.applier.inflight.size()
 		for _, d := range c.descs {
 			ch <- prometheus.MustNewConstMetric(d.desc, d.kind, d.value(&s), c.names[i]) //nolint:promlinter // It cannot parse this. The served metrics are linted (gateway/conformance/metrics).
 		}

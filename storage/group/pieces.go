@@ -17,24 +17,24 @@ import (
 const (
 	// defaultPieceBytes is the default uncompressed size of the pieces into which a very large log entry is cut.
 	defaultPieceBytes = 1 << 20
-	// wholePieces sets the threshold for splitting: an entry is split if it exceeds wholePieces * Config.PieceBytes.
-	wholePieces = 4
-	// maxFedBytes limits the total size of the pieces that are proposed to raft but not yet applied. It keeps one huge
+	// splitThresholdPieces sets the threshold for splitting: an entry is split if it exceeds splitThresholdPieces * Config.PieceBytes.
+	splitThresholdPieces = 4
+	// maxProposedBytes limits the total size of the pieces that are proposed to raft but not yet applied. It keeps one huge
 	// entry from delaying the writes of other groups.
-	maxFedBytes = 4 << 20
+	maxProposedBytes = 4 << 20
 	// maxChangeBytes limits the size of one request's changes. Several copies of the changes stay in memory until they
 	// are applied.
 	maxChangeBytes = 1 << 30
-	// maxWholeBytes limits the size of one request's changes while the format level is too low for splitting entries.
+	// maxUnsplitBytes limits the size of one request's changes while the format level is too low for splitting entries.
 	// The whole entry must then fit in one network message.
-	maxWholeBytes = 48 << 20
+	maxUnsplitBytes = 48 << 20
 )
 
 var (
 	// ErrTooLarge means that a request's changes exceed maxChangeBytes. The request had no effect.
 	ErrTooLarge = errors.New("group: the request changes more than 1 GiB of data, which is the limit")
-	// ErrTooLargeYet means that a request's changes exceed maxWholeBytes. The request had no effect.
-	ErrTooLargeYet = errors.New("group: the request is too large: until all members are upgraded, " +
+	// ErrTooLargeUntilUpgrade means that a request's changes exceed maxUnsplitBytes. The request had no effect.
+	ErrTooLargeUntilUpgrade = errors.New("group: the request is too large: until all members are upgraded, " +
 		"a request can change at most 48 MiB of data")
 )
 
@@ -42,37 +42,37 @@ var (
 func Limits(formats Formats) evaluate.Limits {
 	switch {
 	case formats >= BulkFormats:
-		return evaluate.Limits{Bytes: maxChangeBytes, TooLarge: ErrTooLarge, Listed: maxListed}
+		return evaluate.Limits{Bytes: maxChangeBytes, TooLarge: ErrTooLarge, MaxListedKeys: maxListedKeys}
 	case formats >= PieceFormats:
 		return evaluate.Limits{Bytes: maxChangeBytes, TooLarge: ErrTooLarge}
 	default:
-		return evaluate.Limits{Bytes: maxWholeBytes, TooLarge: ErrTooLargeYet}
+		return evaluate.Limits{Bytes: maxUnsplitBytes, TooLarge: ErrTooLargeUntilUpgrade}
 	}
 }
 
-// maxListed is the maximum number of keys that a request deletes one by one. Deleting this many keys takes tens of
+// maxListedKeys is the maximum number of keys that a request deletes one by one. Deleting this many keys takes tens of
 // milliseconds. A larger deletion becomes a bulk delete.
-const maxListed = 2048
+const maxListedKeys = 2048
 
-// isLong reports whether an entry of the given size is cut into pieces.
-func (g *Group) isLong(bytes int) bool {
-	return bytes > wholePieces*g.cfg.PieceBytes && g.cfg.Formats() >= PieceFormats
+// needsSplit reports whether an entry of the given size is cut into pieces.
+func (g *Group) needsSplit(bytes int) bool {
+	return bytes > splitThresholdPieces*g.cfg.PieceBytes && g.cfg.Formats() >= PieceFormats
 }
 
-// cut splits an entry into pieces. It proposes all pieces except the last, which it returns.
-func (g *Group) cut(e inflightEntry) inflightEntry {
+// split splits an entry into pieces. It proposes all pieces except the last, which it returns.
+func (g *Group) split(e inflightEntry) inflightEntry {
 	g.cfg.Logger.Info("splitting a large request into several raft entries", "bytes", len(e.data), "pieces", 1+(len(e.data)-1)/g.cfg.PieceBytes)
 	rest := e.data
-	g.cutting = e.waiting
+	g.splitProposals = e.waiting
 	for ; len(rest) > g.cfg.PieceBytes; rest = rest[g.cfg.PieceBytes:] {
 		data := g.compressor.encodePiece(KindPiece, e.epoch, e.number, e.piece, rest[:g.cfg.PieceBytes])
-		g.applier.flight.add(inflightEntry{epoch: e.epoch, number: e.number, piece: e.piece, cut: true, data: data})
+		g.applier.inflight.add(inflightEntry{epoch: e.epoch, number: e.number, piece: e.piece, isPiece: true, data: data})
 		e.piece++
 		g.proposePending()
 		g.yieldToRaft()
 	}
-	g.cutting = nil
-	e.cut, e.data = true, g.compressor.encodePiece(KindEnd, e.epoch, e.number, e.piece, rest)
+	g.splitProposals = nil
+	e.isPiece, e.data = true, g.compressor.encodePiece(KindEnd, e.epoch, e.number, e.piece, rest)
 	return e
 }
 

@@ -106,14 +106,14 @@ func keysOf(t *testing.T, s *mvcc.Store) (keys []string) {
 // TestTooLarge checks that an oversized request succeeds if all members support pieces. Otherwise the request
 // must be refused, and must change nothing.
 func TestTooLarge(t *testing.T) {
-	for formats, want := range map[Formats]error{FirstFormats: ErrTooLargeYet, PieceFormats: nil} {
+	for formats, want := range map[Formats]error{FirstFormats: ErrTooLargeUntilUpgrade, PieceFormats: nil} {
 		r := makeReplica(t, engine.NewMem(), engine.NewMem(), 1, []uint64{1}, nil)
 		r.cfg.Formats = func() Formats { return formats }
 		r.Start()
 		<-r.Ready()
 		txn := &evaluate.Txn{}
 		for i := range 2 {
-			txn.Success = append(txn.Success, &evaluate.Put{Key: fmt.Append(nil, i), Value: make([]byte, maxWholeBytes/2)})
+			txn.Success = append(txn.Success, &evaluate.Put{Key: fmt.Append(nil, i), Value: make([]byte, maxUnsplitBytes/2)})
 		}
 		before := r.store.Revision()
 		_, err := r.Do(t.Context(), txn)

@@ -11,8 +11,8 @@ import (
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// worthPlaceholder is the minimum entry size for using a placeholder. Smaller entries are cheap enough to copy.
-	worthPlaceholder = 1 << 10
+	// defaultPlaceholderThreshold is the minimum entry size for using a placeholder. Smaller entries are cheap enough to copy.
+	defaultPlaceholderThreshold = 1 << 10
 	// placeholderFormat is the first byte of every placeholder, and distinguishes it from a real entry. The other four
 	// bytes are an index into Group.realData.
 	placeholderFormat = 0
@@ -25,7 +25,7 @@ func (g *Group) proposeToRaft(data []byte) error {
 	//
 	// Raft may pack several placeholders into one message. Limit the total size of their data, so that the message does
 	// not become too large once the data is put back.
-	if len(data) < g.placeholderFrom || len(g.realData) > 0 && g.realDataSize+len(data) > maxMessageBytes ||
+	if len(data) < g.placeholderThreshold || len(g.realData) > 0 && g.realDataSize+len(data) > maxMessageBytes ||
 		g.rn.BasicStatus().RaftState != raft.StateLeader {
 		return g.rn.Propose(data)
 	}

@@ -23,7 +23,7 @@ func TestLentEntriesOfADeposedLeader(t *testing.T) {
 		term, err := g.cfg.Log.Term(last)
 		require.NoError(t, err)
 		fence := entry{kind: KindFence, effects: nil, epoch: 1}
-		long := append(fence.encode(), make([]byte, worthPlaceholder)...)
+		long := append(fence.encode(), make([]byte, defaultPlaceholderThreshold)...)
 		require.NoError(t, g.proposeToRaft(long))
 		require.Len(t, g.realData, 1)
 		next := g.rn.BasicStatus().GetTerm() + 1
@@ -36,7 +36,7 @@ func TestLentEntriesOfADeposedLeader(t *testing.T) {
 	sent := 0
 	for _, p := range c.net {
 		for _, e := range p.message.GetEntries() {
-			require.Greater(t, len(e.GetData()), worthPlaceholder)
+			require.Greater(t, len(e.GetData()), defaultPlaceholderThreshold)
 			sent++
 		}
 	}

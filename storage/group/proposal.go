@@ -11,14 +11,14 @@ import (
 // Proposal is one request on its way through a group. Asynchronous callers prepare it with Set, submit it with
 // Group.DoAsync, and receive the outcome through a Listener.
 type Proposal struct {
-	// Caller is arbitrary data for the caller's use.
-	Caller any
+	// UserData is arbitrary data for the caller's use.
+	UserData any
 	// Executor executes the proposal, either in a local [Group] or by forwarding it to another member.
 	Executor Executor
 	// Op is the request.
 	Op evaluate.Op
-	// Checked identifies the table version that was used to authorize the request. The table holds users and roles.
-	Checked evaluate.TableVersion
+	// TableVersion identifies the table version that was used to authorize the request. The table holds users and roles.
+	TableVersion evaluate.TableVersion
 
 	ctx  context.Context
 	size int
@@ -47,7 +47,7 @@ type Listener interface {
 // outcome from Wait.
 func (p *Proposal) Set(ctx context.Context, op evaluate.Op, listener Listener) {
 	*p = Proposal{
-		Caller: p.Caller, Executor: p.Executor, Op: op, Checked: p.Checked,
+		UserData: p.UserData, Executor: p.Executor, Op: op, TableVersion: p.TableVersion,
 		ctx: ctx, size: evaluate.Size(op), listener: listener,
 	}
 	if listener == nil {

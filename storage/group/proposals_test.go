@@ -53,7 +53,7 @@ func TestForwarded(t *testing.T) {
 	for i, p := range ps {
 		require.EqualValues(t, 2+i, p.succeeded(t).Revision)
 	}
-	require.EqualValues(t, maxForwarded+1, a.store.Applied().Number, "the last two in one entry")
+	require.EqualValues(t, maxForwarded+1, a.store.Applied().EntryNumber, "the last two in one entry")
 	c.judge()
 }
 
@@ -64,7 +64,7 @@ func TestForwardedIsLost(t *testing.T) {
 	before := b.group.rn.BasicStatus().GetCommit()
 	p := a.propose(put("k", 1))
 	require.Len(t, c.forwarded(b.id), 1)
-	for range quietTicks {
+	for range reproposeTicks {
 		a.tick()
 		require.Empty(t, c.forwarded(b.id))
 	}
@@ -82,7 +82,7 @@ func TestForwardedTwice(t *testing.T) {
 	defer c.end()
 	before := b.group.rn.BasicStatus().GetCommit()
 	p := a.propose(put("k", 1))
-	for range quietTicks + 1 {
+	for range reproposeTicks + 1 {
 		a.tick()
 	}
 	require.Len(t, c.net, 2)
@@ -91,7 +91,7 @@ func TestForwardedTwice(t *testing.T) {
 	require.EqualValues(t, 2, p.succeeded(t).Revision)
 	require.EqualValues(t, 3, q.succeeded(t).Revision)
 	require.Equal(t, before+3, b.group.AppliedIndex())
-	require.EqualValues(t, 2, a.store.Applied().Number)
+	require.EqualValues(t, 2, a.store.Applied().EntryNumber)
 	for _, n := range c.nodes {
 		require.Len(t, n.seq.events, 2)
 	}
@@ -119,7 +119,7 @@ func TestForwardedOutOfOrder(t *testing.T) {
 	ps[1].succeeded(t)
 	require.False(t, ps[2].Answered(), "the last entry arrived first, and was dropped")
 	require.Equal(t, 1, a.inFlight())
-	for range quietTicks + 1 {
+	for range reproposeTicks + 1 {
 		a.tick()
 	}
 	require.Len(t, c.net, 1, "applied entries are not proposed again")
@@ -158,7 +158,7 @@ func TestLeaderOfTheGroupLost(t *testing.T) {
 	// The entries of the deposed leader are overwritten, and not applied.
 	clear(c.cut)
 	c.settle()
-	require.EqualValues(t, 2, b.store.Applied().Number)
+	require.EqualValues(t, 2, b.store.Applied().EntryNumber)
 	for _, n := range c.nodes {
 		require.Len(t, n.seq.events, 2)
 	}
@@ -185,7 +185,7 @@ func TestSequencerUnderAnotherLeader(t *testing.T) {
 	require.NotZero(t, b.leads)
 	require.Equal(t, epoch, a.seq.epoch)
 	require.EqualValues(t, 2, p.succeeded(t).Revision)
-	require.EqualValues(t, 1, a.store.Applied().Number)
+	require.EqualValues(t, 1, a.store.Applied().EntryNumber)
 	c.judge()
 }
 
@@ -199,7 +199,7 @@ func TestNoLeaderToProposeTo(t *testing.T) {
 	require.EqualValues(t, 1, a.group.Refused())
 	q := a.propose(put("k", 2))
 	require.EqualValues(t, 1, a.group.Refused(), "nothing is proposed until the dropped entry is proposed again")
-	for range quietTicks + 1 {
+	for range reproposeTicks + 1 {
 		a.tick()
 	}
 	require.Equal(t, 2, a.inFlight())
@@ -218,10 +218,10 @@ func TestFlightIsBounded(t *testing.T) {
 	c, a, _ := remote(t)
 	defer c.end()
 	require.True(t, a.group.canEvaluate())
-	a.group.applier.flight.add(inflightEntry{data: make([]byte, maxFlightBytes)})
+	a.group.applier.inflight.add(inflightEntry{data: make([]byte, maxUnappliedBytes)})
 	require.False(t, a.group.canEvaluate())
-	a.group.applier.flight.fail(ErrStopped)
+	a.group.applier.inflight.fail(ErrStopped)
 	require.True(t, a.group.canEvaluate())
-	_, bytes := a.group.applier.flight.size()
+	_, bytes := a.group.applier.inflight.size()
 	require.Zero(t, bytes)
 }

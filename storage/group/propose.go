@@ -57,24 +57,24 @@ func (g *Group) SpreadCommitIndex(onApplied func()) {
 
 // propose hands an entry to raft. The entry stays in flight until it is applied here.
 func (g *Group) propose(e inflightEntry) {
-	if n, _ := g.applier.flight.size(); n == 0 {
+	if n, _ := g.applier.inflight.size(); n == 0 {
 		s := g.rn.BasicStatus()
-		g.seq.lead, g.seq.term, g.seq.quiet = s.Lead, s.GetTerm(), 0
+		g.seq.lead, g.seq.term, g.seq.stalledTicks = s.Lead, s.GetTerm(), 0
 	}
-	if g.isLong(len(e.data)) {
-		e = g.cut(e)
+	if g.needsSplit(len(e.data)) {
+		e = g.split(e)
 	} else {
 		e.data = g.compressor.pack(e.data)
 	}
-	g.applier.flight.add(e)
+	g.applier.inflight.add(e)
 	g.proposePending()
 }
 
 // proposePending proposes the waiting entries to raft, in order. The pieces of a split entry are proposed only a few at
-// a time (see maxFedBytes), so some may be left for a later call.
+// a time (see maxProposedBytes), so some may be left for a later call.
 func (g *Group) proposePending() {
 	for !g.seq.dropped {
-		data, ok := g.applier.flight.next()
+		data, ok := g.applier.inflight.next()
 		if !ok {
 			return
 		}
@@ -91,39 +91,39 @@ func (g *Group) proposePending() {
 // proposeAgain re-proposes the in-flight entries if they may have been lost. Replicas drop the duplicates
 // (docs/protocol.md, section 2).
 func (g *Group) proposeAgain() {
-	n, _ := g.applier.flight.size()
+	n, _ := g.applier.inflight.size()
 	if n == 0 {
 		g.seq.dropped = false
 		return
 	}
 	s := g.rn.BasicStatus()
 	moved := s.Lead != g.seq.lead || s.GetTerm() != g.seq.term
-	silent := s.Lead != g.cfg.Replica && g.seq.quiet > quietTicks
+	silent := s.Lead != g.cfg.Replica && g.seq.stalledTicks > reproposeTicks
 	if s.Lead == raft.None || !moved && !silent && !g.seq.dropped {
 		return
 	}
-	g.seq.lead, g.seq.term, g.seq.quiet, g.seq.dropped = s.Lead, s.GetTerm(), 0, false
-	g.applier.flight.rewind()
+	g.seq.lead, g.seq.term, g.seq.stalledTicks, g.seq.dropped = s.Lead, s.GetTerm(), 0, false
+	g.applier.inflight.rewind()
 	g.proposePending()
 }
 
-// quietTicks is a timeout for entries that were forwarded to the leader. They are presumed lost after this many ticks
+// reproposeTicks is a timeout for entries that were forwarded to the leader. They are presumed lost after this many ticks
 // without progress.
-const quietTicks = 3
+const reproposeTicks = 3
 
 // Limits on the entries in flight per group.
 const (
 	// maxForwarded limits the entries in flight while this member is a follower. A follower forwards its entries to the
 	// group's leader.
-	maxForwarded   = 4
-	maxFlight      = 256
-	maxFlightBytes = 64 << 20
+	maxForwarded        = 4
+	maxUnappliedEntries = 256
+	maxUnappliedBytes   = 64 << 20
 )
 
 // canEvaluate reports whether the group may evaluate another batch of requests now.
 func (g *Group) canEvaluate() bool {
-	n, bytes := g.applier.flight.size()
-	if n >= maxFlight || bytes >= maxFlightBytes || g.applier.flight.hasUnproposed() {
+	n, bytes := g.applier.inflight.size()
+	if n >= maxUnappliedEntries || bytes >= maxUnappliedBytes || g.applier.inflight.hasUnproposed() {
 		return false
 	}
 	if g.role == raft.StateLeader {
@@ -205,7 +205,7 @@ func (g *Group) evaluateEntry() {
 			continue
 		}
 		p.trace.Mark(tracing.Evaluating)
-		res, err := g.eval.DoIfCurrent(p.ctx, p.Op, p.Checked)
+		res, err := g.eval.DoIfCurrent(p.ctx, p.Op, p.TableVersion)
 		p.trace.Mark(tracing.Evaluated)
 		if errors.Is(err, evaluate.ErrDrain) {
 			g.seq.drain = true
@@ -227,7 +227,7 @@ func (g *Group) evaluateEntry() {
 	g.inbox.queued.Add(-int64(taken))
 
 	g.counts.evaluated.Add(int64(taken))
-	g.taken = taken
+	g.lastBatchLen = taken
 
 	sealed, ok := g.eval.Seal(prefix)
 	if !ok {
@@ -296,7 +296,7 @@ func (u *unconfirmed) fail(err error) {
 
 // answerApplied answers ps once the entries now in flight are applied. It does not block.
 func (g *Group) answerApplied(ps []*Proposal) {
-	if g.applier.flight.wait(ps) {
+	if g.applier.inflight.attachToNewest(ps) {
 		return
 	}
 	mark(ps, tracing.Confirmed)

@@ -10,7 +10,7 @@ import (
 type read struct{ answer func(error) }
 
 func (r *read) finish(g *Group, err error) {
-	g.inbox.reading.Add(-1)
+	g.inbox.pendingReads.Add(-1)
 	r.answer(err)
 }
 
@@ -19,8 +19,8 @@ func (r *read) finish(g *Group, err error) {
 // Bridging Theory and Practice", 6.4). Only the group's loop uses the queue.
 type readQueue struct {
 	waiting []*read
-	// asked holds the reads that the current round of heartbeats will confirm.
-	asked []*read
+	// inflight holds the reads that the current round of heartbeats will confirm.
+	inflight []*read
 	// number identifies the current round of heartbeats.
 	number uint64
 	// ticks is the number of raft ticks since the pending ReadIndex request was last sent.
@@ -37,7 +37,7 @@ func (q *readQueue) leaderChanged(g *Group) {
 // serve issues one ReadIndex request for all waiting reads, unless a request is pending. It repeats a pending request
 // after an election timeout.
 func (q *readQueue) serve(g *Group) {
-	if len(q.asked) == 0 && len(q.waiting) == 0 || len(q.asked) > 0 && q.ticks <= g.cfg.ElectionTicks {
+	if len(q.inflight) == 0 && len(q.waiting) == 0 || len(q.inflight) > 0 && q.ticks <= g.cfg.ElectionTicks {
 		return
 	}
 	if g.role != raft.StateLeader {
@@ -46,9 +46,9 @@ func (q *readQueue) serve(g *Group) {
 	}
 	// Increment q.number only for a new request. A retry reuses the number, so that a late answer to an earlier attempt
 	// still counts.
-	if len(q.asked) == 0 {
+	if len(q.inflight) == 0 {
 		q.number++
-		q.asked, q.waiting = q.waiting, nil
+		q.inflight, q.waiting = q.waiting, nil
 	}
 	q.ticks = 0
 	g.rn.ReadIndex(binary.BigEndian.AppendUint64(nil, q.number))
@@ -58,16 +58,16 @@ func (q *readQueue) confirmed(g *Group, ctx []byte) {
 	if len(ctx) != 8 || binary.BigEndian.Uint64(ctx) != q.number {
 		return
 	}
-	asked := q.asked
-	q.asked = nil
+	asked := q.inflight
+	q.inflight = nil
 	for _, r := range asked {
 		r.finish(g, nil)
 	}
 }
 
 func (q *readQueue) fail(g *Group, err error) {
-	all := append(q.asked, q.waiting...)
-	q.asked, q.waiting = nil, nil
+	all := append(q.inflight, q.waiting...)
+	q.inflight, q.waiting = nil, nil
 	for _, r := range all {
 		r.finish(g, err)
 	}
@@ -79,7 +79,7 @@ func (g *Group) ConfirmLeadership(answer func(error)) {
 		answer(nil)
 		return
 	}
-	if err := g.inbox.read(&read{answer: answer}); err != nil {
+	if err := g.inbox.putRead(&read{answer: answer}); err != nil {
 		answer(err)
 	}
 }

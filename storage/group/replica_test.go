@@ -56,7 +56,7 @@ func openFiles(tb testing.TB, fs engine.FS, fatal func(error)) files {
 func openDB(tb testing.TB, fs engine.FS, dir string, fatal func(error)) *engine.DB {
 	tb.Helper()
 	db, err := engine.Open(engine.Config{
-		Dir: dir, FS: fs, Log: dir == "log", CacheBytes: 1 << 20, MemTableBytes: 256 << 10,
+		Dir: dir, FS: fs, EnableWAL: dir == "log", CacheBytes: 1 << 20, MemTableBytes: 256 << 10,
 		Logger: slog.New(slog.DiscardHandler), Fatal: fatal,
 	})
 	require.NoError(tb, err)
@@ -292,7 +292,7 @@ func replicaConfig(tb testing.TB, f files, id uint64, voters []uint64, s *seen) 
 	})
 	return Config{
 		ID: mvcc.CoreGroup, Replica: id, Log: log, Store: store, Line: line,
-		Evaluation: evaluate.Config{Leases: s, MinTTL: 2, Present: line.Present},
+		Evaluation: evaluate.Config{Leases: s, MinTTL: 2, CurrentRevision: line.Current},
 		Clock:      clock.NewManual(time.Unix(0, 0)), Tick: 100 * time.Millisecond, ElectionTicks: 10,
 		Logger: slog.New(slog.DiscardHandler),
 		Fatal:  func(err error) { tb.Errorf("fatal: %v", err) },

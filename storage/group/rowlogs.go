@@ -39,7 +39,7 @@ func entryKey(dst []byte, g mvcc.GroupID, index uint64) []byte {
 }
 
 // Load implements Logs.
-func (r RowLogs) Load(g mvcc.GroupID, entry func(raftlog.Position, int) error) (s raftlog.Stored, begun bool, err error) {
+func (r RowLogs) Load(g mvcc.GroupID, entry func(raftlog.Position, int) error) (s raftlog.LogState, begun bool, err error) {
 	row, err := r.get(g, tableTruncated)
 	if err != nil || row == nil {
 		return s, false, err
@@ -47,11 +47,11 @@ func (r RowLogs) Load(g mvcc.GroupID, entry func(raftlog.Position, int) error) (
 	if len(row) != 16 {
 		return s, false, fmt.Errorf("group: the stored start position of the raft log is damaged: %x", row)
 	}
-	s.Begins = raftlog.Position{Index: binary.BigEndian.Uint64(row), Term: binary.BigEndian.Uint64(row[8:])}
+	s.Truncated = raftlog.Position{Index: binary.BigEndian.Uint64(row), Term: binary.BigEndian.Uint64(row[8:])}
 	if s.HardState, err = r.get(g, tableHardState); err != nil {
 		return s, false, err
 	}
-	return s, true, r.each(entryKey(nil, g, s.Begins.Index+1), logKey(g, tableEntry+1), func(e *raftpb.Entry) error {
+	return s, true, r.each(entryKey(nil, g, s.Truncated.Index+1), logKey(g, tableEntry+1), func(e *raftpb.Entry) error {
 		return entry(raftlog.Position{Index: e.GetIndex(), Term: e.GetTerm()}, len(e.GetData()))
 	})
 }
@@ -109,8 +109,8 @@ func decodeLogRow(it *engine.Iterator) (*raftpb.Entry, error) {
 	}, nil
 }
 
-// errEnough tells [RowLogs.each] to stop early.
-var errEnough = errors.New("enough")
+// errStopIteration tells [RowLogs.each] to stop early.
+var errStopIteration = errors.New("enough")
 
 // Read implements Logs.
 func (r RowLogs) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool) error {
@@ -120,11 +120,11 @@ func (r RowLogs) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool
 		}
 		lo++
 		if !fn(e) {
-			return errEnough
+			return errStopIteration
 		}
 		return nil
 	})
-	if errors.Is(err, errEnough) {
+	if errors.Is(err, errStopIteration) {
 		return nil
 	}
 	if err == nil && lo != hi {
@@ -158,7 +158,7 @@ func encodeRows(batch *engine.Batch, c *raftlog.Change) error {
 			return err
 		}
 	}
-	before := c.Before
+	before := c.PrevLastIndex
 	if c.Restart != nil {
 		if err := dropRows(batch, c.Group, ^uint64(0), c.Restart); err != nil {
 			return err

@@ -93,7 +93,7 @@ func TestRunningReplicas(t *testing.T) {
 			clients.Go(func() {
 				for range 50 {
 					low := acknowledged.Load()
-					got := r.line.Present()
+					got := r.line.Current()
 					if err := r.confirm(); err != nil {
 						t.Error(err)
 					}

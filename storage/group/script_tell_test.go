@@ -111,7 +111,7 @@ func (s *script) look(m *member, g int) replicaState {
 	now := replicaState{
 		leader: status.Leader, term: status.Term, commit: status.Commit,
 		voters: replicas.Voters, learners: replicas.Learners, flying: h.Flying(s.keys),
-		applied: applied.Index, epoch: applied.Epoch, number: applied.Number, pieces: uint64(len(m.stores[g].Staged())),
+		applied: applied.Index, epoch: applied.Epoch, number: applied.EntryNumber, pieces: uint64(len(m.stores[g].Staged())),
 	}
 	first, err := log.FirstIndex()
 	must(err)

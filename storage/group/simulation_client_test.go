@@ -137,7 +137,7 @@ func (c *cluster) end(k *call, res evaluate.Result, err error) {
 
 // isRefusal reports whether err guarantees that the request changed nothing.
 func isRefusal(err error) bool {
-	return sim.Semantic(err) != nil || errors.Is(err, evaluate.ErrAnswerTooLong)
+	return sim.APIError(err) != nil || errors.Is(err, evaluate.ErrAnswerTooLong)
 }
 
 // endWell checks that a successful answer is consistent with the answers that were given before the call began.
@@ -199,7 +199,7 @@ func (k *call) checkMember() {
 		violated("call %d at member %d, %s, shows revision %d, and the member had answered with %d before",
 			k.n, m.id, sim.FormatOp(k.op), rev, k.memberAnswered)
 	}
-	if present := m.line.Present(); present < rev {
+	if present := m.line.Current(); present < rev {
 		violated("call %d at member %d, %s, is answered with revision %d, and the member shows %d",
 			k.n, m.id, sim.FormatOp(k.op), rev, present)
 	}

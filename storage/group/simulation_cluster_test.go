@@ -256,7 +256,7 @@ func (c *cluster) note(values ...uint64) {
 func (c *cluster) begun(m *member, epoch uint64) {
 	c.epochs++
 	c.tally.Epochs++
-	c.trace("member %d is the sequencer of epoch %d from revision %d on", m.id, epoch, m.line.Present())
+	c.trace("member %d is the sequencer of epoch %d from revision %d on", m.id, epoch, m.line.Current())
 }
 
 // checkClosed is called when a member declares rev closed. The member must have applied all changes up to rev, in every

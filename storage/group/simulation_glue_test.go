@@ -181,7 +181,7 @@ func (m *member) readAt(op evaluate.Op, head int64) (evaluate.Result, error) {
 
 func (m *member) readRevision(t *task, groups mvcc.GroupSet, serializable bool, done func(int64, error)) {
 	if m.isSequencer && (serializable || m.core().IsSoleVoter()) {
-		if rev := m.line.Present(); m.line.IsSettled(groups, rev) {
+		if rev := m.line.Current(); m.line.IsSettled(groups, rev) {
 			done(rev, nil)
 			return
 		}
@@ -198,7 +198,7 @@ func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, e
 	closed := func() {
 		// A former sequencer may read above the closed revision. It knows which writes it evaluated during its epoch,
 		// so it can tell whether the groups have applied all writes up to rev.
-		if rev := m.line.Present(); rev > m.line.Closed() && rev >= m.space.Compacted() &&
+		if rev := m.line.Current(); rev > m.line.Closed() && rev >= m.space.Compacted() &&
 			m.line.HasAppliedOwnChanges(groups, rev) {
 			m.c.tally.ReadsOfOwn++
 			done(rev, nil)
@@ -210,7 +210,7 @@ func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, e
 		closed()
 		return
 	}
-	rev := m.line.Present()
+	rev := m.line.Current()
 	var err error
 	t.wait(func() bool {
 		err = m.line.WaitSettled(gaveUp, groups, rev)
@@ -226,7 +226,7 @@ func (m *member) shownRevision(t *task, groups mvcc.GroupSet, done func(int64, e
 
 func (m *member) closedRevision(t *task, done func(int64, error)) {
 	t.wait(func() bool { return m.ready }, func() {
-		shown, until := m.line.Present(), m.ticks+m.c.electionTicks
+		shown, until := m.line.Current(), m.ticks+m.c.electionTicks
 		t.wait(func() bool { return m.line.Closed() >= shown || m.ticks >= until }, func() {
 			t.timedOut = m.line.Closed() < shown
 			compacted := m.space.Compacted()

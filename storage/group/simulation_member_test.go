@@ -168,7 +168,7 @@ func (c *cluster) openLogs(fs engine.FS) logStore {
 
 func (c *cluster) openDB(fs engine.FS, dir string) *engine.DB {
 	db, err := engine.Open(engine.Config{
-		Dir: dir, FS: fs, Log: dir == "log", CacheBytes: 8 << 10, Logger: quietLog, Fatal: c.fatal,
+		Dir: dir, FS: fs, EnableWAL: dir == "log", CacheBytes: 8 << 10, Logger: quietLog, Fatal: c.fatal,
 		// NB: the memtable must never fill up between the simulation's own flushes. Pebble would then flush at an
 		// unpredictable time, and runs would not be repeatable.
 		MemTableBytes: 1 << 20,
@@ -209,7 +209,7 @@ func memberRow(id uint64) []byte { return fmt.Appendf(nil, "member %d", id) }
 
 func (m *member) openLine() {
 	cfg := revline.Config{
-		Groups: m.c.groups, Sink: sink{m}, Advanced: func() { m.compact(); m.maybeReady() }, Tell: m.promise,
+		Groups: m.c.groups, Sink: sink{m}, OnAdvance: func() { m.compact(); m.maybeReady() }, OnPromise: m.promise,
 		MaxHeldBytes: m.c.heldBytes,
 	}
 	for g, s := range m.stores {
@@ -222,7 +222,7 @@ func (m *member) openLine() {
 	m.line = revline.New(cfg)
 	multiGroup := m.evaluateConfig()
 	multiGroup.Next = m.line.NextMultiGroup
-	multiGroup.Meanwhile = func() { m.c.between(m, noGroup) }
+	multiGroup.OnYield = func() { m.c.between(m, noGroup) }
 	m.published = m.line.Closed()
 	m.c.checkClosed(m, m.published, "the rows of a restart")
 	m.compact()
@@ -230,8 +230,8 @@ func (m *member) openLine() {
 	evaluation.SetYieldInterval(1)
 	m.sequencer = sequencer.New(sequencer.Config{
 		Line: m.line, Core: m.stores[0], Logger: quietLog,
-		MultiGroup: evaluation,
-		Begun:      m.begun, Ended: m.ended, Fatal: m.c.fatal,
+		MultiGroup:   evaluation,
+		OnEpochBegin: m.begun, OnEpochEnd: m.ended, Fatal: m.c.fatal,
 		Go: func(f func()) { m.newTask().wait(always, f) },
 	})
 }
@@ -239,10 +239,10 @@ func (m *member) openLine() {
 // evaluateConfig mirrors member.Member.evaluateConfig.
 func (m *member) evaluateConfig() evaluate.Config {
 	return evaluate.Config{
-		Leases: &m.leases, MinTTL: 2, Present: m.line.Present, Compacted: func() int64 { return m.compactions.Decided }, Panicked: m.c.panicked,
+		Leases: &m.leases, MinTTL: 2, CurrentRevision: m.line.Current, Compacted: func() int64 { return m.compactions.Decided }, Panicked: m.c.panicked,
 		Limits: func() evaluate.Limits {
 			l := group.Limits(group.NewestFormats)
-			l.Listed = m.c.maxListed
+			l.MaxListedKeys = m.c.maxListed
 			return l
 		},
 	}
@@ -306,7 +306,7 @@ func (m *member) maybeReady() {
 }
 
 func (m *member) begun(epoch uint64) {
-	m.isSequencer, m.ready, m.denseUpTo = true, true, m.line.Present()
+	m.isSequencer, m.ready, m.denseUpTo = true, true, m.line.Current()
 	m.news++
 	m.c.begun(m, epoch)
 }
@@ -446,7 +446,7 @@ func (m *member) check() {
 		}
 		m.shown = m.shown[:0]
 	}
-	if present := m.line.Present(); present > m.c.truth.shown {
+	if present := m.line.Current(); present > m.c.truth.shown {
 		m.c.truth.expose(present, fmt.Sprintf("the line of member %d", m.id))
 	}
 	m.checkDense()
@@ -456,7 +456,7 @@ func (m *member) check() {
 // checkOwn verifies HasAppliedOwnChanges, which lets a former sequencer read above its closed revision. Whenever such a
 // read is allowed, the member must have applied all of the group's changes up to the read's revision.
 func (m *member) checkOwn() {
-	rev := m.line.Present()
+	rev := m.line.Current()
 	if rev <= m.line.Closed() {
 		return
 	}

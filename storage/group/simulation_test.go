@@ -166,7 +166,7 @@ func (c *cluster) describe() string {
 		}
 		epoch, begun := m.sequencer.Epoch()
 		fmt.Fprintf(&b, "    epoch %d (%t), closed %d, present %d, compacted %d of %d, changing %t\n",
-			epoch, begun, m.line.Closed(), m.line.Present(), m.space.Compacted(), m.compactions.Decided, m.changing)
+			epoch, begun, m.line.Closed(), m.line.Current(), m.space.Compacted(), m.compactions.Decided, m.changing)
 		for g, h := range m.groups {
 			fmt.Fprintf(&b, "    group %d: %+v, applied %+v, replicas %v, quiet %t, mail %t, tasks %d\n",
 				g, h.Status(), m.stores[g].Applied(), h.Replicas(), h.Quiet(), h.HasMail(), h.Unapplied())

@@ -111,7 +111,7 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 	a.g.cfg.Line.Restored(a.g.cfg.ID, applied)
 	note := appliedNote{term: applied.Term, fence: applied.Epoch, completed: applied.Completed, epoch: applied.Epoch}
 	for {
-		f, ok := a.flight.takeUpTo(applied.Epoch, applied.Number, len(a.g.cfg.Store.Staged()))
+		f, ok := a.inflight.takeUpTo(applied.Epoch, applied.EntryNumber, len(a.g.cfg.Store.Staged()))
 		if !ok {
 			break
 		}
@@ -124,7 +124,7 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 			note.calls = append(note.calls, appliedCall{f.applied, applied.Index})
 		}
 	}
-	_ = a.g.inbox.apply(note)
+	_ = a.g.inbox.putApplied(note)
 	a.g.post(func() { a.g.restored(m) })
 	a.g.cfg.Observer.Configured()
 	return nil

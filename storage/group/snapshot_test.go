@@ -180,7 +180,7 @@ func TestSnapshotAnswers(t *testing.T) {
 	require.EqualValues(t, 2, p.succeeded(t).Revision)
 	require.EqualValues(t, 3, q.succeeded(t).Revision)
 	require.EqualValues(t, 3, a.line.Closed())
-	require.EqualValues(t, 3, a.line.Present())
+	require.EqualValues(t, 3, a.line.Current())
 	r := a.propose(put("k", 3))
 	require.Zero(t, a.group.eval.InFlight()-1, "the evaluator has seen that the entries are applied")
 	c.settle()
@@ -208,7 +208,7 @@ func TestSnapshotEndsAnEpoch(t *testing.T) {
 	a.apply()
 	require.Zero(t, a.line.Epoch())
 	require.False(t, p.Answered())
-	require.EqualValues(t, 1, a.line.Present(), "the next sequencer's revisions are not exposed")
+	require.EqualValues(t, 1, a.line.Current(), "the next sequencer's revisions are not exposed")
 	c.settle()
 	p.failed(t, ErrLeaderChanged)
 	c.judge()
@@ -232,9 +232,9 @@ func TestStalled(t *testing.T) {
 	require.NoError(t, log.Bootstrap(1, 1))
 	manual := clock.NewManual(time.Unix(0, 0))
 	writer := NewLogWriter(db, manual, nil)
-	require.Zero(t, writer.Stalled())
+	require.Zero(t, writer.CurrentWriteDuration())
 	manual.Advance(time.Minute)
-	require.Zero(t, writer.Stalled(), "nothing is written")
+	require.Zero(t, writer.CurrentWriteDuration(), "nothing is written")
 
 	blocking.Store(true)
 	done := make(chan struct{})
@@ -242,12 +242,12 @@ func TestStalled(t *testing.T) {
 		log: log, msg: appendMessage(0, 0, 0, logEntry(2, 2, 10)), done: func(*raftpb.Message) { close(done) },
 	})
 	<-entered
-	require.Zero(t, writer.Stalled())
+	require.Zero(t, writer.CurrentWriteDuration())
 	manual.Advance(3 * time.Second)
-	require.Equal(t, 3*time.Second, writer.Stalled())
+	require.Equal(t, 3*time.Second, writer.CurrentWriteDuration())
 	close(release)
 	<-done
-	require.Zero(t, writer.Stalled())
+	require.Zero(t, writer.CurrentWriteDuration())
 	writer.Close()
 	require.NoError(t, db.Close())
 }

@@ -27,7 +27,7 @@ func (g *Group) logged() {
 	}
 	// Mark the requests as logged only if this replica is the leader. A leader writes one batch at a time, so every
 	// request in g.unlogged is now on disk. A follower cannot tell which requests are on disk.
-	if g.ledTerm != 0 {
+	if g.leaderTerm != 0 {
 		for _, r := range g.unlogged {
 			r.Mark(tracing.Logged)
 		}

@@ -8,7 +8,7 @@ import "go.etcd.io/raft/v3/raftpb"
 // NB: if a log write fails, yieldToRaft never returns, and Group.failAll fails the pending requests. So the caller must
 // first put each pending request in exactly one of the lists that failAll reads, such as g.queue.
 func (g *Group) yieldToRaft() {
-	g.counts.worked.Add(1)
+	g.counts.workDone.Add(1)
 	select {
 	case <-g.ticks:
 		g.tick()

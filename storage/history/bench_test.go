@@ -101,7 +101,7 @@ func BenchmarkVersions(b *testing.B) {
 						require.NoError(b, err)
 						require.NoError(b, store.Scrub(1000, func() bool {
 							if a != nil {
-								a.MakeRoom(b.Context())
+								a.TrimIfOverLimit(b.Context())
 							}
 							return true
 						}))
@@ -110,7 +110,7 @@ func BenchmarkVersions(b *testing.B) {
 					b.ReportMetric(float64(used.Nanoseconds())/1000/float64(freed), "cpu-µs/version")
 					b.ReportMetric(0, "ns/op")
 					if a != nil {
-						b.ReportMetric(float64(a.Slots.Load()), "cuts")
+						b.ReportMetric(float64(a.SlotTrims.Load()), "cuts")
 						_, disk, err := a.Usage(b.Context())
 						require.NoError(b, err)
 						b.ReportMetric(100*float64(disk)/float64(freed*size), "%plain")
@@ -192,7 +192,7 @@ func BenchmarkObject(b *testing.B) {
 		b.Run(key, func(b *testing.B) {
 			span := mvcc.SpanOf([]byte("/registry/pods/ns-7/"+key), nil)
 			read := func() (n int) {
-				require.NoError(b, a.Read(b.Context(), span, time.Time{}, history.Latest, func(*mvcc.Version) error { n++; return nil }))
+				require.NoError(b, a.Read(b.Context(), span, time.Time{}, history.MaxTime, func(*mvcc.Version) error { n++; return nil }))
 				return n
 			}
 			began := sysmon.CPUTime()

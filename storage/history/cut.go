@@ -31,8 +31,8 @@ type cut struct {
 	// class is the index of the [class] to which the cut is restricted, or -1 if the cut applies to all keys. A class
 	// is a set of keys that share age and size limits.
 	class int
-	// keep is the target size: the cut shrinks the selected data to roughly this many bytes on disk.
-	keep int64
+	// targetBytes is the target size: the cut shrinks the selected data to roughly this many bytes on disk.
+	targetBytes int64
 }
 
 // bounds returns the ranges of Pebble keys from which c will delete old versions.
@@ -54,7 +54,7 @@ func (c *cut) bounds(st *Store) (all []engine.Range) {
 // cut deletes the old versions that c selects. It returns (false, nil) if the deletion is not possible, for example for
 // lack of disk space.
 func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
-	sizes, disk, all := sizes{of: map[int64]int64{}}, int64(0), c.bounds(st)
+	sizes, disk, all := sizeHistogram{buckets: map[int64]int64{}}, int64(0), c.bounds(st)
 	err = st.do(func() error {
 		for _, r := range all {
 			n, err := st.db.EstimateDiskUsage(r.Lower, r.Upper)
@@ -80,7 +80,7 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if !st.hasSpace(uint64(disk)) {
 		return false, nil
 	}
-	rev := sizes.cutRevision(1 - float64(c.keep)/float64(max(disk, 1)))
+	rev := sizes.cutRevision(1 - float64(c.targetBytes)/float64(max(disk, 1)))
 	if rev > st.cfg.Closed() {
 		return false, errBehind
 	}
@@ -165,7 +165,7 @@ type replacedRow struct {
 	key  []byte // the engine key
 	size int64
 	rev  mvcc.Revision
-	// replacedBy is the revision at which the version became obsolete. It can be too high (see findReplacing).
+	// replacedBy is the revision at which the version became obsolete. It can be too high (see fillReplacedBy).
 	replacedBy int64
 }
 
@@ -201,9 +201,9 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 		if err != nil {
 			return err
 		}
-		// NB: do not move findReplacing into st.do. If the database fails, st.do returns without waiting for its
-		// callback. findReplacing could then read the member's state after the state is closed.
-		if err := st.findReplacing(&last, rows); err != nil {
+		// NB: do not move fillReplacedBy into st.do. If the database fails, st.do returns without waiting for its
+		// callback. fillReplacedBy could then read the member's state after the state is closed.
+		if err := st.fillReplacedBy(&last, rows); err != nil {
 			return err
 		}
 		for i := range rows {
@@ -224,7 +224,7 @@ func (st *Store) forEachRow(ctx context.Context, in engine.Range, fn func(*repla
 // rows reads up to rowsPerRead versions from [lower, upper). If more remain, it also returns the key at which to
 // continue.
 //
-// The caller must then call findReplacing to learn when each version was replaced.
+// The caller must then call fillReplacedBy to learn when each version was replaced.
 func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
@@ -251,8 +251,8 @@ func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err
 	return rows, nil, it.Error()
 }
 
-// findReplacing fills in the replacedBy field of each row. prev is the last row of the previous batch.
-func (st *Store) findReplacing(prev *replacedRow, rows []replacedRow) error {
+// fillReplacedBy fills in the replacedBy field of each row. prev is the last row of the previous batch.
+func (st *Store) fillReplacedBy(prev *replacedRow, rows []replacedRow) error {
 	var newest []mvcc.KeyRevision
 	var of []*replacedRow
 	var before []byte
@@ -303,7 +303,7 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 		}
 		// Normally rev itself has the latest timestamp. But if the clock was set back, an earlier revision can have a
 		// later timestamp. So also search the revisions shortly before rev.
-		from, _, err := s.MomentAfter(last.Time.Add(-slack))
+		from, _, err := s.MomentAfter(last.Time.Add(-clockSkewMargin))
 		if err != nil {
 			return t, err
 		}
@@ -326,9 +326,9 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizes is a histogram that sums the sizes of versions, grouped by the revision that overwrote or deleted them.
-type sizes struct {
-	of map[int64]int64 // bytes per bucket, keyed by revision >> shift
+// sizeHistogram is a histogram that sums the sizes of versions, grouped by the revision that overwrote or deleted them.
+type sizeHistogram struct {
+	buckets map[int64]int64 // bytes per bucket, keyed by revision >> shift
 	// total is the size of all versions. It can exceed the sum of the buckets, because a version is in no bucket if we
 	// do not know when it was overwritten.
 	total int64
@@ -339,30 +339,30 @@ type sizes struct {
 
 const maxBuckets = 1 << 14
 
-func (s *sizes) add(rev, size int64) {
+func (s *sizeHistogram) add(rev, size int64) {
 	s.total += size
 	if rev == math.MaxInt64 {
 		return // The revision is unknown, so count the size only in the total.
 	}
 	s.maxRev = max(s.maxRev, rev)
-	if s.of[rev>>s.shift] += size; len(s.of) <= maxBuckets {
+	if s.buckets[rev>>s.shift] += size; len(s.buckets) <= maxBuckets {
 		return
 	}
 	s.shift++
-	coarse := make(map[int64]int64, len(s.of)/2)
-	for at, n := range s.of {
+	coarse := make(map[int64]int64, len(s.buckets)/2)
+	for at, n := range s.buckets {
 		coarse[at>>1] += n
 	}
-	s.of = coarse
+	s.buckets = coarse
 }
 
 // cutRevision returns a cutoff revision that frees at least the given fraction of s.total. A cutoff frees the versions
 // that were replaced at or before it. The result is 0 if there is no such cutoff, or if the cutoff would free all
 // versions.
-func (s *sizes) cutRevision(fraction float64) int64 {
+func (s *sizeHistogram) cutRevision(fraction float64) int64 {
 	sum, needed := int64(0), int64(fraction*float64(s.total))
-	for _, at := range slices.Sorted(maps.Keys(s.of)) {
-		if sum += s.of[at]; sum == s.total {
+	for _, at := range slices.Sorted(maps.Keys(s.buckets)) {
+		if sum += s.buckets[at]; sum == s.total {
 			break
 		}
 		if sum >= needed {

@@ -102,13 +102,13 @@ func TestCutEndsEarly(t *testing.T) {
 	}
 	ended := 0
 	for asks := 0; ; asks++ {
-		forgotten := m.history.Slots.Load()
+		forgotten := m.history.SlotTrims.Load()
 		err := m.history.Trim(&endsLater{t.Context(), asks})
 		if err == nil {
 			break
 		}
 		require.ErrorIs(t, err, context.Canceled)
-		if m.history.Slots.Load() > forgotten {
+		if m.history.SlotTrims.Load() > forgotten {
 			ended++
 			right()
 		}
@@ -146,7 +146,7 @@ func TestCutWhereClocksDiffer(t *testing.T) {
 		}
 	}
 	require.Greater(t, len(m.read(all, time.Time{}, always, false)), 50)
-	require.Greater(t, m.history.Slots.Load(), int64(10))
+	require.Greater(t, m.history.SlotTrims.Load(), int64(10))
 }
 
 // smallDisk is a file system with a fixed number of free bytes.
@@ -173,7 +173,7 @@ func TestUnknownFreeSpace(t *testing.T) {
 	m.cfg.FS, m.cfg.Limits.MaxBytes = unmeasuredDisk{m.fs}, 300<<10
 	m.open()
 	m.storm(1000)
-	require.Zero(t, m.history.Lost.Load())
+	require.Zero(t, m.history.FailedSaves.Load())
 
 	require.NoError(t, m.history.Trim(t.Context()))
 	used, err := m.history.DiskUsage()
@@ -228,7 +228,7 @@ func TestOnlyOne(t *testing.T) {
 	}))
 	m.open()
 	m.storm(500)
-	m.history.MakeRoom(t.Context())
+	m.history.TrimIfOverLimit(t.Context())
 	require.NoError(t, m.history.Trim(t.Context()))
 	since, _ := m.checkComplete("/registry/pods/1")
 	require.True(t, since.IsZero())

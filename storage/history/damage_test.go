@@ -93,7 +93,7 @@ func withStrayRows(t *testing.T, keys ...string) *history.Store {
 	m.scrub(5, nil)
 	m.close()
 	db, err := engine.Open(engine.Config{
-		Dir: m.cfg.Dir, FS: m.fs, Log: true, Packed: true, CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
+		Dir: m.cfg.Dir, FS: m.fs, EnableWAL: true, Packed: true, CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
 		Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
 	})
 	require.NoError(t, err)

@@ -24,7 +24,7 @@ func (st *Store) diskUsage() (uint64, error) {
 	return st.db.EstimateDiskUsage(engine.AppendPrefix([]byte{tableVersions}), engine.AppendPrefix([]byte{tableVersions + 1}))
 }
 
-var errNoSpace = fmt.Errorf("history: less than %d MiB of disk space is free", leastSpace>>20)
+var errNoSpace = fmt.Errorf("history: less than %d MiB of disk space is free", minFreeBytes>>20)
 
 // checkSpace returns an error if the disk is nearly full or the database has failed.
 func (st *Store) checkSpace() error {
@@ -34,9 +34,9 @@ func (st *Store) checkSpace() error {
 	return st.Err()
 }
 
-// hasSpace reports whether the given number of bytes fits on the disk, with a reserve of leastSpace left over. If the
+// hasSpace reports whether the given number of bytes fits on the disk, with a reserve of minFreeBytes left over. If the
 // free space is unknown, it assumes that there is enough.
 func (st *Store) hasSpace(bytes uint64) bool {
 	left, _, known, err := engine.SpaceLeft(st.cfg.FS, st.cfg.Dir)
-	return err != nil || !known || left >= leastSpace+bytes
+	return err != nil || !known || left >= minFreeBytes+bytes
 }

@@ -14,20 +14,20 @@
 //
 // # Files
 //
-//	store.go      the Store: its configuration, opening and closing
-//	limits.go     which keys are kept, and their age and size limits, by class
-//	slot.go       slots, their key ranges, and the list of the slots that hold versions
-//	row.go        the kinds of rows, iteration over one kind, and decoding of version rows
-//	keeper.go     the keeper, which receives versions from a group's scrubs
-//	run.go        writing and ingestion of sstables
-//	coverage.go   the intervals of revisions with a complete history
-//	forgotten.go  the time at which the history of each class starts
-//	read.go       reads of versions
-//	trim.go       deletion of whole slots by age or size, and its background loop (Store.Run)
-//	cut.go        partial deletion of a large slot
-//	usage.go      the size of each resource's history
-//	disk.go       the total size on disk, and checks of the free space
-//	inspect.go    read-only opening, and verification of all rows
+//	store.go       the Store: its configuration, opening and closing
+//	limits.go      which keys are kept, and their age and size limits, by class
+//	slot.go        slots, their key ranges, and the list of the slots that hold versions
+//	row.go         the kinds of rows, iteration over one kind, and decoding of version rows
+//	keeper.go      the keeper, which receives versions from a group's scrubs
+//	run.go         writing and ingestion of sstables
+//	coverage.go    the intervals of revisions with a complete history
+//	starttimes.go  the time at which the history of each class starts
+//	read.go        reads of versions
+//	trim.go        deletion of whole slots by age or size, and its background loop (Store.Run)
+//	cut.go         partial deletion of a large slot
+//	usage.go       the size of each resource's history
+//	disk.go        the total size on disk, and checks of the free space
+//	inspect.go     read-only opening, and verification of all rows
 //
 // # Layout
 //

@@ -84,7 +84,7 @@ func TestPartFails(t *testing.T) {
 	m.apply()
 	fail = true
 	m.scrub(1, nil)
-	require.EqualValues(t, 1, m.history.Lost.Load())
+	require.EqualValues(t, 1, m.history.FailedSaves.Load())
 	require.Positive(t, m.checkCovered())
 	require.Len(t, m.read(all, time.Time{}, always, false), int(m.history.Versions.Load()))
 	h.write(time.Minute, keys...)
@@ -107,7 +107,7 @@ func TestClocksDiffer(t *testing.T) {
 		h.compact(h.rev)
 		m.apply()
 		m.scrub(1000, nil)
-		require.Zero(t, m.history.Lost.Load())
+		require.Zero(t, m.history.FailedSaves.Load())
 		require.Zero(t, m.checkCovered())
 	})
 	t.Run("back", func(t *testing.T) {

@@ -17,7 +17,7 @@ func OpenReadOnly(cfg Config) (*Store, error) {
 	}
 	st := newStore(cfg)
 	err := st.do(func() (err error) {
-		st.db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: cfg.Dir, FS: cfg.FS, Log: true, CacheBytes: cacheBytes, Fatal: st.fuse.Fatal})
+		st.db, err = engine.OpenReadOnly(engine.ReadConfig{Dir: cfg.Dir, FS: cfg.FS, HasWAL: true, CacheBytes: cacheBytes, Fatal: st.breaker.Fatal})
 		return err
 	})
 	if err != nil {
@@ -29,8 +29,8 @@ func OpenReadOnly(cfg Config) (*Store, error) {
 	return st, nil
 }
 
-// Verified is the result of Verify.
-type Verified struct {
+// VerifyResult is the result of Verify.
+type VerifyResult struct {
 	Versions, Bytes int64
 	// Disk is the size of the versions on disk.
 	Disk uint64
@@ -41,8 +41,8 @@ type Verified struct {
 // Verify reads all rows, and reports any damage to the callback. It returns an error if a read fails.
 //
 // NB: after Verify returns ErrFailed, another goroutine may still run the callback.
-func (st *Store) Verify(ctx context.Context, report func(damage string)) (Verified, error) {
-	var v Verified
+func (st *Store) Verify(ctx context.Context, report func(damage string)) (VerifyResult, error) {
+	var v VerifyResult
 	err := st.do(func() error {
 		if err := engine.CheckLevels(st.db); err != nil {
 			return err
@@ -84,7 +84,7 @@ func (st *Store) Verify(ctx context.Context, report func(damage string)) (Verifi
 		return err
 	})
 	if errors.Is(err, ErrFailed) {
-		return Verified{}, err // The function above may still be changing v.
+		return VerifyResult{}, err // The function above may still be changing v.
 	}
 	return v, err
 }
@@ -100,7 +100,7 @@ func (st *Store) verifyTables(report func(damage string)) (err error) {
 	for ok := it.First(); ok; {
 		table := it.Key()[0]
 		switch table {
-		case tableCoverage, tableForgotten, tableJournaled, tableUsage, tableVersions:
+		case tableCoverage, tableStartTimes, tableJournaled, tableUsage, tableVersions:
 		default:
 			report(fmt.Sprintf("unknown table %q", table))
 		}

@@ -48,7 +48,7 @@ func (k *keeper) BeginRound(from, to int64) {
 	if k.run.history != nil {
 		// The previous round was aborted because it grew too large. Discard the files that it wrote.
 		_ = k.run.close()
-		st.drop(&k.run.run)
+		st.discardRun(&k.run.run)
 	}
 	*k = keeper{
 		history: st, group: k.group, store: k.store, from: from, to: to, covered: st.Covered(k.group), err: st.checkSpace(),
@@ -134,7 +134,7 @@ func (k *keeper) EndRound(to int64) {
 		// Give the closure copies of k's fields, to avoid a data race. If the database fails, st.do returns at once and
 		// leaves the closure running.
 		g, r := k.group, k.run.run
-		k.err = st.do(func() error { return st.add(g, i, &r) })
+		k.err = st.do(func() error { return st.ingestRun(g, i, &r) })
 	}
 	if k.err == nil {
 		return
@@ -145,11 +145,11 @@ func (k *keeper) EndRound(to int64) {
 		st.cfg.Logger.Info("not saving compacted versions to the history, because no revision has a timestamp yet",
 			"group", k.group, "up_to_revision", to)
 	} else {
-		st.Lost.Add(1)
+		st.FailedSaves.Add(1)
 		st.cfg.Logger.Warn("cannot save compacted versions to the history; they are lost",
 			"group", k.group, "above_revision", k.from, "up_to_revision", to, "error", k.err)
 	}
-	st.drop(&k.run.run)
+	st.discardRun(&k.run.run)
 }
 
 var errNoTimes = errors.New("history: no revision has a timestamp yet")

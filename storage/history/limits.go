@@ -46,8 +46,8 @@ type classes struct {
 	ranges []keyRange
 }
 
-// compactor is the key that kube-apiservers use to coordinate compactions. The history does not keep it.
-const compactor = "compact_rev_key"
+// compactRevKey is the key that kube-apiservers use to coordinate compactions. The history does not keep it.
+const compactRevKey = "compact_rev_key"
 
 func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *classes {
 	c := &classes{prefix: prefix, all: []class{{"", common}}, byName: map[string]int{}}
@@ -103,7 +103,7 @@ func (c *classes) classOf(key []byte, hint *int) int {
 
 // keeps reports whether the history is turned on for key. The first argument must be the result of classOf for key.
 func (c *classes) keeps(class int, key []byte) bool {
-	return c.all[class].keeps() && string(key) != compactor
+	return c.all[class].keeps() && string(key) != compactRevKey
 }
 
 // rangeOf returns the index in c.ranges of the key range that contains key.

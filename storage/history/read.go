@@ -10,8 +10,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Latest is a time in the far future. As an upper bound, it means no limit.
-var Latest = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
+// MaxTime is a time in the far future. As an upper bound, it means no limit.
+var MaxTime = time.UnixMilli(int64(1<<32-2) * slotSpan.Milliseconds())
 
 // ErrNextSlot can be returned by Read's callback to skip the remaining versions of the current time slot (see
 // slotSpan).
@@ -28,22 +28,22 @@ func (st *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, f
 	return st.do(func() error { return st.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// slack is a safety margin that ReadSince subtracts from its start time. If the sequencer's clock was behind, versions
+// clockSkewMargin is a safety margin that ReadSince subtracts from its start time. If the sequencer's clock was behind, versions
 // have timestamps that are too early, and ReadSince would otherwise miss them.
-const slack = time.Hour + slotSpan
+const clockSkewMargin = time.Hour + slotSpan
 
 // ReadSince is like [Store.Read], but reads from the given time to the present. It starts somewhat earlier to allow for
 // clock skew, so fn may see older versions. Pass the zero time to read the whole history.
 func (st *Store) ReadSince(ctx context.Context, span mvcc.Span, since time.Time, fn func(*mvcc.Version) error) error {
 	if !since.IsZero() {
-		since = since.Add(-slack)
+		since = since.Add(-clockSkewMargin)
 	}
-	return st.Read(ctx, span, since, Latest, fn)
+	return st.Read(ctx, span, since, MaxTime, fn)
 }
 
 func (st *Store) read(ctx context.Context, span mvcc.Span, from, to slot, fn func(*mvcc.Version) error) (err error) {
 	st.mu.Lock()
-	slots := st.present
+	slots := st.cachedSlots
 	st.mu.Unlock()
 	first, _ := slices.BinarySearch(slots, from)
 	slots = slots[first:]
@@ -51,7 +51,7 @@ func (st *Store) read(ctx context.Context, span mvcc.Span, from, to slot, fn fun
 		return nil
 	}
 	it, err := st.db.NewIter(&engine.IterOptions{
-		LowerBound: engine.AppendPrefix(slots[0].table(nil, tableVersions)), UpperBound: engine.AppendPrefix((to + 1).table(nil, tableVersions)),
+		LowerBound: engine.AppendPrefix(slots[0].appendPrefix(nil, tableVersions)), UpperBound: engine.AppendPrefix((to + 1).appendPrefix(nil, tableVersions)),
 	})
 	if err != nil {
 		return err
@@ -62,7 +62,7 @@ func (st *Store) read(ctx context.Context, span mvcc.Span, from, to slot, fn fun
 		if s > to {
 			break
 		}
-		if err := r.slot(s); err != nil && !errors.Is(err, ErrNextSlot) {
+		if err := r.readSlot(s); err != nil && !errors.Is(err, ErrNextSlot) {
 			return err
 		}
 	}
@@ -82,7 +82,7 @@ type reader struct {
 // stepsPerCheck is the number of rows between two checks of the context.
 const stepsPerCheck = 1024
 
-func (r *reader) slot(s slot) error {
+func (r *reader) readSlot(s slot) error {
 	if err := r.ctx.Err(); err != nil {
 		return err
 	}

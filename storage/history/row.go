@@ -12,11 +12,11 @@ import (
 // The first byte of a Pebble key gives the kind of row (see doc.go). These values are part of the file format, and
 // should not be changed.
 const (
-	tableCoverage  = 'c'
-	tableForgotten = 'd'
-	tableJournaled = 'j' // obsolete, and never read
-	tableUsage     = 's'
-	tableVersions  = 'v'
+	tableCoverage   = 'c'
+	tableStartTimes = 'd'
+	tableJournaled  = 'j' // obsolete, and never read
+	tableUsage      = 's'
+	tableVersions   = 'v'
 )
 
 var errBadRow = errors.New("history: a stored version of a key is damaged")

@@ -54,7 +54,7 @@ func (w *runWriter) next() (err error) {
 	if err := w.close(); err != nil {
 		return err
 	}
-	path := w.history.cfg.FS.PathJoin(w.history.incoming(), fmt.Sprintf("%d.sst", w.history.tables.Add(1)))
+	path := w.history.cfg.FS.PathJoin(w.history.incomingDir(), fmt.Sprintf("%d.sst", w.history.tables.Add(1)))
 	if w.table, err = engine.NewTableWriter(w.history.db, w.history.cfg.FS, path); err == nil {
 		w.paths = append(w.paths, path)
 	}
@@ -93,20 +93,20 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 	}
 	w.resourceUsage.Versions++
 	w.resourceUsage.Bytes += int64(len(key) + len(record))
-	w.key = engine.AppendVersion(append(s.table(w.key[:0], tableVersions), key...), rev.Main, rev.Sub)
+	w.key = engine.AppendVersion(append(s.appendPrefix(w.key[:0], tableVersions), key...), rev.Main, rev.Sub)
 	return w.table.Set(w.key, record)
 }
 
-// drop removes the files of r's sstables without ingesting them.
-func (st *Store) drop(r *run) {
+// discardRun removes the files of r's sstables without ingesting them.
+func (st *Store) discardRun(r *run) {
 	for _, path := range r.paths {
 		_ = st.cfg.FS.Remove(path) // If this fails, the next Open removes the file.
 	}
 }
 
-// add makes the database ingest r's sstables. Then it records that the history is complete for the given interval of
+// ingestRun makes the database ingest r's sstables. Then it records that the history is complete for the given interval of
 // group g's revisions.
-func (st *Store) add(g mvcc.GroupID, done Interval, r *run) error {
+func (st *Store) ingestRun(g mvcc.GroupID, done Interval, r *run) error {
 	st.writeMu.Lock()
 	defer st.writeMu.Unlock()
 	if len(r.paths) > 0 {
@@ -121,13 +121,13 @@ func (st *Store) add(g mvcc.GroupID, done Interval, r *run) error {
 	now := maps.Clone(st.covered)
 	st.mu.Unlock()
 	var err error
-	now[g], err = cover(batch, g, now[g], done)
+	now[g], err = mergeInterval(batch, g, now[g], done)
 	var added Usage
 	for at, u := range r.usage {
 		added.add(*u)
 		key := at.encode(done.To, g)
 		if err == nil {
-			err = st.addWritten(key, u)
+			err = st.addStoredUsage(key, u)
 		}
 		if err == nil {
 			err = batch.Set(key, u.encode(), nil)

@@ -23,18 +23,18 @@ func (s slot) begin() time.Time { return time.UnixMilli(int64(s) * slotSpan.Mill
 // slotPrefixLen is the length of a row key's prefix: one byte for the table, and four for the [slot].
 const slotPrefixLen = 5
 
-func (s slot) table(dst []byte, table byte) []byte {
+func (s slot) appendPrefix(dst []byte, table byte) []byte {
 	return binary.BigEndian.AppendUint32(append(dst, table), uint32(s))
 }
 
 // bounds returns the range of engine keys that holds the versions of this ten-minute period.
 func (s slot) bounds() (lower, upper []byte) {
-	return engine.AppendPrefix(s.table(nil, tableVersions)), engine.AppendPrefix((s + 1).table(nil, tableVersions))
+	return engine.AppendPrefix(s.appendPrefix(nil, tableVersions)), engine.AppendPrefix((s + 1).appendPrefix(nil, tableVersions))
 }
 
 // versionsKey returns the position in Pebble at which the versions of key begin, within this ten-minute period.
 func (s slot) versionsKey(dst, key []byte) []byte {
-	return engine.AppendPrefix(append(s.table(dst, tableVersions), key...))
+	return engine.AppendPrefix(append(s.appendPrefix(dst, tableVersions), key...))
 }
 
 // refreshSlots reloads st.present, the cached list of ten-minute periods that contain versions.
@@ -45,7 +45,7 @@ func (st *Store) refreshSlots() error {
 	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.present = slots
+	st.cachedSlots = slots
 	return nil
 }
 
@@ -54,7 +54,7 @@ func (st *Store) slots() (all []slot, err error) {
 	it, err := st.db.NewIter(&engine.IterOptions{
 		LowerBound: engine.AppendPrefix([]byte{tableVersions}),
 		// Leave out the highest slot number, for which s+1 would overflow. Only a damaged row can have it.
-		UpperBound: engine.AppendPrefix((slotOf(Latest) + 1).table(nil, tableVersions)),
+		UpperBound: engine.AppendPrefix((slotOf(MaxTime) + 1).appendPrefix(nil, tableVersions)),
 	})
 	if err != nil {
 		return nil, err
@@ -62,7 +62,7 @@ func (st *Store) slots() (all []slot, err error) {
 	for ok := it.First(); ok; {
 		s := slot(binary.BigEndian.Uint32(it.Key()[1:]))
 		all = append(all, s)
-		ok = it.SeekGE(engine.AppendPrefix((s + 1).table(nil, tableVersions)))
+		ok = it.SeekGE(engine.AppendPrefix((s + 1).appendPrefix(nil, tableVersions)))
 	}
 	return all, errors.Join(it.Error(), it.Close())
 }
@@ -81,7 +81,7 @@ func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
 func (st *Store) addSlots(newSlots []slot) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	all := append(slices.Clone(st.present), newSlots...)
+	all := append(slices.Clone(st.cachedSlots), newSlots...)
 	slices.Sort(all)
-	st.present = slices.Compact(all)
+	st.cachedSlots = slices.Compact(all)
 }

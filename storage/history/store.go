@@ -52,8 +52,8 @@ func (c *Config) setDefaults() {
 const (
 	cacheBytes    = 16 << 20
 	memTableBytes = 1 << 20
-	// leastSpace is the minimum free disk space, in bytes. If less is free, the history deletes its oldest versions.
-	leastSpace = 512 << 20
+	// minFreeBytes is the minimum free disk space, in bytes. If less is free, the history deletes its oldest versions.
+	minFreeBytes = 512 << 20
 )
 
 // Store is the history's database. It holds the key versions that compactions have freed.
@@ -62,7 +62,7 @@ type Store struct {
 	classes *classes
 	db      *engine.DB
 
-	fuse *engine.Fuse
+	breaker *engine.Breaker
 
 	// stores are the groups' MVCC stores.
 	stores []*mvcc.Store
@@ -76,18 +76,18 @@ type Store struct {
 	// covered holds, for each group, the revision intervals that were fully copied to the history. An interval stays
 	// listed after its versions expire.
 	covered intervals
-	// forgotten maps a resource name to the time at which its history starts. Older versions may have been deleted. The
+	// startTimes maps a resource name to the time at which its history starts. Older versions may have been deleted. The
 	// entry for "" stands for the resources with default limits.
-	forgotten map[string]time.Time
-	// present is the list of the ten-minute time slots that may hold versions, oldest first. It is copied on write.
-	present []slot
+	startTimes map[string]time.Time
+	// cachedSlots is the list of the ten-minute time slots that may hold versions, oldest first. It is copied on write.
+	cachedSlots []slot
 
 	// Versions and Bytes count the versions and bytes added since Open.
 	Versions, Bytes atomic.Int64
-	// Lost is the number of failed attempts to save compacted versions to the history. Those versions are lost.
-	Lost atomic.Int64
-	// Slots counts how often trimming has deleted all or part of a time slot (see [slot]).
-	Slots atomic.Int64
+	// FailedSaves is the number of failed attempts to save compacted versions to the history. Those versions are lost.
+	FailedSaves atomic.Int64
+	// SlotTrims counts how often trimming has deleted all or part of a time slot (see [slot]).
+	SlotTrims atomic.Int64
 	// tables is a counter that numbers the sstables as they are written.
 	tables atomic.Int64
 }
@@ -119,8 +119,8 @@ func Open(cfg Config) (*Store, error) {
 func newStore(cfg Config) *Store {
 	return &Store{
 		cfg: cfg, classes: newClasses(cfg.Prefix, cfg.Limits, cfg.Resources),
-		forgotten: map[string]time.Time{},
-		fuse: engine.NewFuse(func(err error) error {
+		startTimes: map[string]time.Time{},
+		breaker: engine.NewBreaker(func(err error) error {
 			cfg.Logger.Error("the history has failed; the member runs without a history until the next restart", "error", err)
 			return fmt.Errorf("%w: %w", ErrFailed, err)
 		}),
@@ -130,10 +130,10 @@ func newStore(cfg Config) *Store {
 // load reads the metadata that the Store caches in memory.
 func (st *Store) load() (err error) {
 	if st.covered, err = readIntervals(st.db); err == nil {
-		err = st.readForgotten()
+		err = st.readStartTimes()
 	}
 	if err == nil {
-		st.present, err = st.slots()
+		st.cachedSlots, err = st.slots()
 	}
 	return err
 }
@@ -141,18 +141,18 @@ func (st *Store) load() (err error) {
 func open(cfg Config) (*Store, error) {
 	st := newStore(cfg)
 	// An earlier process may have left sstables that it never ingested.
-	if err := cfg.FS.RemoveAll(st.incoming()); err != nil {
+	if err := cfg.FS.RemoveAll(st.incomingDir()); err != nil {
 		return nil, fmt.Errorf("history: %w", err)
 	}
-	err := st.fuse.Open(engine.Config{
-		Dir: cfg.Dir, FS: cfg.FS, Log: true, Packed: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
+	err := st.breaker.Open(engine.Config{
+		Dir: cfg.Dir, FS: cfg.FS, EnableWAL: true, Packed: true, CacheBytes: cacheBytes, MemTableBytes: memTableBytes,
 		Logger: cfg.Logger, Clock: cfg.Clock,
 	}, func(db *engine.DB) error {
 		st.db = db
 		if err := st.load(); err != nil {
 			return err
 		}
-		return errors.Join(st.updateForgotten(), cfg.FS.MkdirAll(st.incoming(), 0o700))
+		return errors.Join(st.updateStartTimes(), cfg.FS.MkdirAll(st.incomingDir(), 0o700))
 	})
 	if err != nil {
 		return nil, err
@@ -160,17 +160,17 @@ func open(cfg Config) (*Store, error) {
 	return st, nil
 }
 
-// incoming returns the directory in which tables are written before they are ingested.
-func (st *Store) incoming() string { return st.cfg.FS.PathJoin(st.cfg.Dir, "incoming") }
+// incomingDir returns the directory in which tables are written before they are ingested.
+func (st *Store) incomingDir() string { return st.cfg.FS.PathJoin(st.cfg.Dir, "incoming") }
 
 // Err returns the failure of the database, or nil.
-func (st *Store) Err() error { return st.fuse.Err() }
+func (st *Store) Err() error { return st.breaker.Err() }
 
 // do calls fn, which uses the database.
 //
 // NB: if the database fails, Store.do returns at once, and fn may still be running. So fn must not access the caller's
 // named results, or any variable that the caller uses after an error.
-func (st *Store) do(fn func() error) error { return st.fuse.Do(fn) }
+func (st *Store) do(fn func() error) error { return st.breaker.Do(fn) }
 
 // Close closes the history.
 // REQUIRES: no other call is running.

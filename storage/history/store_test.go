@@ -318,7 +318,7 @@ func TestWhole(t *testing.T) {
 				require.Equal(t, len(there) > 0, disk > 0)
 				require.NoError(t, m.history.UsageOverTime(t.Context(), func(begin time.Time, resource string, u history.Usage) {
 					require.False(t, begin.After(h.time))
-					require.Zero(t, begin.UnixMilli()%history.Step.Milliseconds())
+					require.Zero(t, begin.UnixMilli()%history.UsageResolution.Milliseconds())
 					left := usage[resource]
 					left.Versions -= u.Versions
 					usage[resource] = left
@@ -554,7 +554,7 @@ func TestStorm(t *testing.T) {
 		for _, own := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s/own=%t", name, own), func(t *testing.T) {
 				h := newTimeline(4)
-				h.time = h.time.Truncate(history.Step).Add(time.Second)
+				h.time = h.time.Truncate(history.UsageResolution).Add(time.Second)
 				begin := h.time
 				m := newMember(t, h, func(cfg *history.Config) {
 					if cfg.Limits.MaxBytes = most; own {
@@ -596,7 +596,7 @@ func TestStorm(t *testing.T) {
 					require.Less(t, size, 3*most) // Allow a wide margin, because the limit applies after compression.
 				}
 				require.Greater(t, cuts, 3)
-				require.Less(t, h.time.Sub(begin), history.Step)
+				require.Less(t, h.time.Sub(begin), history.UsageResolution)
 				if own {
 					since, _ := m.history.Since(prefix("/registry/nodes/"))
 					require.True(t, since.IsZero())
@@ -628,7 +628,7 @@ func TestMakeRoom(t *testing.T) {
 		used, err := m.history.DiskUsage()
 		require.NoError(t, err)
 		largest = max(largest, used)
-		m.history.MakeRoom(t.Context())
+		m.history.TrimIfOverLimit(t.Context())
 		return true
 	})
 	require.Greater(t, largest, uint64(most))
@@ -698,7 +698,7 @@ func TestTimeless(t *testing.T) {
 		m.apply()
 		m.scrub(5, nil)
 		require.Equal(t, h.rev, m.store.Scrubbed())
-		require.Zero(t, m.history.Lost.Load())
+		require.Zero(t, m.history.FailedSaves.Load())
 	}
 	require.Positive(t, m.history.Versions.Load())
 }

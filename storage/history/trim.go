@@ -70,7 +70,7 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	var next *cut
 	for i, c := range st.classes.all {
 		if i > 0 && c.keeps() && next == nil {
-			if next, err = st.shorten(slots, firstKept, i, c.MaxBytes); err != nil {
+			if next, err = st.planClassTrim(slots, firstKept, i, c.MaxBytes); err != nil {
 				return nil, err
 			}
 			if next != nil && skipCut {
@@ -78,18 +78,18 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 			}
 		}
 	}
-	if err := st.forget(ctx, slots, firstKept); err != nil || next != nil {
+	if err := st.trimSlots(ctx, slots, firstKept); err != nil || next != nil {
 		return next, err
 	}
-	return st.trimAll(ctx, slots, firstKept, skipCut)
+	return st.trimToTotalLimit(ctx, slots, firstKept, skipCut)
 }
 
-// shorten decides what to delete so that the history of one resource fits into maxBytes. The class argument is the
+// planClassTrim decides what to delete so that the history of one resource fits into maxBytes. The class argument is the
 // resource's index in st.classes.all.
 //
 // shorten sets firstKept[class] to the oldest ten-minute period to keep. If that period can be kept only in part,
 // shorten returns a [cut] that deletes the period's oldest versions.
-func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
+func (st *Store) planClassTrim(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
 	left := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
 		n := int64(0)
@@ -116,9 +116,9 @@ func (st *Store) shorten(slots []slot, firstKept []slot, class int, maxBytes int
 	return nil, nil
 }
 
-// forget deletes old versions from the given slots (ten-minute periods). Each [class] of keys has its own cutoff: the
+// trimSlots deletes old versions from the given slots (ten-minute periods). Each [class] of keys has its own cutoff: the
 // versions of class i are deleted from the slots before firstKept[i].
-func (st *Store) forget(ctx context.Context, slots, firstKept []slot) error {
+func (st *Store) trimSlots(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -164,10 +164,10 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	return err
 }
 
-// trimAll deletes the oldest ten-minute periods until the history fits its total size limit and the disk has enough
-// free space. If trimAll reaches a very large period, it may stop and return a [cut]: a plan for the caller to delete
+// trimToTotalLimit deletes the oldest ten-minute periods until the history fits its total size limit and the disk has enough
+// free space. If trimToTotalLimit reaches a very large period, it may stop and return a [cut]: a plan for the caller to delete
 // only part of that period.
-func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
+func (st *Store) trimToTotalLimit(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
 	most := st.MaxBytes()
 	for _, s := range slots {
 		used, err := st.diskUsage()
@@ -192,7 +192,7 @@ func (st *Store) trimAll(ctx context.Context, slots, firstKept []slot, skipCut b
 		for i := range firstKept {
 			firstKept[i] = max(firstKept[i], s+1)
 		}
-		if err := st.forget(ctx, []slot{s}, firstKept); err != nil {
+		if err := st.trimSlots(ctx, []slot{s}, firstKept); err != nil {
 			return nil, err
 		}
 	}
@@ -243,9 +243,9 @@ func (st *Store) tryTrim(ctx context.Context) bool {
 	return true
 }
 
-// MakeRoom deletes the oldest versions if the history exceeds its size limit. It is called between the steps of a
+// TrimIfOverLimit deletes the oldest versions if the history exceeds its size limit. It is called between the steps of a
 // scrub, so the history never grows far beyond the limit.
-func (st *Store) MakeRoom(ctx context.Context) {
+func (st *Store) TrimIfOverLimit(ctx context.Context) {
 	if !st.grown.Swap(false) {
 		return
 	}

@@ -33,7 +33,7 @@ type usageKey struct {
 }
 
 func (k usageKey) encode(to int64, g mvcc.GroupID) []byte {
-	return engine.AppendVersion(append(k.slot.table(nil, tableUsage), k.resource...), max(to, 1), int64(g))
+	return engine.AppendVersion(append(k.slot.appendPrefix(nil, tableUsage), k.resource...), max(to, 1), int64(g))
 }
 
 func (u Usage) encode() []byte {
@@ -62,8 +62,8 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 	return usageKey{slot(binary.BigEndian.Uint32(prefix[1:])), string(prefix[slotPrefixLen:])}, u, nil
 }
 
-// addWritten reads the usage stored under key, if any, and adds it to u.
-func (st *Store) addWritten(key []byte, u *Usage) error {
+// addStoredUsage reads the usage stored under key, if any, and adds it to u.
+func (st *Store) addStoredUsage(key []byte, u *Usage) error {
 	row, closer, err := st.db.Get(key)
 	if errors.Is(err, engine.ErrNotFound) {
 		return nil
@@ -111,14 +111,14 @@ func (st *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, res
 	})
 }
 
-// Step is the resolution of UsageOverTime.
-const Step = slotSpan
+// UsageResolution is the resolution of UsageOverTime.
+const UsageResolution = slotSpan
 
-// forgetUsage deletes size statistics from the given ten-minute period. Each row of statistics covers one resource and
+// deleteUsage deletes size statistics from the given ten-minute period. Each row of statistics covers one resource and
 // a range of revisions. A row is deleted if its range ends at or before rev and the match function selects the row's
 // resource.
-func (st *Store) forgetUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
-	lower, upper := engine.AppendPrefix(s.table(nil, tableUsage)), engine.AppendPrefix((s+1).table(nil, tableUsage))
+func (st *Store) deleteUsage(batch *engine.Batch, s slot, match func(class int) bool, rev int64) error {
+	lower, upper := engine.AppendPrefix(s.appendPrefix(nil, tableUsage)), engine.AppendPrefix((s+1).appendPrefix(nil, tableUsage))
 	it, err := st.db.NewIter(&engine.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
 		return err

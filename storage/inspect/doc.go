@@ -23,7 +23,7 @@
 //
 // The package shows the state as it is stored, without replaying the raft log. After a crash some log entries may be
 // missing from the state ([Group.Unapplied]). Even after a clean stop, a multi-group change may be applied in some
-// groups but not in others ([Dir.Incomplete]).
+// groups but not in others ([Dir.IncompleteGroups]).
 //
 // A Dir is not safe for concurrent use.
 package inspect

@@ -18,8 +18,8 @@ type Group struct {
 	Applied mvcc.Applied
 	// The revisions in [Compacted, Revision] can be read.
 	Revision, Compacted int64
-	// Begun is set if anything was ever written to the group's raft log.
-	Begun bool
+	// Bootstrapped is set if anything was ever written to the group's raft log.
+	Bootstrapped bool
 	// First and Last are the indexes of the raft log's first and last entries, if it has any.
 	First, Last uint64
 	// LastTerm is the term of the log's last entry.
@@ -37,7 +37,7 @@ type Group struct {
 
 // Unapplied returns the number of log entries that are not applied to the state. Some may be uncommitted.
 func (g *Group) Unapplied() uint64 {
-	if !g.Begun || g.Last < g.Applied.Index {
+	if !g.Bootstrapped || g.Last < g.Applied.Index {
 		return 0
 	}
 	return g.Last - g.Applied.Index
@@ -89,7 +89,7 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	if err != nil {
 		return err
 	}
-	if info.Begun = log.Bootstrapped(); !info.Begun {
+	if info.Bootstrapped = log.Bootstrapped(); !info.Bootstrapped {
 		return nil
 	}
 	if info.First, err = log.FirstIndex(); err != nil {
@@ -109,12 +109,12 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	return nil
 }
 
-// Incomplete checks whether the member stopped halfway through applying a change to several groups. It returns the
+// IncompleteGroups checks whether the member stopped halfway through applying a change to several groups. It returns the
 // names of the groups that have not applied their part. Replaying their logs might not help, because the change may be
 // missing from those logs.
 //
 // NB: only the latest such change is checked, because core keeps no record of earlier ones.
-func (d *Dir) Incomplete() (names []string, err error) {
+func (d *Dir) IncompleteGroups() (names []string, err error) {
 	err = d.guard(func() error {
 		space, err := d.space()
 		if err != nil {

@@ -96,10 +96,10 @@ func look(t *testing.T, fs engine.FS, dir string) *inspect.Dir {
 }
 
 // verify runs Verify, and returns the reported damage and the groups.
-func verify(t *testing.T, d *inspect.Dir) (damage []string, groups []inspect.Verified) {
+func verify(t *testing.T, d *inspect.Dir) (damage []string, groups []inspect.VerifyResult) {
 	t.Helper()
-	err := d.Verify(t.Context(), func(d inspect.Damage) { damage = append(damage, d.Group+": "+d.What) },
-		func(v inspect.Verified) { groups = append(groups, v) })
+	err := d.Verify(t.Context(), func(d inspect.Damage) { damage = append(damage, d.Group+": "+d.Description) },
+		func(v inspect.VerifyResult) { groups = append(groups, v) })
 	require.NoError(t, err)
 	return damage, groups
 }
@@ -529,7 +529,7 @@ func TestDamage(t *testing.T) {
 				dir = "data/log"
 			}
 			db, err := engine.Open(engine.Config{
-				Dir: dir, FS: fs, Log: c.inLogs, CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
+				Dir: dir, FS: fs, EnableWAL: c.inLogs, CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
 				Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
 			})
 			require.NoError(t, err)
@@ -687,7 +687,7 @@ func TestUnreadableIsNotDamaged(t *testing.T) {
 			}))
 			d, err := inspect.Open(inspect.Config{Dir: "data", FS: denied})
 			if err == nil {
-				err = d.Verify(t.Context(), func(d inspect.Damage) { t.Error(d.What) }, func(inspect.Verified) {})
+				err = d.Verify(t.Context(), func(d inspect.Damage) { t.Error(d.Description) }, func(inspect.VerifyResult) {})
 				require.NoError(t, d.Close())
 			}
 			require.ErrorIs(t, err, os.ErrPermission)

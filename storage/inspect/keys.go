@@ -94,5 +94,5 @@ func (d *Dir) eachVersion(ctx context.Context, key []byte, fn func(*mvcc.Version
 	if err != nil || d.history == nil {
 		return err
 	}
-	return d.history.Read(ctx, mvcc.SpanOf(key, nil), time.Time{}, history.Latest, fn)
+	return d.history.Read(ctx, mvcc.SpanOf(key, nil), time.Time{}, history.MaxTime, fn)
 }

@@ -16,7 +16,7 @@ func (d *Dir) openLogs(fs engine.FS) error {
 	if there {
 		d.logFiles, err = raftlog.Open(raftlog.Config{Dir: dir, FS: engine.ReadOnlyFS(fs), ReadOnly: true})
 	} else {
-		d.logDB, err = d.open(engine.ReadConfig{Dir: d.dir.LogDir(), FS: fs, Log: true})
+		d.logDB, err = d.open(engine.ReadConfig{Dir: d.dir.LogDir(), FS: fs, HasWAL: true})
 	}
 	return err
 }

@@ -16,28 +16,28 @@ import (
 type Damage struct {
 	// Group names the damaged group. It is empty if the damage is not specific to a group.
 	Group string
-	// What, the description of the damage, is part of the error message.
-	What string
+	// Description, the description of the damage, is part of the error message.
+	Description string
 }
 
 // Error describes the damage and the remedy.
 func (d *Damage) Error() string {
-	return fmt.Sprintf("the data directory is damaged: %s: %s", d.What, advice)
+	return fmt.Sprintf("the data directory is damaged: %s: %s", d.Description, advice)
 }
 
-// Verified is the result of Verify for one group.
-type Verified struct {
+// VerifyResult is the result of Verify for one group.
+type VerifyResult struct {
 	Group
 	Rows mvcc.Rows
 	// Damaged is the number of problems reported for the group.
 	Damaged int
-	// Unfinished is set if the rows could not be checked. See mvcc.ErrUnfinished.
+	// Unfinished is set if the rows could not be checked. See mvcc.ErrPartlyApplied.
 	Unfinished bool
 }
 
 // Verify checks all logs and the state. It passes each problem to the report callback, and each group's result to
 // onGroup. It returns an error only if the process lacks permission to read a file, or if ctx is done.
-func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(Verified)) error {
+func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(VerifyResult)) error {
 	if err := d.dir.CheckReadable(); err != nil {
 		return err
 	}
@@ -53,7 +53,7 @@ func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(Veri
 		}
 	}
 	for _, g := range d.routes.Groups() {
-		v := Verified{Group: Group{ID: g.ID, Name: g.Name}}
+		v := VerifyResult{Group: Group{ID: g.ID, Name: g.Name}}
 		reportf := func(format string, args ...any) {
 			v.Damaged++
 			report(Damage{g.Name, fmt.Sprintf(format, args...)})
@@ -62,7 +62,7 @@ func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(Veri
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if v.Unfinished = errors.Is(err, mvcc.ErrUnfinished); err != nil && !v.Unfinished {
+		if v.Unfinished = errors.Is(err, mvcc.ErrPartlyApplied); err != nil && !v.Unfinished {
 			reportf("%v", err)
 		}
 		onGroup(v)
@@ -82,7 +82,7 @@ func (d *Dir) checkLogs() error {
 
 // VerifyHistory is like Verify, but checks the history of compacted versions. found is false if the directory has no
 // history.
-func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v history.Verified, found bool, err error) {
+func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v history.VerifyResult, found bool, err error) {
 	switch {
 	case d.historyErr != nil:
 		report(d.historyErr.Error())
@@ -97,7 +97,7 @@ func (d *Dir) VerifyHistory(ctx context.Context, report func(damage string)) (v 
 	return v, true, err
 }
 
-func (d *Dir) verifyGroup(ctx context.Context, g route.Group, v *Verified, reportf func(string, ...any)) error {
+func (d *Dir) verifyGroup(ctx context.Context, g route.Group, v *VerifyResult, reportf func(string, ...any)) error {
 	// Continue despite infoErr, because the state may be readable when the log is damaged.
 	info, infoErr := d.group(g)
 	v.Group = info
@@ -111,7 +111,7 @@ func (d *Dir) verifyGroup(ctx context.Context, g route.Group, v *Verified, repor
 	} else if err := verifyLog(store, &info, reportf); err != nil {
 		return err
 	} else if g.ID == mvcc.CoreGroup {
-		if err := d.dir.CheckNotLost(store.Applied(), info.Begun); err != nil {
+		if err := d.dir.CheckNotLost(store.Applied(), info.Bootstrapped); err != nil {
 			reportf("%v", err)
 		}
 	}
@@ -128,8 +128,8 @@ func verifyLog(store *mvcc.Store, g *Group, reportf func(string, ...any)) error 
 	}
 	applied := g.Applied
 	switch {
-	case !g.Begun:
-		if applied.Index > 0 && (applied.Index != 1 || applied.Number > 0) {
+	case !g.Bootstrapped:
+		if applied.Index > 0 && (applied.Index != 1 || applied.EntryNumber > 0) {
 			reportf("entries up to %d have been applied, but the raft log was never written", applied.Index)
 		}
 	case applied.Index < g.First-1:

@@ -18,8 +18,8 @@ import (
 type Router interface {
 	Of(key []byte) mvcc.GroupID
 	Segments(span mvcc.Span, dst []route.Segment) []route.Segment
-	// Touches returns the groups that own keys in span.
-	Touches(span mvcc.Span) mvcc.GroupSet
+	// OwnersOf returns the groups that own keys in span.
+	OwnersOf(span mvcc.Span) mvcc.GroupSet
 }
 
 // maxGroups is how many groups a mvcc.GroupSet can hold.
@@ -59,11 +59,11 @@ func (s *Space) Store(g mvcc.GroupID) *mvcc.Store {
 	return s.stores[g]
 }
 
-func (s *Space) of(key []byte) *mvcc.Store { return s.stores[s.Of(key)] }
+func (s *Space) storeFor(key []byte) *mvcc.Store { return s.stores[s.Of(key)] }
 
 // singleStore returns the store that holds all keys of the span, or nil if the span covers several stores.
 func (s *Space) singleStore(span mvcc.Span) *mvcc.Store {
-	if g, ok := s.Touches(span).Only(); ok {
+	if g, ok := s.OwnersOf(span).Only(); ok {
 		return s.stores[g]
 	}
 	return nil
@@ -115,15 +115,15 @@ func (s *Space) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	if err := s.checkCompacted(rev); err != nil {
 		return nil, err
 	}
-	return s.of(key).Get(key, rev)
+	return s.storeFor(key).Get(key, rev)
 }
 
 // Head returns the key's newest applied version without its value. ok reports whether the key
 // exists.
-func (s *Space) Head(key []byte) (h mvcc.Head, ok bool, err error) { return s.of(key).Head(key) }
+func (s *Space) Head(key []byte) (h mvcc.Head, ok bool, err error) { return s.storeFor(key).Head(key) }
 
 // Latest is like Get for the newest applied version.
-func (s *Space) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.of(key).Latest(key) }
+func (s *Space) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.storeFor(key).Latest(key) }
 
 // Scan walks the keys of a span as they were at main revision rev.
 func (s *Space) Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error) {
@@ -159,17 +159,17 @@ func (s *Space) ScanLatest(ctx context.Context, span mvcc.Span) (*mvcc.Scanner, 
 	return s.scan(ctx, span, mvcc.Latest)
 }
 
-// KnownCount returns the number of keys in span at rev, if an earlier page of a list has counted them.
-func (s *Space) KnownCount(span mvcc.Span, rev int64) (int64, bool) {
+// CachedCount returns the number of keys in span at rev, if an earlier page of a list has counted them.
+func (s *Space) CachedCount(span mvcc.Span, rev int64) (int64, bool) {
 	if s.checkCompacted(rev) != nil {
 		// Report the count as unknown, so that the caller counts the keys itself and gets mvcc.ErrCompacted.
 		return 0, false
 	}
-	return s.counts.Known(span, rev)
+	return s.counts.Get(span, rev)
 }
 
-// NoteCount remembers the number of keys in span at rev.
-func (s *Space) NoteCount(span mvcc.Span, rev, n int64) { s.counts.Note(span, rev, n) }
+// SetCachedCount remembers the number of keys in span at rev.
+func (s *Space) SetCachedCount(span mvcc.Span, rev, n int64) { s.counts.Put(span, rev, n) }
 
 // LeaseKeys returns the keys that are attached to a lease, in order.
 func (s *Space) LeaseKeys(id int64) ([][]byte, error) {
@@ -205,7 +205,7 @@ func (s *Space) Changes(
 		return st.Changes(ctx, span, from, to, fn)
 	}
 	var stores []*mvcc.Store
-	for g := range s.Touches(span).All() {
+	for g := range s.OwnersOf(span).All() {
 		stores = append(stores, s.stores[g])
 	}
 	return mvcc.Changes(ctx, stores, span, from, to, fn)

@@ -90,7 +90,7 @@ func newPair(t *testing.T, seed uint64) *pair {
 	t.Helper()
 	p := &pair{t: t, rng: rand.New(rand.NewPCG(seed, 3)), model: sim.NewModel(), leases: map[string]int64{}}
 	p.gen = sim.NewGenerator(seed)
-	p.gen.Keys, p.gen.BigValue = keys(), 100
+	p.gen.Keys, p.gen.MaxBigValueBytes = keys(), 100
 	var err error
 	p.one, err = mvcc.Open(openDB(t), mvcc.CoreGroup)
 	require.NoError(t, err)
@@ -503,13 +503,13 @@ func TestCountsAreCompacted(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 29, res.Count)
 	rest := mvcc.Span{Key: append(res.KVs[4].Key, 0), End: []byte("0")}
-	n, ok := space.KnownCount(rest, 30)
+	n, ok := space.CachedCount(rest, 30)
 	require.True(t, ok)
 	require.EqualValues(t, 24, n)
-	_, ok = space.KnownCount(rest, 31)
+	_, ok = space.CachedCount(rest, 31)
 	require.False(t, ok)
 	space.SetCompacted(31)
-	_, ok = space.KnownCount(rest, 30)
+	_, ok = space.CachedCount(rest, 30)
 	require.False(t, ok)
 	_, err = evaluate.Read(t.Context(), space, 41, &evaluate.Range{Key: rest.Key, End: rest.End, Revision: 30, CountOnly: true})
 	require.ErrorIs(t, err, mvcc.ErrCompacted)

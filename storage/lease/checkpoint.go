@@ -63,8 +63,8 @@ func (le *Lessor) CheckpointDone(batch []Remaining, err error) {
 		case l.revoking:
 			continue
 		case err != nil:
-			l.unsettled = true
-			le.checkpointAtLocked(l, after(now, le.cfg.RetryInterval))
+			l.checkpointUncertain = true
+			le.checkpointAtLocked(l, saturatingAdd(now, le.cfg.RetryInterval))
 		default:
 			le.planCheckpointLocked(l, now)
 		}
@@ -78,7 +78,7 @@ func (le *Lessor) planCheckpointLocked(l *lease, now time.Duration) bool {
 	if l.due[byExpiry] == forever || l.due[byExpiry]-now <= le.cfg.CheckpointInterval {
 		return false
 	}
-	at := after(now, le.cfg.CheckpointInterval, checkpointGrain-1)
+	at := saturatingAdd(now, le.cfg.CheckpointInterval, checkpointGrain-1)
 	le.checkpointAtLocked(l, at-at%checkpointGrain)
 	return true
 }

@@ -93,8 +93,8 @@ type Lessor struct {
 	revoking int
 	// waiting holds, by lease ID, the channels on which Renew waits for a revocation or checkpoint.
 	waiting map[int64]chan struct{}
-	// armed holds the deadline of the timer in [Lessor.Wait], measured from the Lessor's creation.
-	armed time.Duration
+	// timerDeadline holds the deadline of the timer in [Lessor.Wait], measured from the Lessor's creation.
+	timerDeadline time.Duration
 }
 
 // lease holds the state of one lease. The struct is kept to 64 bytes, because there may be millions of leases.
@@ -116,9 +116,9 @@ type lease struct {
 	// checkpointing is set while a checkpoint of the lease's remaining time is in flight, from DueCheckpoints until
 	// CheckpointDone.
 	checkpointing bool
-	// unsettled is set if writing a checkpoint of the lease's remaining time returned an error. Raft may still commit
+	// checkpointUncertain is set if writing a checkpoint of the lease's remaining time returned an error. Raft may still commit
 	// that checkpoint.
-	unsettled bool
+	checkpointUncertain bool
 }
 
 // effectiveTTL returns the seconds that the lease has left when a new primary takes over.
@@ -138,15 +138,15 @@ func New(cfg Config) *Lessor {
 	cfg.RetryInterval = cmp.Or(cfg.RetryInterval, defaultRetryInterval)
 	cfg.MaxExpiriesPerSecond = cmp.Or(cfg.MaxExpiriesPerSecond, defaultMaxExpiriesPerSecond)
 	le := &Lessor{
-		base:    cfg.Clock.Now(),
-		cfg:     cfg,
-		wake:    make(chan struct{}, 1),
-		leases:  map[int64]*lease{},
-		waiting: map[int64]chan struct{}{},
-		armed:   forever,
+		base:          cfg.Clock.Now(),
+		cfg:           cfg,
+		wake:          make(chan struct{}, 1),
+		leases:        map[int64]*lease{},
+		waiting:       map[int64]chan struct{}{},
+		timerDeadline: forever,
 	}
 	for q := range le.queues {
-		le.queues[q].by = q
+		le.queues[q].kind = q
 	}
 	le.metrics = newMetrics(cfg.Registerer, le)
 	return le
@@ -174,7 +174,7 @@ func (le *Lessor) Load(id, ttl, remaining int64) {
 	le.leases[id] = l
 	if le.primary {
 		now := le.now()
-		le.expireAtLocked(l, after(now, seconds(l.effectiveTTL())))
+		le.expireAtLocked(l, saturatingAdd(now, seconds(l.effectiveTTL())))
 		le.planCheckpointLocked(l, now)
 	}
 }
@@ -202,7 +202,7 @@ func (le *Lessor) Checkpointed(id, remaining int64) {
 	defer le.mu.Unlock()
 	if l := le.leases[id]; l != nil {
 		l.remaining = remaining
-		l.unsettled = false
+		l.checkpointUncertain = false
 	}
 }
 
@@ -310,9 +310,9 @@ func ceilSeconds(d time.Duration) int64 {
 	return n
 }
 
-// after returns the sum of t and ds. If the sum overflows, the result is the constant [forever].
+// saturatingAdd returns the sum of t and ds. If the sum overflows, the result is the constant [forever].
 // REQUIRES: no argument is negative.
-func after(t time.Duration, ds ...time.Duration) time.Duration {
+func saturatingAdd(t time.Duration, ds ...time.Duration) time.Duration {
 	for _, d := range ds {
 		if t > forever-d {
 			return forever

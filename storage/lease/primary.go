@@ -19,7 +19,7 @@ func (le *Lessor) Wait(ctx context.Context) error {
 	for {
 		le.mu.Lock()
 		next := le.nextLocked()
-		le.armed = next
+		le.timerDeadline = next
 		sleep := next - le.now()
 		le.mu.Unlock()
 		if sleep <= 0 {
@@ -82,7 +82,7 @@ func (le *Lessor) RevokeFailed(id int64) {
 	le.mu.Lock()
 	defer le.mu.Unlock()
 	if l := le.leases[id]; l != nil && l.revoking && l.pos[byExpiry] < 0 {
-		le.expireAtLocked(l, after(le.now(), le.cfg.RetryInterval))
+		le.expireAtLocked(l, saturatingAdd(le.now(), le.cfg.RetryInterval))
 	}
 }
 
@@ -97,8 +97,8 @@ func (le *Lessor) nextLocked() time.Duration {
 
 // kickLocked wakes [Lessor.Wait] if an expiry or a checkpoint is due before Wait's timer fires.
 func (le *Lessor) kickLocked() {
-	if next := le.nextLocked(); next < le.armed {
-		le.armed = next
+	if next := le.nextLocked(); next < le.timerDeadline {
+		le.timerDeadline = next
 		select {
 		case le.wake <- struct{}{}:
 		default:
@@ -150,7 +150,7 @@ func (le *Lessor) restartLocked(extension time.Duration) {
 	all := make([]entry, 0, len(le.leases))
 	var retries []*lease // leases whose revocation has failed
 	for id, l := range le.leases {
-		due, queued := after(now, seconds(l.effectiveTTL()), extension), l.pos[byExpiry] >= 0
+		due, queued := saturatingAdd(now, seconds(l.effectiveTTL()), extension), l.pos[byExpiry] >= 0
 		if queued {
 			// Never move the expiry earlier. Right after a renewal, effectiveTTL can be too short, because the
 			// checkpoint from before the renewal might not be cleared yet.
@@ -170,7 +170,7 @@ func (le *Lessor) restartLocked(extension time.Duration) {
 	for i, rate := 0, le.cfg.MaxExpiriesPerSecond; i < len(all); i++ {
 		if i >= rate {
 			// Limit the rate of expiries: all[i] expires at least one second after all[i-rate]. The slice stays sorted.
-			all[i].due = max(all[i].due, after(all[i-rate].due, time.Second))
+			all[i].due = max(all[i].due, saturatingAdd(all[i-rate].due, time.Second))
 		}
 		items[i] = all[i].lease
 		items[i].due[byExpiry], items[i].pos[byExpiry] = all[i].due, int32(i)
@@ -179,7 +179,7 @@ func (le *Lessor) restartLocked(extension time.Duration) {
 
 	planned := 0
 	for _, l := range items {
-		if !l.checkpointing && le.planCheckpointLocked(l, after(now, seconds(int64(planned/maxCheckpointsPerSecond)))) {
+		if !l.checkpointing && le.planCheckpointLocked(l, saturatingAdd(now, seconds(int64(planned/maxCheckpointsPerSecond)))) {
 			planned++
 		}
 	}
@@ -204,7 +204,7 @@ func (le *Lessor) stopLocked() {
 		for q := range numQueues {
 			l.due[q], l.pos[q] = forever, -1
 		}
-		l.revoking, l.checkpointing, l.unsettled = false, false, false
+		l.revoking, l.checkpointing, l.checkpointUncertain = false, false, false
 	}
 	for q := range le.queues {
 		le.queues[q].items = nil

@@ -12,13 +12,13 @@ const (
 // queue is a min-heap of leases, ordered by due time and then by ID. It avoids container/heap, whose interface calls
 // would slow down every renewal.
 type queue struct {
-	by    int
+	kind  int
 	items []*lease
 }
 
 func (q *queue) less(a, b *lease) bool {
-	if a.due[q.by] != b.due[q.by] {
-		return a.due[q.by] < b.due[q.by]
+	if a.due[q.kind] != b.due[q.kind] {
+		return a.due[q.kind] < b.due[q.kind]
 	}
 	return a.id < b.id
 }
@@ -29,22 +29,22 @@ func (q *queue) first() (*lease, time.Duration) {
 	if len(q.items) == 0 {
 		return nil, forever
 	}
-	return q.items[0], q.items[0].due[q.by]
+	return q.items[0], q.items[0].due[q.kind]
 }
 
 // set schedules l for the given time, adding it to the queue if necessary.
 func (q *queue) set(l *lease, at time.Duration) {
-	l.due[q.by] = at
-	if l.pos[q.by] < 0 {
-		l.pos[q.by] = int32(len(q.items))
+	l.due[q.kind] = at
+	if l.pos[q.kind] < 0 {
+		l.pos[q.kind] = int32(len(q.items))
 		q.items = append(q.items, l)
 	}
-	q.fix(int(l.pos[q.by]))
+	q.fix(int(l.pos[q.kind]))
 }
 
 // remove removes l if it is in the queue.
 func (q *queue) remove(l *lease) {
-	i := int(l.pos[q.by])
+	i := int(l.pos[q.kind])
 	if i < 0 {
 		return
 	}
@@ -52,7 +52,7 @@ func (q *queue) remove(l *lease) {
 	q.place(i, q.items[end])
 	q.items[end] = nil
 	q.items = q.items[:end]
-	l.pos[q.by] = -1
+	l.pos[q.kind] = -1
 	if i < end {
 		q.fix(i)
 	}
@@ -60,7 +60,7 @@ func (q *queue) remove(l *lease) {
 
 func (q *queue) place(i int, l *lease) {
 	q.items[i] = l
-	l.pos[q.by] = int32(i)
+	l.pos[q.kind] = int32(i)
 }
 
 // fix restores the heap order after the lease at index i has changed.

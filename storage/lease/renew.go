@@ -39,24 +39,24 @@ func (le *Lessor) renew(id int64) (ttl int64, reset bool, wait <-chan struct{}, 
 	case l == nil:
 		return 0, false, nil, ErrNotFound
 	case l.revoking:
-		return 0, false, le.waitingLocked(id), nil
+		return 0, false, le.retryChanLocked(id), nil
 	}
 	now := le.now()
-	le.expireAtLocked(l, after(now, seconds(l.ttl)))
+	le.expireAtLocked(l, saturatingAdd(now, seconds(l.ttl)))
 	if l.checkpointing {
 		// A checkpoint with the old remaining time is being written. Wait for it to finish, so that it cannot undo this
 		// renewal.
-		return 0, false, le.waitingLocked(id), nil
+		return 0, false, le.retryChanLocked(id), nil
 	}
 	if l.pos[byCheckpoint] < 0 {
 		le.planCheckpointLocked(l, now)
 	}
 	le.metrics.renewed.Inc()
-	return l.ttl, l.remaining > 0 || l.unsettled, nil, nil
+	return l.ttl, l.remaining > 0 || l.checkpointUncertain, nil, nil
 }
 
-// waitingLocked returns a channel that is closed when a renewal of the lease should try again.
-func (le *Lessor) waitingLocked(id int64) <-chan struct{} {
+// retryChanLocked returns a channel that is closed when a renewal of the lease should try again.
+func (le *Lessor) retryChanLocked(id int64) <-chan struct{} {
 	c := le.waiting[id]
 	if c == nil {
 		c = make(chan struct{})

@@ -29,7 +29,7 @@ func (a joinHandler) Call(ctx context.Context, _ uint64, _ byte, _ []byte) ([]by
 	return json.Marshal(joinResponse{Members: a.members})
 }
 
-// TestJoinPrefersInformedMember checks that askFirst prefers an answer that lists the joining member. A member that has
+// TestJoinPrefersInformedMember checks that fetchMemberList prefers an answer that lists the joining member. A member that has
 // just started may answer sooner, with an outdated list.
 func TestJoinPrefersInformedMember(t *testing.T) {
 	serve := func(id uint64, gate <-chan struct{}, members ...Info) string {
@@ -52,11 +52,11 @@ func TestJoinPrefersInformedMember(t *testing.T) {
 	urls := []string{serve(1, now, old), serve(2, later, old, added)}
 	time.AfterFunc(100*time.Millisecond, func() { close(later) })
 
-	answer, err := askFirst(t.Context(), Config{}, urls, currentMembers, added.PeerURLs)
+	answer, err := fetchMemberList(t.Context(), Config{}, urls, currentMembers, added.PeerURLs)
 	require.NoError(t, err)
 	require.Equal(t, []Info{old, added}, answer.Members)
 
-	answer, err = askFirst(t.Context(), Config{}, urls[:1], currentMembers, added.PeerURLs)
+	answer, err = fetchMemberList(t.Context(), Config{}, urls[:1], currentMembers, added.PeerURLs)
 	require.NoError(t, err)
 	require.Equal(t, []Info{old}, answer.Members, "if no member knows the caller, any answer is accepted")
 }

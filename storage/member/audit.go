@@ -13,8 +13,8 @@ const (
 	// auditName is the name of the audit log's directory. It is inside the history's directory, so the two are
 	// deleted together.
 	auditName = "audit"
-	// auditCatchUp is how long a member can be down and still fetch the audit events that it has missed.
-	auditCatchUp = time.Hour
+	// auditOutboxRetention is how long a member can be down and still fetch the audit events that it has missed.
+	auditOutboxRetention = time.Hour
 	// auditShare limits the audit log to a quarter of the history's size limit.
 	auditShare = 4
 )
@@ -24,13 +24,13 @@ var errNoAuditLog = errors.New("member: this member keeps no audit log")
 // OpenAuditLog opens the audit log, and shares it with the other members. Call OpenAuditLog at most once. The caller
 // must close the log before closing the member.
 func (m *Member) OpenAuditLog(metrics *auditlog.Metrics) (*auditlog.Log, error) {
-	h := m.history.usable()
+	h := m.history.usableStore()
 	if h == nil {
 		return nil, errors.New("member: cannot open this member's audit log, because the history is disabled or has failed")
 	}
 	log, err := auditlog.Open(auditlog.Config{
 		Dir: m.auditDir(), FS: m.cfg.FS, Prefix: m.cfg.History.Prefix,
-		Horizon: h.Horizon, CatchUp: min(auditCatchUp, h.ShortestRetention()), MaxBytes: h.MaxBytes() / auditShare,
+		Horizon: h.Horizon, OutboxRetention: min(auditOutboxRetention, h.ShortestRetention()), MaxBytes: h.MaxBytes() / auditShare,
 		Peers: func() (ids []uint64) {
 			for _, other := range m.Members() {
 				if other.ID != m.id.MemberID && m.IsConnected(other.ID) {

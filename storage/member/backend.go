@@ -50,7 +50,7 @@ func (be *backend) openDatabases() error {
 		Dir: be.dir.StateDir(), FS: be.cfg.FS,
 		Cache: be.cache, MemTableBytes: be.cfg.MemTableBytes,
 		Logger: be.cfg.Logger, Fatal: be.fail, Stalls: &be.metrics.stateStalls, Clock: be.cfg.Clock,
-		Flushed: func() {
+		OnFlush: func() {
 			select {
 			case be.flushed <- struct{}{}:
 			default:
@@ -60,8 +60,8 @@ func (be *backend) openDatabases() error {
 	return err
 }
 
-// founders returns the IDs of a new cluster's initial voters, and the encoded Info of each.
-func (be *backend) founders() ([]uint64, map[uint64][]byte) {
+// initialVoters returns the IDs of a new cluster's initial voters, and the encoded Info of each.
+func (be *backend) initialVoters() ([]uint64, map[uint64][]byte) {
 	var ids []uint64
 	rows := map[uint64][]byte{}
 	for _, v := range be.id.Voters {
@@ -132,5 +132,5 @@ func (be *backend) hasAllReplicas() bool {
 
 // isRestoring reports whether a snapshot is being received or applied.
 func (be *backend) isRestoring() bool {
-	return slices.ContainsFunc(be.replicas, func(r *replica) bool { return r.receiving.Load() > 0 || r.Restoring() > 0 })
+	return slices.ContainsFunc(be.replicas, func(r *replica) bool { return r.incomingSnapshots.Load() > 0 || r.Restoring() > 0 })
 }

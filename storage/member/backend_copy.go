@@ -13,8 +13,8 @@ const (
 	// copyCacheBytes sizes the block cache for a copy of the state. A scan reads each block once, so a small cache is
 	// enough.
 	copyCacheBytes = 4 << 20
-	// A state smaller than Config.CacheBytes/smallShare is not worth copying.
-	smallShare = 16
+	// A state smaller than Config.CacheBytes/minCopyDivisor is not worth copying.
+	minCopyDivisor = 16
 )
 
 // withCopy calls fn with a read-only copy of the current state. The copy has its own block cache, so scanning it does
@@ -22,7 +22,7 @@ const (
 //
 // REQUIRES: the caller keeps the databases open with [env.hold].
 func (be *backend) withCopy(fn func(*engine.DB) error) (err error) {
-	if be.bytes() < be.cfg.CacheBytes/smallShare {
+	if be.bytes() < be.cfg.CacheBytes/minCopyDivisor {
 		return fn(be.state)
 	}
 	db, remove, err := be.copyState()

@@ -118,7 +118,7 @@ func (bk *backups) checkpoint(ctx context.Context) (_ *Checkpoint, err error) {
 		c.Compacted = bk.backend.maxCompacted()
 		noBulkDeletes := bk.backend.noBulkDeleteAfter(c.Revision) && mvcc.IngestCount(bk.backend.stores()) == replaced
 		if c.Compacted <= c.Revision && (noBulkDeletes || tries >= maxBulkTries) {
-			return c, c.list()
+			return c, c.loadFiles()
 		}
 		// Try again: c.Revision has been compacted, or the checkpoint may hold an unfinished bulk delete.
 		if err := c.remove(); err != nil {
@@ -158,7 +158,7 @@ func (bk *backups) count() int {
 	return bk.open
 }
 
-func (c *Checkpoint) list() error {
+func (c *Checkpoint) loadFiles() error {
 	names, err := c.backups.cfg.FS.List(c.dir)
 	if err != nil {
 		return fmt.Errorf("member: cannot list the files of the backup checkpoint: %w", err)

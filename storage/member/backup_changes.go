@@ -140,14 +140,14 @@ func (m *Member) WriteChanges(ctx context.Context, after backup.Mark, allowGap b
 		}
 		head := backup.ChangesHead{After: after, To: backup.Mark{Revision: to}, Time: m.cfg.Clock.Now().UTC()}
 		err = m.withDatabases(ctx, func(ctx context.Context) error { return m.backups.writeChanges(ctx, head, leases, allowGap, out) })
-		if !errors.Is(err, errCompactedMeanwhile) {
+		if !errors.Is(err, errCompactedDuringRead) {
 			return err
 		}
 	}
 }
 
-// errCompactedMeanwhile makes WriteChanges start again.
-var errCompactedMeanwhile = errors.New("member: the changes were compacted while they were being read")
+// errCompactedDuringRead makes WriteChanges start again.
+var errCompactedDuringRead = errors.New("member: the changes were compacted while they were being read")
 
 func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, leases leaseCursor, allowGap bool, out io.Writer) error {
 	after, to := head.After.Revision, head.To.Revision
@@ -164,7 +164,7 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 		defer bk.backend.cache.LimitGrowth()()
 	}
 	if head.To, err = bk.mark(ctx, to, leases); errors.Is(err, mvcc.ErrCompacted) {
-		return errCompactedMeanwhile
+		return errCompactedDuringRead
 	} else if err != nil {
 		return err
 	}
@@ -174,7 +174,7 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 	}
 	defer d.Close()
 	if head.Compacted = compacted; compacted > to || !head.Gap && from < compacted {
-		return errCompactedMeanwhile
+		return errCompactedDuringRead
 	}
 	// Read the timestamps of all revisions since the previous backup. Include compacted revisions, because the keys
 	// written at those revisions may still exist.
@@ -238,7 +238,7 @@ func (bk *backups) backupState(head *backup.ChangesHead) (*backup.State, error) 
 		}
 		t := mvcc.Table{Name: name, Version: version}
 		for _, key := range slices.Sorted(maps.Keys(rows)) {
-			if isRestored(name, key) {
+			if shouldRestoreRecord(name, key) {
 				t.Rows = append(t.Rows, mvcc.RecordWrite{Key: key, Value: rows[key]})
 			}
 		}

@@ -111,7 +111,7 @@ func restoreMoments(t *testing.T, routes *route.Table, seed uint64, seen map[str
 	random, fs := rand.New(rand.NewPCG(seed, 0)), engine.NewMem()
 	m, r := start(t, engine.NewMem(), routes), repositoryOn(t, fs)
 	model, gen := sim.NewModel(), sim.NewGenerator(seed)
-	gen.Keys, gen.BigValue = nil, 2000
+	gen.Keys, gen.MaxBigValueBytes = nil, 2000
 	for _, k := range groupKeys {
 		gen.Keys = append(gen.Keys, []byte(k), []byte(k+"/2"), []byte(k+"/3"))
 	}
@@ -154,7 +154,7 @@ func restoreMoments(t *testing.T, routes *route.Table, seed uint64, seen map[str
 		increment()
 	}
 	for _, v := range verifyBackups(t, r, ids...) {
-		if v.EqualsChanges {
+		if v.MatchesSegments {
 			seen["backup that equals the changes"]++
 		}
 	}

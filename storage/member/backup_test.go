@@ -32,7 +32,7 @@ func backUp(t *testing.T, m *member.Member, fs engine.FS) *backup.Manifest {
 		sum, _, err := cp.Sum(t.Context(), f)
 		require.NoError(t, err)
 		file := backup.File{Name: f.Name, Size: f.Size, SHA: sum}
-		has, err := to.Has(t.Context(), file)
+		has, err := to.TryReuse(t.Context(), file)
 		require.NoError(t, err)
 		if has {
 			continue
@@ -60,12 +60,12 @@ func repositoryOn(t *testing.T, fs engine.FS) *backup.Repository {
 }
 
 // verifyBackups requires that the backups are intact, and returns the results.
-func verifyBackups(t *testing.T, r *backup.Repository, ids ...string) (all []backup.Verified) {
+func verifyBackups(t *testing.T, r *backup.Repository, ids ...string) (all []backup.VerifyResult) {
 	t.Helper()
 	c, err := r.Catalog(t.Context())
 	require.NoError(t, err)
 	scratch := backup.Scratch{FS: engine.NewMem(), Dir: "scratch", Progress: func(int64) {}}
-	require.NoError(t, r.Verify(t.Context(), c.Checks(ids), scratch, func(v backup.Verified) {
+	require.NoError(t, r.Verify(t.Context(), c.Checks(ids), scratch, func(v backup.VerifyResult) {
 		require.Empty(t, v.Damage)
 		all = append(all, v)
 	}))

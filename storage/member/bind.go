@@ -23,7 +23,7 @@ func bind(ctx context.Context, cfg Config) (*DataDir, Identity, error) {
 func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)
 	if known, isOld := dir.Identity(); isOld {
-		if err == nil && !cfg.PresumedCluster && !known.Joined && initial.ID != known.ClusterID {
+		if err == nil && !cfg.InitialClusterIsDefault && !known.Joined && initial.ID != known.ClusterID {
 			cfg.Logger.Warn("--initial-cluster does not match the cluster in the data directory; ignoring the flag",
 				"data_dir", cfg.Dir, "cluster", FormatID(known.ClusterID),
 				"remedy", "to apply the flag, stop this member and delete its data directory; "+
@@ -60,7 +60,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 			return Identity{}, err
 		}
 		dir.clusterFormats, began = answer.Formats, answer.Origin
-		if err := dir.rememberPeers(answer.othersThan(id.MemberID)); err != nil {
+		if err := dir.rememberPeers(answer.peerURLsExcept(id.MemberID)); err != nil {
 			return Identity{}, fmt.Errorf("member: cannot write the peer URLs to data directory %s: %w", cfg.Dir, err)
 		}
 	} else if err := checkNew(ctx, cfg, initial, self); err != nil {
@@ -86,18 +86,18 @@ const checkNewTimeout = time.Second
 // member has run before and lost its data; the operator forgot --initial-cluster-state=existing; or the peers assign
 // keys to raft groups differently.
 func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) error {
-	others := othersOf(initial, self)
+	others := otherPeerURLs(initial, self)
 	if len(others) == 0 {
 		return nil
 	}
 	asking, cancel := context.WithTimeout(ctx, checkNewTimeout)
 	defer cancel()
-	answer, err := askFirst(asking, cfg, others, knownMembers, nil)
+	answer, err := fetchMemberList(asking, cfg, others, knownMembers, nil)
 	if err != nil {
 		// No member answered, so assume that the cluster is new. Fail only if ctx has ended.
 		return ctx.Err()
 	}
-	listed, isListed := find(answer.Members, self.ID)
+	listed, isListed := findMember(answer.Members, self.ID)
 	if hasServed(listed) {
 		// This member has served clients before, but its data directory is empty. So the member has lost its data.
 		return errBootstrapped(listed)
@@ -108,7 +108,7 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 			return err
 		}
 	}
-	return sameRoutes(cfg, answer)
+	return checkRoutesMatch(cfg, answer)
 }
 
 // checkNotMeantToJoin returns an error if this member's flags describe a new cluster, although the operator apparently
@@ -142,8 +142,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 		cluster, self.Name, strings.Join(self.PeerURLs, ","))
 }
 
-// sameRoutes returns an error if this member's flags assign keys to raft groups differently than the cluster does.
-func sameRoutes(cfg Config, answer joinResponse) error {
+// checkRoutesMatch returns an error if this member's flags assign keys to raft groups differently than the cluster does.
+func checkRoutesMatch(cfg Config, answer joinResponse) error {
 	if flags := cfg.Routes.String(); answer.Routes != flags {
 		return fmt.Errorf("this member's --resource-groups or --etcd-prefix does not match the cluster: the cluster "+
 			"assigns keys to raft groups as %q, but the flags specify %q; use the same values on all members",
@@ -171,15 +171,15 @@ func (be *backend) checkRestored(ctx context.Context, core *replica) error {
 	if core.log.Bootstrapped() || be.id.Joined || be.origin == emptyOrigin() {
 		return nil
 	}
-	others := othersOf(InitialCluster{Members: be.id.Voters}, InitialMember{ID: be.id.MemberID})
+	others := otherPeerURLs(InitialCluster{Members: be.id.Voters}, InitialMember{ID: be.id.MemberID})
 	asking, cancel := context.WithTimeout(ctx, checkNewTimeout)
 	defer cancel()
-	answer, err := askFirst(asking, be.cfg, others, knownMembers, nil)
+	answer, err := fetchMemberList(asking, be.cfg, others, knownMembers, nil)
 	if err != nil {
 		// No member has answered. Assume that the cluster is new and pass the check, unless ctx has ended.
 		return ctx.Err()
 	}
-	self, _ := find(answer.Members, be.id.MemberID)
+	self, _ := findMember(answer.Members, be.id.MemberID)
 	if answer.ClusterID != be.id.ClusterID || answer.Origin != be.origin || !hasServed(self) {
 		return nil
 	}

@@ -10,11 +10,11 @@ import (
 
 const (
 	// The block cache's minimum capacity is the sum of:
-	//   - leastCacheBytes
+	//   - baseCacheBytes
 	//   - the size of two memtables
-	//   - the store's size divided by cachedShare, for indexes and filters
-	leastCacheBytes = 16 << 20
-	cachedShare     = 16
+	//   - the store's size divided by storeSizeDivisor, for indexes and filters
+	baseCacheBytes   = 16 << 20
+	storeSizeDivisor = 16
 
 	fitInterval = 250 * time.Millisecond
 	// Freed blocks are returned to the operating system at most once per returnInterval.
@@ -23,7 +23,7 @@ const (
 
 // fitCache adapts the size of the state's block cache until ctx ends.
 func fitCache(ctx context.Context, cache *engine.Cache, memTableBytes uint64, storeSize func() int64) {
-	least := func() int64 { return leastCacheBytes + 2*int64(memTableBytes) + storeSize()/cachedShare }
+	least := func() int64 { return baseCacheBytes + 2*int64(memTableBytes) + storeSize()/storeSizeDivisor }
 	cache.Fit(0, least())
 	// Cache sizing depends on real elapsed time, so use the real clock. That also keeps this ticker from disturbing
 	// tests that use a fake clock.

@@ -19,7 +19,7 @@ func TestBulkDeletes(t *testing.T) {
 	const keys = 400
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)
-		cfg.Formats, cfg.MaxListed = group.BulkFormats, 20
+		cfg.Formats, cfg.MaxListedKeys = group.BulkFormats, 20
 	})
 	for _, n := range c.nodes {
 		c.eventually(func() bool { return n.Formats() == group.BulkFormats }, "the level does not rise")
@@ -88,7 +88,7 @@ func TestBulkDeletesWait(t *testing.T) {
 	reads := map[string]group.Formats{"b": group.TimeFormats}
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)
-		cfg.Formats, cfg.MaxListed = reads[cfg.Name], 2
+		cfg.Formats, cfg.MaxListedKeys = reads[cfg.Name], 2
 	})
 	some := func() {
 		for i := range 10 {

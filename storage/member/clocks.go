@@ -17,8 +17,8 @@ type clocks struct {
 	network *network
 
 	mu sync.Mutex // guards the map below; no other lock is taken while it is held
-	// ahead maps a peer's ID to how far that peer's clock is ahead of ours.
-	ahead map[uint64]time.Duration
+	// offsets maps a peer's ID to how far that peer's clock is ahead of ours.
+	offsets map[uint64]time.Duration
 }
 
 // TimeOf returns the current time on the given member. It returns false for a peer whose clock has not been measured
@@ -30,25 +30,25 @@ func (ck *clocks) timeOf(id uint64) (time.Time, bool) {
 		return ck.now(), true
 	}
 	ck.mu.Lock()
-	ahead, ok := ck.ahead[id]
+	ahead, ok := ck.offsets[id]
 	ck.mu.Unlock()
 	return ck.now().Add(ahead), ok
 }
 
 // fetchOffset asks a connected member for its time, and records the offset.
 func (ck *clocks) fetchOffset(ctx context.Context, id uint64) error {
-	ahead, err := ck.ask(ctx, id)
+	ahead, err := ck.measureOffset(ctx, id)
 	if err != nil {
 		return err
 	}
 	ck.mu.Lock()
 	defer ck.mu.Unlock()
-	ck.ahead[id] = ahead
+	ck.offsets[id] = ahead
 	return nil
 }
 
-// ask measures the offset of another member's clock. The offset is positive if that clock is ahead of this member's.
-func (ck *clocks) ask(ctx context.Context, id uint64) (time.Duration, error) {
+// measureOffset measures the offset of another member's clock. The offset is positive if that clock is ahead of this member's.
+func (ck *clocks) measureOffset(ctx context.Context, id uint64) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, ck.cfg.electionTimeout())
 	defer cancel()
 	asked := ck.now()

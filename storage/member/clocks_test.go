@@ -28,7 +28,7 @@ func TestTokensWhereClocksDiffer(t *testing.T) {
 	c.eventually(func() bool {
 		for _, n := range c.nodes {
 			for _, other := range c.nodes {
-				if _, ok := n.TimeOf(other.id()); !ok || n.TokenKeys(other.id()) == nil || !n.HaveTokenKeys() {
+				if _, ok := n.TimeOf(other.id()); !ok || n.TokenKeys(other.id()) == nil || !n.SupportsTokenKeys() {
 					return false
 				}
 			}

@@ -8,10 +8,10 @@ import (
 )
 
 const (
-	// closeLimit bounds the duration of Close. If the state is not flushed in time, the next start replays the log.
-	closeLimit = 20 * time.Second
-	// failedLimit bounds the wait for goroutines to exit after the member has failed or Open was cancelled.
-	failedLimit = 3 * time.Second
+	// closeTimeout bounds the duration of Close. If the state is not flushed in time, the next start replays the log.
+	closeTimeout = 20 * time.Second
+	// abortTimeout bounds the wait for goroutines to exit after the member has failed or Open was cancelled.
+	abortTimeout = 3 * time.Second
 )
 
 // abortOpen releases the resources of a member that could not be opened, and returns why opening failed.
@@ -24,7 +24,7 @@ func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 		return m.close()
 	})
 	if opened.finished() {
-		m.waitForTask(released, failedLimit)
+		m.waitForTask(released, abortTimeout)
 	}
 	switch err := m.Err(); {
 	case err != nil:
@@ -44,7 +44,7 @@ func (m *Member) abortOpen(ctx context.Context, opened *task) error {
 // open. The process should then exit; no acknowledged write is lost.
 func (m *Member) Close() error {
 	var err error
-	m.closing.Do(func() {
+	m.closeOnce.Do(func() {
 		err = m.awaitClosed(startTask(func() error {
 			m.handover.beforeStop()
 			m.stop()
@@ -57,7 +57,7 @@ func (m *Member) Close() error {
 }
 
 func (m *Member) awaitClosed(closed *task) error {
-	limit := m.cfg.Clock.NewTimer(closeLimit)
+	limit := m.cfg.Clock.NewTimer(closeTimeout)
 	defer limit.Stop()
 	failed := m.failed
 	if errors.Is(m.Err(), ErrRemoved) {
@@ -69,7 +69,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	case <-closed.done:
 	case <-limit.C():
 	case <-failed:
-		m.waitForTask(closed, failedLimit)
+		m.waitForTask(closed, abortTimeout)
 	}
 	switch err := m.Err(); {
 	case errors.Is(err, ErrRemoved):
@@ -78,7 +78,7 @@ func (m *Member) awaitClosed(closed *task) error {
 		return err
 	case !closed.finished():
 		return fmt.Errorf("member: the databases in %s were not closed within %v: the disk is slow or unresponsive; "+
-			"acknowledged writes are safe, and will be recovered from the raft log at the next start", m.cfg.Dir, closeLimit)
+			"acknowledged writes are safe, and will be recovered from the raft log at the next start", m.cfg.Dir, closeTimeout)
 	}
 	return closed.err
 }

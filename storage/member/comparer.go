@@ -57,7 +57,7 @@ func (cp *comparer) compare(ctx context.Context) (Comparison, error) {
 	if err != nil {
 		return c, err
 	}
-	return cp.compareLive(ctx, c, slices.Concat(again.otherCompaction, again.compactedPast), again.limit)
+	return cp.compareLive(ctx, c, slices.Concat(again.otherCompaction, again.compactedPast), again.timeout)
 }
 
 // CompareSelf tries to catch up with the cluster, and then compares this member's checksum with those of the other
@@ -66,9 +66,9 @@ func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
 
-// maxOvertaken limits the retries of compareSelf. A retry is needed when this member picks a revision that the other
+// maxCompareRetries limits the retries of compareSelf. A retry is needed when this member picks a revision that the other
 // members have already compacted.
-const maxOvertaken = 2
+const maxCompareRetries = 2
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 	for overtaken := 0; ; {
@@ -82,7 +82,7 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 			return Comparison{}, err
 		}
 		c, again, err := cp.compareSelfAt(ctx, rev)
-		if err == nil && len(c.Compared) == 1 && len(again.compactedPast) > 0 && overtaken < maxOvertaken {
+		if err == nil && len(c.Compared) == 1 && len(again.compactedPast) > 0 && overtaken < maxCompareRetries {
 			overtaken++
 		} else if !errors.Is(err, mvcc.ErrCompacted) {
 			return c, err
@@ -102,7 +102,7 @@ func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, r
 		// those members with a second checksum, which covers only the keys that exist at rev.
 		//
 		// If a checksum differs or too few members answer, run the loop one more time, and wait for all members.
-		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.limit)
+		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.timeout)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
 			return c, again, err
 		}
@@ -150,7 +150,7 @@ func (cp *comparer) compareAt(
 	// Give the other members twice as long as our own hash took, plus the request timeout. Count from when we began, so
 	// the timer covers only the time that remains.
 	took := cp.cfg.Clock.Since(began)
-	again := recheck{limit: 2*took + cp.requestTimeout()}
+	again := recheck{timeout: 2*took + cp.requestTimeout()}
 	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
 	defer limit.Stop()
 	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}

@@ -27,8 +27,8 @@ type recheck struct {
 	otherCompaction []uint64
 	// compactedPast lists the members that have compacted past the compared revision.
 	compactedPast []uint64
-	// limit is how long compareLive waits for members to send the checksums of their live keys.
-	limit time.Duration
+	// timeout is how long compareLive waits for members to send the checksums of their live keys.
+	timeout time.Duration
 }
 
 // note records a member whose checksum could not be compared because of a compaction. It ignores other failures.

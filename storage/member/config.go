@@ -32,8 +32,8 @@ type Config struct {
 	ClientURLs     []string
 	InitialCluster string
 	ClusterToken   string
-	// PresumedCluster is set if InitialCluster has its default value, which names only this member.
-	PresumedCluster bool
+	// InitialClusterIsDefault is set if InitialCluster has its default value, which names only this member.
+	InitialClusterIsDefault bool
 	// InitialName is this member's name in InitialCluster. It defaults to Name.
 	InitialName string
 	// Join makes a new member join an existing cluster.
@@ -88,16 +88,16 @@ type Config struct {
 	MaxMessageBytes int
 	// MaxAnswerBytes bounds the answer to a forwarded request. It defaults to peer.MaxPayloadBytes.
 	MaxAnswerBytes int
-	// MaxListed is the number of keys above which a deletion is logged as a bulk delete. [group.Limits] supplies the
+	// MaxListedKeys is the number of keys above which a deletion is logged as a bulk delete. [group.Limits] supplies the
 	// default.
-	MaxListed int
+	MaxListedKeys int
 	// Formats is the newest format level that this member can read. It defaults to group.NewestFormats.
 	Formats group.Formats
 	// Events receives the watch events of all groups, in revision order. May be nil.
 	Events revline.Sink
-	// Through, if set, wraps the Reader that serves client reads, so that the caller can add a cache. The wrapper must
+	// WrapReader, if set, wraps the Reader that serves client reads, so that the caller can add a cache. The wrapper must
 	// give the same results as the original Reader.
-	Through func(evaluate.Reader) evaluate.Reader
+	WrapReader func(evaluate.Reader) evaluate.Reader
 	// RecordsChanged is called after a table of cluster data, such as users or alarms, has changed. It runs while the
 	// log is being applied, so it must not wait for a request to this member. May be nil.
 	RecordsChanged func(table string)
@@ -127,10 +127,10 @@ const (
 	// logCacheBytes sizes the block cache of the Pebble database that holds raft logs in the old format. The cache is
 	// small, because the logs are rarely read.
 	logCacheBytes = 8 << 20
-	// logMemTables sizes the memtable of the old raft log format, as a multiple of Config.MemTableBytes. Log entries
+	// logMemTableFactor sizes the memtable of the old raft log format, as a multiple of Config.MemTableBytes. Log entries
 	// can be deleted only after the state has been flushed. If the log's memtable is larger than the state's, most
 	// entries are still in memory when they are deleted, so Pebble never writes them to an sstable.
-	logMemTables = 2
+	logMemTableFactor = 2
 )
 
 func (c *Config) complete() {

@@ -85,20 +85,20 @@ type DataDir struct {
 	dir    string
 	lock   io.Closer
 	logger *slog.Logger
-	// newest is the highest data format level that this process can read.
-	newest group.Formats
+	// maxFormats is the highest data format level that this process can read.
+	maxFormats group.Formats
 	// clusterFormats is the format level of the cluster that a new member joins, or 0.
 	clusterFormats group.Formats
 	// version is the content of VERSION. It is nil in a new directory.
 	version *versionFile
-	// others holds the names of any unrelated files that were in the directory before its initialization.
-	others []string
+	// foreignFiles holds the names of any unrelated files that were in the directory before its initialization.
+	foreignFiles []string
 }
 
 // OpenDataDir locks a data directory, creating it if necessary. It cleans up after an interrupted creation. A damaged
 // or foreign directory is refused and left untouched.
 func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
-	d := &DataDir{fs: cfg.FS, dir: cfg.Dir, newest: cmp.Or(cfg.Formats, group.NewestFormats)}
+	d := &DataDir{fs: cfg.FS, dir: cfg.Dir, maxFormats: cmp.Or(cfg.Formats, group.NewestFormats)}
 	if d.fs == nil {
 		d.fs = engine.OSFS()
 	}
@@ -114,8 +114,8 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(d.others) > 0 {
-		cfg.Logger.Warn("ignoring unknown files in the data directory", "dir", d.dir, "files", summarizeNames(d.others))
+	if len(d.foreignFiles) > 0 {
+		cfg.Logger.Warn("ignoring unknown files in the data directory", "dir", d.dir, "files", summarizeNames(d.foreignFiles))
 	}
 	d.warnOfMode(cfg.Logger)
 	if version == nil {
@@ -196,7 +196,7 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 	v := &versionFile{format: group.FirstFormats, identity: want, createdBy: createdBy}
 	// A member of a new cluster starts at the format level LogFileFormats. A joining member must not exceed its
 	// cluster's level, so that the member can be downgraded to the release that its peers run.
-	if d.newest >= group.LogFileFormats && (!want.Joined || d.clusterFormats >= group.LogFileFormats) {
+	if d.maxFormats >= group.LogFileFormats && (!want.Joined || d.clusterFormats >= group.LogFileFormats) {
 		v.format = group.LogFileFormats
 	}
 	if err := d.create(v); err != nil {
@@ -354,7 +354,7 @@ func cantSync(err error) bool {
 func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
 	// Check that the file decodes back to v.
-	if again, err := decodeVersion(content, d.newest); err != nil || !reflect.DeepEqual(again, v) {
+	if again, err := decodeVersion(content, d.maxFormats); err != nil || !reflect.DeepEqual(again, v) {
 		return fmt.Errorf("cannot write the %s file: a member name is not valid UTF-8, or the list of members is too long", versionName)
 	}
 	logDir := logFilesName
@@ -400,9 +400,9 @@ func (d *DataDir) Formats() group.Formats {
 // RaiseFormats durably raises the directory's format level. From then on, binaries that cannot read that level refuse
 // the directory. REQUIRES: the directory is not new.
 func (d *DataDir) RaiseFormats(level group.Formats) error {
-	if level > d.newest {
+	if level > d.maxFormats {
 		return fmt.Errorf("%w: it has format level %d, but this binary reads only up to level %d; upgrade the binary",
-			errNewerFormat, level, d.newest)
+			errNewerFormat, level, d.maxFormats)
 	}
 	if level <= d.version.format {
 		return nil

@@ -125,7 +125,7 @@ func (d *DataDir) inspectNew(names []string) error {
 			}
 		}
 	}
-	d.others = nil
+	d.foreignFiles = nil
 	for _, name := range names {
 		switch name {
 		case tempName, lockName, holderName, peersName, originName, startedName, lostAndFound, FixturesName:
@@ -139,13 +139,13 @@ func (d *DataDir) inspectNew(names []string) error {
 					"if you no longer need the data, empty the data directory", d.dir, versionName, name, summarizeNames(data))
 			}
 		default:
-			d.others = append(d.others, name)
+			d.foreignFiles = append(d.foreignFiles, name)
 		}
 	}
-	if len(d.others) > maxForeignFiles {
+	if len(d.foreignFiles) > maxForeignFiles {
 		return fmt.Errorf("%s contains many unrelated files (%s), so it is probably the wrong directory: use a "+
 			"dedicated data directory, such as %s",
-			d.dir, summarizeNames(d.others), d.path("pebbledash"))
+			d.dir, summarizeNames(d.foreignFiles), d.path("pebbledash"))
 	}
 	return nil
 }

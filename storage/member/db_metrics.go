@@ -19,7 +19,7 @@ type dbCollector struct {
 	m                     *Member
 	engine                *engine.Collector
 	size, inUse, walBytes *prometheus.Desc
-	known                 *prometheus.Desc
+	knownPeers            *prometheus.Desc
 	groupBytes, versions  *prometheus.Desc
 	heldLog               *prometheus.Desc
 	history               historyMetrics
@@ -38,8 +38,8 @@ func newDBCollector(m *Member) *dbCollector {
 			"Total size of the underlying database physically allocated in bytes."),
 		inUse: desc("etcd_mvcc_db_total_size_in_use_in_bytes",
 			"Total size of the underlying database logically in use in bytes."),
-		walBytes: desc("etcd_disk_wal_write_bytes_total", "Total number of bytes written in WAL."),
-		known:    desc("etcd_network_known_peers", "The current number of known peers.", "Local", "Remote"),
+		walBytes:   desc("etcd_disk_wal_write_bytes_total", "Total number of bytes written in WAL."),
+		knownPeers: desc("etcd_network_known_peers", "The current number of known peers.", "Local", "Remote"),
 		groupBytes: desc("pebbledash_member_group_disk_bytes",
 			"Approximate size of a group's keys and their history on disk, excluding unflushed data.", "group"),
 		versions: desc("pebbledash_member_group_versions_bytes",
@@ -56,7 +56,7 @@ func newDBCollector(m *Member) *dbCollector {
 func (d *dbCollector) Describe(ch chan<- *prometheus.Desc) {
 	d.engine.Describe(ch)
 	d.history.describe(ch)
-	for _, desc := range []*prometheus.Desc{d.size, d.inUse, d.walBytes, d.known, d.groupBytes, d.versions, d.heldLog} {
+	for _, desc := range []*prometheus.Desc{d.size, d.inUse, d.walBytes, d.knownPeers, d.groupBytes, d.versions, d.heldLog} {
 		ch <- desc
 	}
 }
@@ -88,7 +88,7 @@ func (d *dbCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	local := FormatID(m.id.MemberID)
 	for _, info := range m.Members() {
-		gauge(d.known, 1, local, FormatID(info.ID))
+		gauge(d.knownPeers, 1, local, FormatID(info.ID))
 	}
 }
 

@@ -36,7 +36,7 @@
 //	join.go                  joining a running cluster, on both sides
 //	restore.go               creates a data directory from a backup or a snapshot file
 //	force.go                 --force-new-cluster
-//	amnesia.go               amnesiaGuard: keeps a member out of raft if it has lost its data
+//	dataloss.go              dataLossGuard: keeps a member out of raft if it has lost its data
 //	readiness.go             readiness: when a starting member can serve; publishes its name and client URLs
 //
 // The data directory and its databases:

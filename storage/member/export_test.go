@@ -117,7 +117,7 @@ func (m *Member) NoteLeaving(ctx context.Context, id uint64) error {
 }
 
 // HasUnsettledChange reports whether core's log may hold a membership change that has not been applied.
-func (m *Member) HasUnsettledChange() bool { return m.reconfig.unsettled.Load() }
+func (m *Member) HasUnsettledChange() bool { return m.reconfig.outcomeUnknown.Load() }
 
 // ReceivePromise delivers a [revline.Promise] as if another member had sent it.
 func (m *Member) ReceivePromise(from uint64, p revline.Promise) {

@@ -21,7 +21,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		return err
 	}
 	if slices.Contains(removed, be.id.MemberID) {
-		return errNotSole
+		return errCannotForceNewCluster
 	}
 	others := make([][]uint64, len(be.replicas))
 	stored := make([]sequencer.StoredReplica, len(be.replicas))
@@ -30,7 +30,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		stored[i] = sequencer.StoredReplica{Log: r.log, Store: r.store}
 		others[i], err = r.log.OtherReplicas(be.id.MemberID, r.store)
 		if errors.Is(err, group.ErrNoReplica) {
-			return errNotSole
+			return errCannotForceNewCluster
 		}
 		if err != nil {
 			return err
@@ -89,7 +89,7 @@ func (m *Member) mightBeInOldCluster(id uint64) bool {
 	}
 	// An unknown peer may have joined the old cluster while this member was down, so suspect it too. ID 0 is exempt,
 	// because it marks an anonymous call, such as a request to join.
-	_, isMember := find(m.Members(), id)
+	_, isMember := findMember(m.Members(), id)
 	return id != 0 && !isMember && !m.membership.isRemoved(id)
 }
 
@@ -113,7 +113,7 @@ func (be *backend) checkNotHalfRestored() error {
 			return errHalfRestored
 		}
 	}
-	if be.maxCompacted() > be.line.Present() {
+	if be.maxCompacted() > be.line.Current() {
 		return errHalfRestored
 	}
 	return nil
@@ -135,7 +135,7 @@ func (m *Member) warnIfGroupLagged() error {
 	}
 	// Look for two signs that a group has missed changes. First, core has compacted at a revision that no group has
 	// reached. Second, a group has keys that should have been deleted with their lease.
-	lagged := m.compactions.decided.Load() > m.backend.line.Present()
+	lagged := m.compactions.decided.Load() > m.backend.line.Current()
 	for _, r := range m.backend.replicas[1:] {
 		err := r.store.AttachedLeases(func(id int64) error {
 			if lagged || m.leases.Joined(id, r.id) {
@@ -162,6 +162,6 @@ var errHalfRestored = errors.New("cannot use --force-new-cluster on this member:
 var errNeverReplicated = errors.New("cannot use --force-new-cluster: this member has never received data, or its disk " +
 	"was wiped; use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")
 
-var errNotSole = errors.New("cannot use --force-new-cluster: this member was removed from the cluster, " +
+var errCannotForceNewCluster = errors.New("cannot use --force-new-cluster: this member was removed from the cluster, " +
 	"or was still joining or leaving; " +
 	"use the flag on another member, or restore a snapshot (pebbledash snapshot restore)")

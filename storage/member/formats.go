@@ -23,11 +23,11 @@ import (
 // Membership changes are blocked during steps 2 and 3, so that no member misses step 2. Backups omit formatsTable, so a
 // restored cluster starts again at the first level.
 
-// formatsTable stores the format level, in decimal, under the key formatsLevel. A missing row means group.FirstFormats.
+// formatsTable stores the format level, in decimal, under the key formatsLevelKey. A missing row means group.FirstFormats.
 // The strings below are part of the file format, and should not be changed.
 const (
-	formatsTable = "formats"
-	formatsLevel = "level"
+	formatsTable    = "formats"
+	formatsLevelKey = "level"
 )
 
 // formats tracks and raises the cluster's format level.
@@ -43,8 +43,8 @@ type formats struct {
 
 	// applied is the format level recorded in this member's replica of core.
 	applied atomic.Int64
-	// bindMu serializes changes to the data directory's format level.
-	bindMu sync.Mutex
+	// persistMu serializes changes to the data directory's format level.
+	persistMu sync.Mutex
 }
 
 // Formats returns the cluster's format level, as last applied on this member. A stale result is safe, because levels
@@ -61,7 +61,7 @@ func (fm *formats) load() error {
 	}
 	// Record the cluster's format level in the data directory. The directory can have a lower level if this member
 	// joined through a lagging peer.
-	if err := fm.bind(level); err != nil {
+	if err := fm.persistLevel(level); err != nil {
 		return err
 	}
 	fm.applied.Store(int64(level))
@@ -73,7 +73,7 @@ func (fm *formats) stored() (group.Formats, error) {
 	if err != nil {
 		return 0, err
 	}
-	row, ok := rows[formatsLevel]
+	row, ok := rows[formatsLevelKey]
 	if !ok {
 		return group.FirstFormats, nil
 	}
@@ -84,10 +84,10 @@ func (fm *formats) stored() (group.Formats, error) {
 	return group.Formats(level), nil
 }
 
-// bind records the format level in the data directory.
-func (fm *formats) bind(level group.Formats) error {
-	fm.bindMu.Lock()
-	defer fm.bindMu.Unlock()
+// persistLevel records the format level in the data directory.
+func (fm *formats) persistLevel(level group.Formats) error {
+	fm.persistMu.Lock()
+	defer fm.persistMu.Unlock()
 	if err := fm.backend.dir.RaiseFormats(level); err != nil {
 		return fmt.Errorf("member: %w", err)
 	}
@@ -137,7 +137,7 @@ func (fm *formats) maybeRaise(ctx context.Context) error {
 		return err
 	}
 	row := []byte(strconv.Itoa(int(level)))
-	_, err = fm.writes.writeRecords(ctx, formatsTable, version, []mvcc.RecordWrite{{Key: formatsLevel, Value: row}})
+	_, err = fm.writes.writeRecords(ctx, formatsTable, version, []mvcc.RecordWrite{{Key: formatsLevelKey, Value: row}})
 	if err == nil {
 		fm.cfg.Logger.Info("all members support a newer format level; using it from now on", "formats", level)
 	}
@@ -175,7 +175,7 @@ func (fm *formats) serve(payload []byte) ([]byte, error) {
 	if n <= 0 {
 		return nil, errors.New("member: cannot decode the format level in the request")
 	}
-	if err := fm.bind(group.Formats(newLevel)); err != nil {
+	if err := fm.persistLevel(group.Formats(newLevel)); err != nil {
 		return nil, err
 	}
 	return binary.AppendUvarint(nil, uint64(fm.cfg.Formats)), nil
@@ -197,8 +197,8 @@ func (fm *formats) checkJoiner(ctx context.Context, theirs group.Formats) error 
 // limits returns how much one request may change at the cluster's format level.
 func (fm *formats) limits() evaluate.Limits {
 	l := group.Limits(fm.level())
-	if l.Listed > 0 && fm.cfg.MaxListed > 0 {
-		l.Listed = fm.cfg.MaxListed
+	if l.MaxListedKeys > 0 && fm.cfg.MaxListedKeys > 0 {
+		l.MaxListedKeys = fm.cfg.MaxListedKeys
 	}
 	return l
 }

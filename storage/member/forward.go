@@ -75,7 +75,7 @@ func (wp *writePath) forward(fs []*forwarded) {
 		err := f.proposal.Context().Err()
 		if err == nil {
 			start := len(buf)
-			f.Method, buf = appendWrite(buf, f.proposal.Op, f.proposal.Checked)
+			f.Method, buf = appendWrite(buf, f.proposal.Op, f.proposal.TableVersion)
 			f.Payload = buf[start:len(buf):len(buf)]
 		}
 		if len(f.Payload) > peer.MaxPayloadBytes {
@@ -110,7 +110,7 @@ func (wp *writePath) handleAnswers(calls []*peer.AsyncCall) {
 	done := make([]*forwarded, 0, len(calls))
 	var newest int64
 	for _, c := range calls {
-		f := c.Caller.(*forwarded)
+		f := c.UserData.(*forwarded)
 		wp.trace(f.proposal.Context()).Mark(tracing.Returned)
 		reply, err := c.Outcome()
 		var res evaluate.Result

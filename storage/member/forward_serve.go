@@ -39,7 +39,7 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	if _, ok := op.(*evaluate.Put); !ok { // A put needs no limit: its answer has at most one key and value.
 		ctx = evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes)
 	}
-	p := &group.Proposal{Caller: c, Checked: checked}
+	p := &group.Proposal{UserData: c, TableVersion: checked}
 	p.Set(ctx, op, peerReplier{})
 	return b.addLocal(p)
 }
@@ -65,7 +65,7 @@ func (peerReplier) Finished(ps []*group.Proposal) {
 	var answers peer.Answers
 	var buf []byte
 	for _, p := range ps {
-		call := p.Caller.(*peer.Incoming)
+		call := p.UserData.(*peer.Incoming)
 		res, err := p.Outcome()
 		if err != nil && needsGoroutine(err) {
 			call.Serve()

@@ -23,7 +23,7 @@ func (h handler) Raft(from uint64, g uint16, payload []byte) {
 		return
 	}
 	i := int(g) - int(mvcc.CoreGroup)
-	if i < 0 || i >= len(h.m.backend.replicas) || h.m.amnesia.unconfirmed.Load() {
+	if i < 0 || i >= len(h.m.backend.replicas) || h.m.dataLossGuard.unconfirmed.Load() {
 		return
 	}
 	msg := &raftpb.Message{}
@@ -115,7 +115,7 @@ func (m *Member) serveAsSequencer(ctx context.Context, method byte, payload []by
 
 // Snapshot implements peer.Handler.
 func (h handler) Snapshot(ctx context.Context, from uint64, header []byte, next func() ([]byte, error)) error {
-	if h.m.amnesia.unconfirmed.Load() {
+	if h.m.dataLossGuard.unconfirmed.Load() {
 		// Refuse the snapshot, because this member may have lost its data. After installing a snapshot, the member
 		// would no longer have an empty raft log, so the next start could not detect the loss.
 		return errors.New("member: snapshot refused: the receiving member is still checking for data loss")
@@ -137,9 +137,9 @@ func (h handler) Admit(from uint64) error {
 // Connected implements peer.Handler.
 func (h handler) Connected(id uint64) {
 	h.m.network.noteConnected(id)
-	h.m.run(func(ctx context.Context) { h.m.network.untilAnswered(ctx, id, h.m.amnesia.confirm) })
-	h.m.run(func(ctx context.Context) { h.m.network.untilAnswered(ctx, id, h.m.clocks.fetchOffset) })
-	h.m.run(func(ctx context.Context) { h.m.network.untilAnswered(ctx, id, h.m.tokenKeys.fetch) })
+	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.dataLossGuard.confirm) })
+	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.clocks.fetchOffset) })
+	h.m.run(func(ctx context.Context) { h.m.network.retryWhileConnected(ctx, id, h.m.tokenKeys.fetch) })
 	h.m.promises.send()
 	h.m.seq.changed.notify()
 }

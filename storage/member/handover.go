@@ -11,9 +11,9 @@ import (
 	"github.com/pebbledash/pebbledash/storage/group"
 )
 
-// handOverLimit is how long a stopping member may take to transfer its leadership. It is generous, because the new
+// handoverTimeout is how long a stopping member may take to transfer its leadership. It is generous, because the new
 // leader may be busy.
-const handOverLimit = 5 * time.Second
+const handoverTimeout = 5 * time.Second
 
 // A handover moves the leadership of this member's groups to a successor.
 type handover struct {
@@ -29,7 +29,7 @@ func (ho *handover) beforeStop() {
 	if ho.err() != nil || ho.network.peers == nil || len(ho.backend.core.Replicas().Voters) <= 1 || !slices.ContainsFunc(ho.backend.replicas, ho.backend.leads) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ho.stopCtx, handOverLimit)
+	ctx, cancel := context.WithTimeout(ho.stopCtx, handoverTimeout)
 	defer cancel()
 	others := ho.backend.core.Replicas().Without(ho.id.MemberID)
 	heard := slices.DeleteFunc(slices.Concat(others.Voters, others.Learners), ho.network.isUnreachable)

@@ -33,7 +33,7 @@ type HashResult struct {
 // That checksum relies on data in memory, so the same call returns a different checksum after a restart.
 func (m *Member) HashKV(ctx context.Context, rev int64) (HashResult, error) {
 	began := m.cfg.Clock.Now()
-	res, err := m.hasher.hashAt(ctx, rev, m.hasher.rememberedHash)
+	res, err := m.hasher.hashAt(ctx, rev, m.hasher.hashWithTail)
 	m.metrics.hashRev.Observe(m.cfg.Clock.Since(began).Seconds())
 	return res, err
 }
@@ -56,8 +56,8 @@ func (hs *hasher) hashCopy(ctx context.Context, rev int64) (hash uint32, compact
 	return hash, compacted, err
 }
 
-// rememberedHash computes the checksum for [Member.HashKV].
-func (hs *hasher) rememberedHash(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
+// hashWithTail computes the checksum for [Member.HashKV].
+func (hs *hasher) hashWithTail(ctx context.Context, rev int64) (hash uint32, compacted int64, err error) {
 	for {
 		last := hs.compactions.lastEffective()
 		if rev == last {
@@ -89,7 +89,7 @@ func (hs *hasher) hashAt(
 		return HashResult{}, err
 	}
 	// After one group has installed a raft snapshot, the compacted revision can be above the current revision.
-	newest := func() int64 { return max(hs.backend.line.Present(), hs.backend.maxCompacted()) }
+	newest := func() int64 { return max(hs.backend.line.Current(), hs.backend.maxCompacted()) }
 	present := newest()
 	if rev > present {
 		return HashResult{}, mvcc.ErrFutureRevision
@@ -118,7 +118,7 @@ func (hs *hasher) hashAt(
 	if compacted == 0 {
 		compacted = -1 // etcd reports -1 before the first compaction.
 	}
-	return HashResult{Hash: hash, Revision: hs.backend.line.Present(), HashRevision: rev, CompactRevision: compacted}, nil
+	return HashResult{Hash: hash, Revision: hs.backend.line.Current(), HashRevision: rev, CompactRevision: compacted}, nil
 }
 
 // Hash returns a checksum of all versions that are not compacted. It also returns the store's revision.

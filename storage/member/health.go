@@ -16,8 +16,8 @@ const (
 	maxLag = 5000
 	// minFreeBytes is the free disk space needed to write the log and flush the state.
 	minFreeBytes = 64 << 20
-	// stallTimeouts is how long pending work may stall before a health check fails. The unit is election timeouts.
-	stallTimeouts = 3
+	// stallElectionTimeouts is how long pending work may stall before a health check fails. The unit is election timeouts.
+	stallElectionTimeouts = 3
 )
 
 // health detects when a group or the closed revision stops advancing.
@@ -25,11 +25,11 @@ type health struct {
 	*env
 	backend *backend
 
-	// applying and committing are slices with one counter per group. The counters measure how long the group has been
+	// applyStalls and committing are slices with one counter per group. The counters measure how long the group has been
 	// stuck applying or committing log entries.
-	applying, committing []stallCounter
-	// closing is a counter that measures how long the closed revision has been stuck.
-	closing stallCounter
+	applyStalls, commitStalls []stallCounter
+	// closedRevStall is a counter that measures how long the closed revision has been stuck.
+	closedRevStall stallCounter
 }
 
 // Check is one health check of the member.
@@ -58,16 +58,16 @@ func (hl *health) checks() []Check {
 	for i, r := range hl.backend.replicas {
 		checks = append(checks, Check{"group_" + r.name, func(context.Context) error {
 			s := r.Status()
-			err := hl.groupProblem(s.Leader, s.Commit, r.AppliedIndex(), hl.stalledFor(&hl.applying[i]))
+			err := hl.groupProblem(s.Leader, s.Commit, r.AppliedIndex(), hl.stalledFor(&hl.applyStalls[i]))
 			if err == nil {
-				err = hl.proposalProblem(r.InFlight(), hl.stalledFor(&hl.committing[i]))
+				err = hl.proposalProblem(r.InFlight(), hl.stalledFor(&hl.commitStalls[i]))
 			}
 			return err
 		}})
 	}
 	return append(checks,
 		Check{"closed_revision", func(context.Context) error {
-			return hl.closedProblem(hl.backend.line.Closed(), hl.backend.line.Present(), hl.stalledFor(&hl.closing))
+			return hl.closedProblem(hl.backend.line.Closed(), hl.backend.line.Current(), hl.stalledFor(&hl.closedRevStall))
 		}},
 		Check{"disk", func(context.Context) error { return hl.diskProblem() }},
 	)
@@ -101,7 +101,7 @@ func (hl *health) closedProblem(closed, present int64, stalled time.Duration) er
 }
 
 func (hl *health) diskProblem() error {
-	if stalled := hl.backend.writer.Stalled(); stalled >= hl.cfg.electionTimeout() {
+	if stalled := hl.backend.writer.CurrentWriteDuration(); stalled >= hl.cfg.electionTimeout() {
 		return fmt.Errorf("a write to the raft log has been stalled for %v", stalled)
 	}
 	left, total, known, err := engine.SpaceLeft(hl.cfg.FS, hl.cfg.Dir)
@@ -114,7 +114,9 @@ func (hl *health) diskProblem() error {
 	return nil
 }
 
-func (hl *health) stallTimeout() time.Duration { return stallTimeouts * hl.cfg.electionTimeout() }
+func (hl *health) stallTimeout() time.Duration {
+	return stallElectionTimeouts * hl.cfg.electionTimeout()
+}
 
 // stallCounter counts the consecutive ticks in which pending work makes no progress.
 type stallCounter struct {
@@ -141,8 +143,8 @@ func (hl *health) stalledFor(s *stallCounter) time.Duration {
 func (hl *health) tick() {
 	for i, r := range hl.backend.replicas {
 		applied := r.AppliedIndex()
-		hl.applying[i].observe(applied, r.Status().Commit)
-		hl.committing[i].observe(applied, applied+uint64(min(r.InFlight(), 1)))
+		hl.applyStalls[i].observe(applied, r.Status().Commit)
+		hl.commitStalls[i].observe(applied, applied+uint64(min(r.InFlight(), 1)))
 	}
-	hl.closing.observe(uint64(hl.backend.line.Closed()), uint64(hl.backend.line.Present()))
+	hl.closedRevStall.observe(uint64(hl.backend.line.Closed()), uint64(hl.backend.line.Current()))
 }

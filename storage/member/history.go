@@ -68,24 +68,24 @@ func (kh *keyHistory) open() {
 	}
 }
 
-// makeRoom drops the oldest versions from the history if it has become too large.
-func (kh *keyHistory) makeRoom(ctx context.Context) {
+// enforceSizeLimit drops the oldest versions from the history if it has become too large.
+func (kh *keyHistory) enforceSizeLimit(ctx context.Context) {
 	if kh.store != nil {
-		kh.store.MakeRoom(ctx)
+		kh.store.TrimIfOverLimit(ctx)
 	}
 }
 
-// usable returns the history store. It returns nil if the store is absent or has failed.
-func (kh *keyHistory) usable() *history.Store {
+// usableStore returns the history store. It returns nil if the store is absent or has failed.
+func (kh *keyHistory) usableStore() *history.Store {
 	if kh.store == nil || kh.store.Err() != nil {
 		return nil
 	}
 	return kh.store
 }
 
-// usableFor is like [keyHistory.usable], but also returns nil if the history is off for every key in span.
-func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
-	if a := kh.usable(); a != nil && a.KeepsAny(span) {
+// usableStoreFor is like [keyHistory.usableStore], but also returns nil if the history is off for every key in span.
+func (kh *keyHistory) usableStoreFor(span mvcc.Span) *history.Store {
+	if a := kh.usableStore(); a != nil && a.KeepsAny(span) {
 		return a
 	}
 	return nil
@@ -100,7 +100,7 @@ func (kh *keyHistory) usableFor(span mvcc.Span) *history.Store {
 // NB: after EachReplacedSize returns history.ErrFailed, another goroutine might still call fn.
 func (m *Member) EachReplacedSize(ctx context.Context, fn func(begin time.Time, resource string, bytes int64)) (ok bool, err error) {
 	err = m.withDatabases(ctx, func(ctx context.Context) error {
-		a := m.history.usable()
+		a := m.history.usableStore()
 		if a == nil {
 			return nil
 		}

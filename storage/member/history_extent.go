@@ -16,14 +16,14 @@ type extent struct {
 	sinceRev int64
 	// sinceTime is the approximate time of sinceRev, or zero if unknown.
 	sinceTime time.Time
-	// droppedSlots increases each time the history store deletes old versions.
-	droppedSlots int64
+	// slotTrims increases each time the history store deletes old versions.
+	slotTrims int64
 }
 
 // extentOf returns how far back this member's history reaches. The argument may be nil.
 func (kh *keyHistory) extentOf(a *history.Store) (e extent) {
 	if a != nil {
-		e.droppedSlots = a.Slots.Load()
+		e.slotTrims = a.SlotTrims.Load()
 	}
 	for _, r := range kh.backend.replicas {
 		if from, at, _ := completeFrom(a, r.id, r.store); from > e.sinceRev {
@@ -54,7 +54,7 @@ func completeFrom(
 // checkNotDropped returns ErrVersionsDropped if the member has deleted some of the requested versions during a read of
 // span. The oldExtent argument describes the history before the read, and h is the header that was sent to the client.
 func (kh *keyHistory) checkNotDropped(oldExtent extent, span mvcc.Span, h *VersionsHead) error {
-	a := kh.usableFor(span)
+	a := kh.usableStoreFor(span)
 	if h.From > 0 && len(h.NotKept) == 0 && len(kh.notKept(a, span, h.From)) > 0 {
 		return ErrVersionsDropped // The store was compacted past h.From during the read.
 	}
@@ -83,8 +83,8 @@ func (kh *keyHistory) notKept(a *history.Store, span mvcc.Span, from int64) []st
 
 // setSince finds the revision from which the history of span is complete, and stores it in h.Since and h.SinceTime.
 func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
-	a := kh.usableFor(span)
-	h.Partly = a != kh.usable()
+	a := kh.usableStoreFor(span)
+	h.PartlyDisabled = a != kh.usableStore()
 	e := kh.extentOf(a)
 	h.Since, h.SinceTime = e.sinceRev, e.sinceTime
 	base, err := kh.records.mirrorBase()
@@ -103,7 +103,7 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 		return nil
 	}
 	at, whole := a.Since(span)
-	h.Partly, h.NotKept = !whole, kh.notKept(a, span, h.From)
+	h.PartlyDisabled, h.NotKept = !whole, kh.notKept(a, span, h.From)
 	if at.IsZero() {
 		return nil
 	}

@@ -4,7 +4,7 @@ import "github.com/prometheus/client_golang/prometheus"
 
 // historyMetrics collects the metrics of the history store.
 type historyMetrics struct {
-	versions, bytes, lost, slots, disk, limit, failed *prometheus.Desc
+	versions, bytes, failedSaves, slotTrims, disk, limit, failed *prometheus.Desc
 }
 
 func newHistoryMetrics() historyMetrics {
@@ -12,10 +12,10 @@ func newHistoryMetrics() historyMetrics {
 		return prometheus.NewDesc(prometheus.BuildFQName("pebbledash", "archive", name), help, nil, nil)
 	}
 	return historyMetrics{
-		versions: desc("versions_total", "Versions that were added to the history."),
-		bytes:    desc("bytes_total", "Bytes of keys and values added to the history, before compression."),
-		lost:     desc("failures_total", "Failures to add compacted versions to the history."),
-		slots: desc("forgotten_slots_total", "Number of times that old history was deleted. Each deletion removes "+
+		versions:    desc("versions_total", "Versions that were added to the history."),
+		bytes:       desc("bytes_total", "Bytes of keys and values added to the history, before compression."),
+		failedSaves: desc("failures_total", "Failures to add compacted versions to the history."),
+		slotTrims: desc("forgotten_slots_total", "Number of times that old history was deleted. Each deletion removes "+
 			"up to ten minutes of history."),
 		disk:  desc("disk_bytes", "Size of the history on disk."),
 		limit: desc("disk_limit_bytes", "Maximum size of the history on disk."),
@@ -25,7 +25,7 @@ func newHistoryMetrics() historyMetrics {
 }
 
 func (m historyMetrics) describe(ch chan<- *prometheus.Desc) {
-	for _, desc := range []*prometheus.Desc{m.versions, m.bytes, m.lost, m.slots, m.disk, m.limit, m.failed} {
+	for _, desc := range []*prometheus.Desc{m.versions, m.bytes, m.failedSaves, m.slotTrims, m.disk, m.limit, m.failed} {
 		ch <- desc
 	}
 }
@@ -38,7 +38,7 @@ func (m historyMetrics) collect(ch chan<- prometheus.Metric, kh *keyHistory, dis
 		ch <- prometheus.MustNewConstMetric(desc, kind, float64(v)) //nolint:promlinter // The linter cannot analyze this; gateway/conformance/metrics lints the served metrics.
 	}
 	var failed int64
-	if kh.usable() == nil {
+	if kh.usableStore() == nil {
 		failed = 1
 	}
 	send(m.failed, prometheus.GaugeValue, failed)
@@ -48,8 +48,8 @@ func (m historyMetrics) collect(ch chan<- prometheus.Metric, kh *keyHistory, dis
 	}
 	send(m.versions, prometheus.CounterValue, a.Versions.Load())
 	send(m.bytes, prometheus.CounterValue, a.Bytes.Load())
-	send(m.lost, prometheus.CounterValue, a.Lost.Load())
-	send(m.slots, prometheus.CounterValue, a.Slots.Load())
+	send(m.failedSaves, prometheus.CounterValue, a.FailedSaves.Load())
+	send(m.slotTrims, prometheus.CounterValue, a.SlotTrims.Load())
 	send(m.disk, prometheus.GaugeValue, int64(diskBytes))
 	send(m.limit, prometheus.GaugeValue, a.MaxBytes())
 }

@@ -33,11 +33,11 @@ type VersionsRequest struct {
 	From, To Moment
 	// If Serializable is set, the read uses this member's state without consulting the sequencer.
 	Serializable bool
-	// Changed selects only the keys that have changed after VersionsRequest.From. The values of other keys are not
+	// ChangedOnly selects only the keys that have changed after VersionsRequest.From. The values of other keys are not
 	// read.
-	Changed bool
+	ChangedOnly bool
 	// If Few is set, [Member.Versions] reads in small batches. Set it if you expect to stop after a few results.
-	Few bool
+	SmallBatches bool
 	// Visible reports whether the caller may see a key; nil allows all keys. It may be called several times for a key,
 	// and must not retain the key. NB: another goroutine may still call Visible after [Member.Versions] has returned
 	// history.ErrFailed.
@@ -53,9 +53,9 @@ type VersionsHead struct {
 	Since int64
 	// SinceTime is the approximate time of revision [VersionsHead.Since]. It is zero if the time is unknown.
 	SinceTime time.Time
-	// Partly reports whether the history is disabled for some of the requested keys. The versions of those keys reach
+	// PartlyDisabled reports whether the history is disabled for some of the requested keys. The versions of those keys reach
 	// back only to the last compaction.
-	Partly bool
+	PartlyDisabled bool
 	// NotKept names the resources whose history is disabled. It is set only if From is below the compacted revision.
 	NotKept []string
 }
@@ -78,10 +78,10 @@ var (
 )
 
 const (
-	// versionsBytes and fewBytes roughly limit the memory for one call of [Member.Versions]. The smaller limit is for
+	// versionsBatchBytes and smallBatchBytes roughly limit the memory for one call of [Member.Versions]. The smaller limit is for
 	// callers that need only a few results.
-	versionsBytes = 4 << 20
-	fewBytes      = 64 << 10
+	versionsBatchBytes = 4 << 20
+	smallBatchBytes    = 64 << 10
 )
 
 // Versions streams the versions that r selects, from both the state and the history.
@@ -109,15 +109,15 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	whole := spans[0]
 	// measure finds out how far back the history reaches.
 	measure := func() error {
-		oldExtent = kh.extentOf(kh.usableFor(whole))
+		oldExtent = kh.extentOf(kh.usableStoreFor(whole))
 		return errors.Join(kh.setSince(whole, &h), kh.noteUnknownTime(r.From.Time, &h))
 	}
 	// step runs fn, which is one part of the read. It returns ErrVersionsDropped if the history store has failed since
 	// the read began, because fn may then have missed versions.
-	hadHistory := kh.usableFor(whole) != nil
+	hadHistory := kh.usableStoreFor(whole) != nil
 	step := func(fn func(context.Context) error) error {
 		err := kh.withDatabases(ctx, fn)
-		if err == nil && hadHistory && kh.usable() == nil {
+		if err == nil && hadHistory && kh.usableStore() == nil {
 			return ErrVersionsDropped
 		}
 		return err
@@ -135,7 +135,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		if err := measure(); err != nil || r.Namespace == "" {
 			return err
 		}
-		spans, err = kh.namespace(ctx, whole, r.Namespace)
+		spans, err = kh.namespaceSpans(ctx, whole, r.Namespace)
 		return err
 	})
 	if err == nil && !delayBegin {
@@ -144,9 +144,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	if err != nil {
 		return err
 	}
-	limit := versionsBytes
-	if r.Few {
-		limit = fewBytes
+	limit := versionsBatchBytes
+	if r.SmallBatches {
+		limit = smallBatchBytes
 	}
 	for _, span := range spans {
 		if bytes.Compare(span.Key, r.Start) < 0 {
@@ -155,10 +155,10 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		if span.Empty() {
 			continue
 		}
-		w := window{head: h, changed: r.Changed, visible: r.Visible, limit: limit, lo: versionPosition{key: span.Key}}
+		w := window{head: h, changedOnly: r.ChangedOnly, visible: r.Visible, limit: limit, lo: versionPosition{key: span.Key}}
 		for more := true; more; {
 			err := step(func(ctx context.Context) error {
-				if !r.Few && !span.Single() {
+				if !r.SmallBatches && !span.Single() {
 					// This scan reads many blocks. Keep them from filling the block cache.
 					defer kh.backend.cache.LimitGrowth()()
 				}
@@ -179,11 +179,11 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 			if err != nil {
 				return err
 			}
-			for i := range w.all {
+			for i := range w.versions {
 				if !w.shows(i) {
 					continue
 				}
-				if err := emit(&w.all[i]); err != nil {
+				if err := emit(&w.versions[i]); err != nil {
 					return err
 				}
 			}
@@ -193,9 +193,9 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	return nil
 }
 
-// namespace returns the key ranges of the named Kubernetes namespace and of all objects in it. allKeys must be the
+// namespaceSpans returns the key ranges of the named Kubernetes namespace and of all objects in it. allKeys must be the
 // range of all keys under kube-apiserver's --etcd-prefix.
-func (kh *keyHistory) namespace(ctx context.Context, allKeys mvcc.Span, name string) ([]mvcc.Span, error) {
+func (kh *keyHistory) namespaceSpans(ctx context.Context, allKeys mvcc.Span, name string) ([]mvcc.Span, error) {
 	prefix := route.Prefix(strings.TrimSuffix(string(allKeys.Key), "/"))
 	if prefix == "" {
 		prefix = "/"
@@ -214,7 +214,7 @@ func (kh *keyHistory) namespace(ctx context.Context, allKeys mvcc.Span, name str
 			return nil, err
 		}
 	}
-	if a := kh.usable(); a != nil {
+	if a := kh.usableStore(); a != nil {
 		usage, _, err := a.Usage(ctx)
 		if err != nil {
 			return nil, err
@@ -262,7 +262,7 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 			return err
 		}
 	}
-	if a := kh.usable(); a != nil {
+	if a := kh.usableStore(); a != nil {
 		since, err := kh.timeOf(w.head.From)
 		if err != nil {
 			return err
@@ -272,8 +272,8 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 		}
 	}
 	w.shrink()
-	for i := range w.all {
-		v := &w.all[i]
+	for i := range w.versions {
+		v := &w.versions[i]
 		at, ok, err := kh.backend.space.Store(kh.backend.space.Of(v.Key)).MomentOf(v.Rev.Main)
 		if err != nil {
 			return err
@@ -288,31 +288,31 @@ func (kh *keyHistory) fill(ctx context.Context, w *window, span mvcc.Span) error
 // hideStale removes from w the keys that wrongly appear to exist at revision w.head.From. The history can have gaps, in
 // which revisions are missing. A key that was deleted in a gap has no tombstone, so its last version looks current.
 func (kh *keyHistory) hideStale(ctx context.Context, w *window) error {
-	kept := w.all[:0]
-	for _, v := range w.all {
+	kept := w.versions[:0]
+	for _, v := range w.versions {
 		if v.replaced && !v.Tombstone && v.Rev.Main <= w.head.From {
 			g := kh.backend.space.Of(v.Key)
-			from, _, afterGap := completeFrom(kh.usable(), g, kh.backend.space.Store(g))
+			from, _, afterGap := completeFrom(kh.usableStore(), g, kh.backend.space.Store(g))
 			if afterGap && v.Rev.Main < from && from <= w.head.From {
 				// The history has a gap between v and revision w.head.From, so the key may have been deleted in the
 				// gap. The history holds only superseded versions, so a key that survived the gap must have a later
 				// version. Look at the key's first version after w.head.From. Keep v only if that version is a
 				// tombstone, or a put with v's create revision.
 				next := window{
-					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: fewBytes,
+					head: VersionsHead{From: w.head.From, To: kh.backend.line.Closed()}, limit: smallBatchBytes,
 					lo: versionPosition{v.Key, mvcc.Revision{Main: w.head.From + 1}},
 				}
 				if err := kh.fill(ctx, &next, mvcc.SpanOf(v.Key, nil)); err != nil {
 					return err
 				}
-				if len(next.all) == 0 || !next.all[0].Tombstone && next.all[0].Head.Create != v.Head.Create {
+				if len(next.versions) == 0 || !next.versions[0].Tombstone && next.versions[0].Head.Create != v.Head.Create {
 					continue
 				}
 			}
 		}
 		kept = append(kept, v)
 	}
-	w.all = kept
+	w.versions = kept
 	return nil
 }
 

@@ -46,7 +46,7 @@ func TestVersions(t *testing.T) {
 	c := newCluster(t, 3, func(cfg *member.Config) {
 		steady(cfg)
 		withHistory(cfg)
-		cfg.Formats, cfg.MaxListed = group.BulkFormats, 2 // Larger deletes are bulk deletes.
+		cfg.Formats, cfg.MaxListedKeys = group.BulkFormats, 2 // Larger deletes are bulk deletes.
 	})
 	for _, n := range c.nodes {
 		c.eventually(func() bool { return n.Formats() == group.BulkFormats }, "the level does not rise")
@@ -117,7 +117,7 @@ func TestVersions(t *testing.T) {
 		require.Equal(t, member.VersionsHead{Revision: last, From: from, To: to}, h)
 		require.Equal(t, want(func(key string) bool { return strings.HasPrefix(key, "/registry/") }, from, to), got)
 
-		r.Changed = true
+		r.ChangedOnly = true
 		_, got, err = n.versions(r)
 		require.NoError(t, err)
 		require.Equal(t, want(func(key string) bool {
@@ -125,7 +125,7 @@ func TestVersions(t *testing.T) {
 				slices.ContainsFunc(written, func(v version) bool { return v.key == key && from < v.rev && v.rev <= to })
 		}, from, to), got)
 
-		r.Namespace, r.Changed = "shop", false
+		r.Namespace, r.ChangedOnly = "shop", false
 		_, got, err = n.versions(r)
 		require.NoError(t, err)
 		require.Equal(t, want(func(key string) bool { return strings.Contains(key, "/shop/") || key == "/registry/namespaces/shop" }, from, to), got)
@@ -219,7 +219,7 @@ func TestVersionsDropped(t *testing.T) {
 			last = n.put(fmt.Sprintf("/registry/pods/a/%d", i%5), strings.Repeat("x", 3000))
 		}
 		r := &member.VersionsRequest{
-			Key: []byte("/registry/pods/"), End: []byte("/registry/pods0"), From: member.Moment{Revision: first}, Few: true,
+			Key: []byte("/registry/pods/"), End: []byte("/registry/pods0"), From: member.Moment{Revision: first}, SmallBatches: true,
 		}
 		count := 0
 		err := n.Versions(t.Context(), r, func(*member.VersionsHead) error { return nil }, func(*member.PastVersion) error {

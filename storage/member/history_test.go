@@ -87,7 +87,7 @@ func (n *node) history(key string) (all []string) {
 	}))
 	_, _, err = d.VerifyHistory(t.Context(), func(damage string) { t.Error(damage) })
 	require.NoError(t, err)
-	require.NoError(t, d.Verify(t.Context(), func(d inspect.Damage) { t.Error(d.Error()) }, func(inspect.Verified) {}))
+	require.NoError(t, d.Verify(t.Context(), func(d inspect.Damage) { t.Error(d.Error()) }, func(inspect.VerifyResult) {}))
 	return all
 }
 
@@ -156,9 +156,9 @@ func TestHistoryFailureMetric(t *testing.T) {
 func TestHistoryFailsBetweenPages(t *testing.T) {
 	const key = "/registry/pods/a/b"
 	for name, r := range map[string]*member.VersionsRequest{
-		"key":       {Key: []byte(key), Few: true},
-		"range":     {Key: []byte("/registry/pods/"), End: []byte("/registry/pods0"), Few: true},
-		"namespace": {Key: []byte("/registry/"), End: []byte("/registry0"), Namespace: "a", Few: true},
+		"key":       {Key: []byte(key), SmallBatches: true},
+		"range":     {Key: []byte("/registry/pods/"), End: []byte("/registry/pods0"), SmallBatches: true},
+		"namespace": {Key: []byte("/registry/"), End: []byte("/registry0"), Namespace: "a", SmallBatches: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var broken atomic.Bool

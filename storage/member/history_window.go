@@ -25,18 +25,18 @@ func (p versionPosition) compare(key []byte, rev mvcc.Revision) int {
 // order, and more than once.
 type window struct {
 	head VersionsHead
-	// This flag limits the window to keys that have changed since revision head.From (see VersionsRequest.Changed).
-	changed bool
+	// This flag limits the window to keys that have changed since revision head.From (see VersionsRequest.ChangedOnly).
+	changedOnly bool
 	// visible, if not nil, reports whether the caller may see a key (see VersionsRequest.Visible).
 	visible func(key []byte) (bool, error)
 	// limit is the approximate size of a full page of results, in bytes.
 	limit int
 	lo    versionPosition
 	// hi is this page's exclusive upper bound. It is valid only if hasHi is set.
-	hi    versionPosition
-	hasHi bool
-	all   []PastVersion
-	bytes int
+	hi       versionPosition
+	hasHi    bool
+	versions []PastVersion
+	bytes    int
 
 	// lastKey is the key that the scan visited last.
 	lastKey []byte
@@ -47,9 +47,9 @@ type window struct {
 
 func (v *PastVersion) size() int { return len(v.Key) + len(v.Value) + 200 }
 
-// has reports whether a version belongs in w. It returns [history.ErrNextSlot] if the key is past the end of w. The
+// accepts reports whether a version belongs in w. It returns [history.ErrNextSlot] if the key is past the end of w. The
 // history is divided into time periods, each sorted by key, and this error makes a scan skip to the next period.
-func (w *window) has(key []byte, rev mvcc.Revision) (bool, error) {
+func (w *window) accepts(key []byte, rev mvcc.Revision) (bool, error) {
 	if w.hasHi && bytes.Compare(key, w.hi.key) > 0 {
 		return false, history.ErrNextSlot
 	}
@@ -71,31 +71,31 @@ func (w *window) wants(key []byte, rev mvcc.Revision) (bool, error) {
 	case rev.Main > w.head.To:
 	case rev.Main > w.head.From:
 		w.sawNewer = true
-	case w.sawOlder || w.changed && !w.sawNewer:
+	case w.sawOlder || w.changedOnly && !w.sawNewer:
 		return false, nil
 	default:
 		w.sawOlder = true
 	}
-	return w.has(key, rev)
+	return w.accepts(key, rev)
 }
 
 // shows reports whether the i-th collected version belongs in the result of Member.Versions.
 func (w *window) shows(i int) bool {
-	v := &w.all[i]
+	v := &w.versions[i]
 	switch {
 	case v.Rev.Main > w.head.From:
 		return true
-	case v.Tombstone || !w.changed:
+	case v.Tombstone || !w.changedOnly:
 		return !v.Tombstone
-	case i+1 < len(w.all):
-		return bytes.Equal(w.all[i+1].Key, v.Key)
+	case i+1 < len(w.versions):
+		return bytes.Equal(w.versions[i+1].Key, v.Key)
 	}
 	// The request asks only for changed keys, so show v only if a newer version of its key follows. Since v is the last
 	// version on this page, the newer version would be the first on the next page.
 	return w.hasHi && bytes.Equal(w.hi.key, v.Key)
 }
 
-// add adds a copy of v to w, unless [window.has] rejects v.
+// add adds a copy of v to w, unless [window.accepts] rejects v.
 func (w *window) add(v *mvcc.Version) error { return w.insert(PastVersion{Version: *v}) }
 
 // addReplaced is like add, but marks v as no longer current. It is for versions from the history store.
@@ -104,11 +104,11 @@ func (w *window) addReplaced(v *mvcc.Version) error {
 }
 
 func (w *window) insert(c PastVersion) error {
-	if ok, err := w.has(c.Key, c.Rev); err != nil || !ok {
+	if ok, err := w.accepts(c.Key, c.Rev); err != nil || !ok {
 		return err
 	}
 	c.Key, c.Value = bytes.Clone(c.Key), bytes.Clone(c.Value)
-	w.all = append(w.all, c)
+	w.versions = append(w.versions, c)
 	if w.bytes += c.size(); w.bytes > 2*w.limit {
 		w.shrink()
 	}
@@ -119,13 +119,13 @@ func (w *window) insert(c PastVersion) error {
 // already superseded at revision w.head.From. It then keeps the first w.limit bytes, and leaves the rest for the next
 // page.
 func (w *window) shrink() {
-	slices.SortFunc(w.all, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
-	kept := w.all[:0]
+	slices.SortFunc(w.versions, func(a, b PastVersion) int { return versionPosition{a.Key, a.Rev}.compare(b.Key, b.Rev) })
+	kept := w.versions[:0]
 	w.bytes = 0
-	for i := range w.all {
-		v := &w.all[i]
-		if i+1 < len(w.all) {
-			next := &w.all[i+1]
+	for i := range w.versions {
+		v := &w.versions[i]
+		if i+1 < len(w.versions) {
+			next := &w.versions[i+1]
 			if bytes.Equal(next.Key, v.Key) && (next.Rev == v.Rev || next.Rev.Main <= w.head.From) {
 				continue
 			}
@@ -143,13 +143,13 @@ func (w *window) shrink() {
 		w.bytes += v.size()
 		kept = append(kept, *v)
 	}
-	clear(w.all[len(kept):])
-	w.all = kept
+	clear(w.versions[len(kept):])
+	w.versions = kept
 }
 
 // next resets w to collect the next page of versions. It returns false if there are no more pages.
 func (w *window) next() bool {
 	more := w.hasHi
-	*w = window{head: w.head, changed: w.changed, visible: w.visible, limit: w.limit, lo: w.hi}
+	*w = window{head: w.head, changedOnly: w.changedOnly, visible: w.visible, limit: w.limit, lo: w.hi}
 	return more
 }

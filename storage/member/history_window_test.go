@@ -66,7 +66,7 @@ func TestWindow(t *testing.T) {
 			}
 			w.shrink()
 			require.LessOrEqual(t, w.bytes, w.limit+300)
-			for _, v := range w.all {
+			for _, v := range w.versions {
 				got = append(got, fmt.Sprint(string(v.Key), v.Rev))
 			}
 		}
@@ -115,7 +115,7 @@ func TestWindowOfChanges(t *testing.T) {
 		}
 		maps.DeleteFunc(want, func(_ string, shown bool) bool { return !shown })
 		got := map[string]bool{}
-		w := window{head: wanted, changed: true, limit: 200 + rng.IntN(3000), lo: versionPosition{key: []byte("k")}}
+		w := window{head: wanted, changedOnly: true, limit: 200 + rng.IntN(3000), lo: versionPosition{key: []byte("k")}}
 		for more := true; more; more = w.next() {
 			for i := range state {
 				ok, err := w.wants(state[i].Key, state[i].Rev)
@@ -132,11 +132,11 @@ func TestWindowOfChanges(t *testing.T) {
 				}
 			}
 			w.shrink()
-			for i, v := range w.all {
+			for i, v := range w.versions {
 				if w.shows(i) {
 					got[fmt.Sprint(string(v.Key), v.Rev)] = true
 				}
-				if i == len(w.all)-1 && w.hasHi && v.Rev.Main <= wanted.From && w.shows(i) {
+				if i == len(w.versions)-1 && w.hasHi && v.Rev.Main <= wanted.From && w.shows(i) {
 					cut++
 				}
 			}

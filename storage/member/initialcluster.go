@@ -91,7 +91,7 @@ func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advert
 	if err != nil {
 		return fmt.Errorf("--initial-advertise-peer-urls: %w", err)
 	}
-	cause := sameEndpoints(ctx, m.PeerURLs, advertised, resolve)
+	cause := checkSameEndpoints(ctx, m.PeerURLs, advertised, resolve)
 	if cause == nil {
 		return nil
 	}

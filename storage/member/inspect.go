@@ -19,7 +19,7 @@ func OpenForInspection(cfg DataDirConfig) (*DataDir, error) {
 	if cfg.Dir == "" {
 		return nil, errors.New("no data directory specified")
 	}
-	d := &DataDir{fs: engine.ReadOnlyFS(cfg.FS), dir: cfg.Dir, newest: cmp.Or(cfg.Formats, group.NewestFormats)}
+	d := &DataDir{fs: engine.ReadOnlyFS(cfg.FS), dir: cfg.Dir, maxFormats: cmp.Or(cfg.Formats, group.NewestFormats)}
 	if _, err := d.fs.Stat(d.dir); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("there is no data directory %s", d.dir)
 	}

@@ -79,18 +79,18 @@ func (ms *membership) awaitReplay(ctx context.Context) error {
 	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
 }
 
-// joinTimeout limits how long askFirst waits for answers. askFirst uses twice the dial timeout if that is longer.
+// joinTimeout limits how long fetchMemberList waits for answers. fetchMemberList uses twice the dial timeout if that is longer.
 const joinTimeout = 5 * time.Second
 
 // join asks an existing cluster for this member's identity.
 //
 // REQUIRES: the member has already been added to the cluster.
 func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialMember) (Identity, joinResponse, error) {
-	others := othersOf(initial, self)
+	others := otherPeerURLs(initial, self)
 	if len(others) == 0 {
 		return Identity{}, joinResponse{}, errors.New("--initial-cluster-state=existing requires other members in --initial-cluster")
 	}
-	answer, err := askFirst(ctx, cfg, others, currentMembers, self.PeerURLs)
+	answer, err := fetchMemberList(ctx, cfg, others, currentMembers, self.PeerURLs)
 	if err != nil {
 		return Identity{}, joinResponse{}, fmt.Errorf("cannot join the cluster: cannot reach its members: %w", err)
 	}
@@ -123,7 +123,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	if hasServed(*me) {
 		return Identity{}, joinResponse{}, errBootstrapped(*me)
 	}
-	if err := sameRoutes(cfg, answer); err != nil {
+	if err := checkRoutesMatch(cfg, answer); err != nil {
 		return Identity{}, joinResponse{}, err
 	}
 	if len(named) != numURLs {
@@ -142,8 +142,8 @@ func (r joinResponse) has(urls []string) bool {
 	})
 }
 
-// othersThan returns the peer URLs of all members except id.
-func (r joinResponse) othersThan(id uint64) (urls []string) {
+// peerURLsExcept returns the peer URLs of all members except id.
+func (r joinResponse) peerURLsExcept(id uint64) (urls []string) {
 	for _, m := range r.Members {
 		if m.ID != id {
 			urls = append(urls, m.PeerURLs...)
@@ -152,7 +152,7 @@ func (r joinResponse) othersThan(id uint64) (urls []string) {
 	return urls
 }
 
-func othersOf(initial InitialCluster, self InitialMember) (urls []string) {
+func otherPeerURLs(initial InitialCluster, self InitialMember) (urls []string) {
 	for _, m := range initial.Members {
 		if m.ID != self.ID {
 			urls = append(urls, m.PeerURLs...)
@@ -173,14 +173,14 @@ func (ms *membership) connectAfterJoin(ctx context.Context) {
 	}
 	if initial, err := ParseInitialCluster(ms.cfg.InitialCluster, ms.cfg.ClusterToken); err == nil {
 		if self, err := initial.Member(cmp.Or(ms.cfg.InitialName, ms.cfg.Name)); err == nil {
-			urls = append(urls, othersOf(initial, self)...)
+			urls = append(urls, otherPeerURLs(initial, self)...)
 		}
 	}
 	slices.Sort(urls)
 	urls = slices.Compact(urls)
 	for len(ms.list()) == 0 {
 		changed := ms.changed.wait()
-		answer, err := askFirst(ctx, ms.cfg, urls, knownMembers, nil)
+		answer, err := fetchMemberList(ctx, ms.cfg, urls, knownMembers, nil)
 		if err != nil {
 			ms.cfg.Logger.Warn("cannot reach the other members while joining the cluster; retrying", "error", err)
 		}
@@ -195,9 +195,9 @@ func (ms *membership) connectAfterJoin(ctx context.Context) {
 	}
 }
 
-// askFirst asks the peers at urls for their member lists, and returns the first list that includes one of selfURLs. If
-// selfURLs is empty, any list matches. If no list matches, askFirst returns the last one received.
-func askFirst(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
+// fetchMemberList asks the peers at urls for their member lists, and returns the first list that includes one of selfURLs. If
+// selfURLs is empty, any list matches. If no list matches, fetchMemberList returns the last one received.
+func fetchMemberList(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()
 	question := binary.AppendUvarint([]byte{byte(which)}, uint64(cfg.Formats))

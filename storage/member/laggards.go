@@ -42,8 +42,8 @@ type laggard struct {
 type laggardState int
 
 const (
-	// laggardSent means that a snapshot is on its way to the replica.
-	laggardSent laggardState = iota
+	// laggardSending means that a snapshot is on its way to the replica.
+	laggardSending laggardState = iota
 	// laggardRestored means that the snapshot has arrived, and the replica is fetching the later entries.
 	laggardRestored
 	// laggardFailed means that the snapshot has failed, and another will be sent.
@@ -77,7 +77,7 @@ func (ls *laggards) end(l *laggard, err error) (failures int, shouldLog bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	if err == nil {
-		if failures = l.failures; l.state == laggardSent {
+		if failures = l.failures; l.state == laggardSending {
 			l.state, l.failures, l.reason = laggardRestored, 0, ""
 		}
 		return failures, failures > 0
@@ -88,11 +88,11 @@ func (ls *laggards) end(l *laggard, err error) (failures int, shouldLog bool) {
 	return l.failures, shouldLog
 }
 
-// isKept reports whether the leader is still sending l's snapshot and keeping the log entries after it.
-func (ls *laggards) isKept(l *laggard) bool {
+// retainsLogFor reports whether the leader is still sending l's snapshot and keeping the log entries after it.
+func (ls *laggards) retainsLogFor(l *laggard) bool {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
-	return ls.all[l.to] == l && l.state == laggardSent
+	return ls.all[l.to] == l && l.state == laggardSending
 }
 
 // isLast reports whether l tracks the most recent snapshot that was sent to its follower.
@@ -141,7 +141,7 @@ func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpI
 		switch {
 		case !ok:
 			delete(ls.all, id)
-		case l.state == laggardSent:
+		case l.state == laggardSending:
 			// The snapshot is still being sent. Skip the isGone check, because the transfer can delay the follower's
 			// raft messages and make it look dead.
 		case pr.Match >= max(caughtUpIndex, l.keepAfter) || isGone(id):
@@ -172,5 +172,5 @@ func (r *replica) heldBytes() int64 {
 	if behind == math.MaxUint64 {
 		return 0
 	}
-	return bytesFor(r.log, behind)
+	return logBytesAfter(r.log, behind)
 }

@@ -17,7 +17,7 @@ type leaderPlacer struct {
 	seq      *sequencerLink
 	promises *promises
 	health   *health
-	pauses   *pauses
+	pauses   *pauseDetector
 	handover *handover
 
 	// ticksSinceMove counts, for each group, the ticks since the last attempt to move its leadership.
@@ -77,7 +77,7 @@ func (p *leaderPlacer) placeLeaders() {
 	for i, r := range p.backend.replicas[1:] {
 		p.placeLeader(i+1, r, leads)
 	}
-	p.abandonDeposed()
+	p.abortCallsToOldSequencer()
 }
 
 // placeLeader moves the leadership of one group if necessary.
@@ -127,13 +127,13 @@ func (p *leaderPlacer) preferredLeader(r *replica) uint64 {
 	return voters[(core+int(r.id-mvcc.CoreGroup))%len(voters)]
 }
 
-// slowWrite is the threshold at which a write to the raft log is reported as slow.
-const slowWrite = 5 * time.Second
+// slowLogWriteThreshold is the threshold at which a write to the raft log is reported as slow.
+const slowLogWriteThreshold = 5 * time.Second
 
 // reportSlow warns once about a slow write to the raft log files. Pebble reports its own slow writes.
 func (p *leaderPlacer) reportSlow(took time.Duration) {
 	_, isFiles := p.backend.logs.(logFiles)
-	if slow := isFiles && took >= slowWrite; slow != p.warnedSlow {
+	if slow := isFiles && took >= slowLogWriteThreshold; slow != p.warnedSlow {
 		p.warnedSlow = slow
 		if slow {
 			p.metrics.logStalls.SlowDisk()
@@ -145,7 +145,7 @@ func (p *leaderPlacer) reportSlow(took time.Duration) {
 // checkDisk transfers the leadership of this member's groups if a log write has been stalled for an election timeout.
 // The other members would not notice the stall, because raft's heartbeats do not wait for the disk.
 func (p *leaderPlacer) checkDisk() {
-	stalled := p.backend.writer.Stalled()
+	stalled := p.backend.writer.CurrentWriteDuration()
 	p.reportSlow(stalled)
 	if stalled < p.cfg.electionTimeout() {
 		return
@@ -223,9 +223,9 @@ func (p *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 	}
 }
 
-// abandonDeposed aborts the pending calls to a former sequencer that has gone silent. Idempotent calls are retried at
+// abortCallsToOldSequencer aborts the pending calls to a former sequencer that has gone silent. Idempotent calls are retried at
 // the new sequencer. Writes that were already sent fail.
-func (p *leaderPlacer) abandonDeposed() {
+func (p *leaderPlacer) abortCallsToOldSequencer() {
 	leader, now := p.backend.core.Status().Leader, p.network.ticks.Load()
 	if leader != p.leader[0] {
 		p.leader[0], p.electedAt = leader, now

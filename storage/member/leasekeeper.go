@@ -13,11 +13,11 @@ import (
 )
 
 const (
-	// expiryBatch bounds the number of lease revocations in one batch. Other requests run between two batches.
-	expiryBatch = 512
-	// expiryKeys roughly bounds the number of keys that one batch deletes. For scale: kube-apiserver attaches up
+	// maxExpiryBatchLeases bounds the number of lease revocations in one batch. Other requests run between two batches.
+	maxExpiryBatchLeases = 512
+	// maxExpiryBatchKeys roughly bounds the number of keys that one batch deletes. For scale: kube-apiserver attaches up
 	// to 1,000 Event objects to one lease.
-	expiryKeys = 1000
+	maxExpiryBatchKeys = 1000
 	// checkpointBatch is the maximum number of leases whose remaining TTLs are saved in one write.
 	checkpointBatch = 1000
 )
@@ -42,7 +42,7 @@ type LeaseInfo struct {
 
 // LeaseRenew resets a lease's TTL, and returns the new TTL in seconds. It may return lease.ErrNotFound.
 func (m *Member) LeaseRenew(ctx context.Context, id int64) (int64, error) {
-	reply, err := m.seq.ask(ctx, methodRenew, binary.AppendVarint(nil, id))
+	reply, err := m.seq.callIdempotent(ctx, methodRenew, binary.AppendVarint(nil, id))
 	if err != nil {
 		return 0, err
 	}
@@ -70,7 +70,7 @@ func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, 
 		}
 	}
 	if err != nil {
-		return nil, asSequencer(err)
+		return nil, toNotSequencerError(err)
 	}
 	if reset {
 		op := &evaluate.LeaseCheckpoint{Remaining: []evaluate.LeaseRemaining{{ID: id}}}
@@ -85,9 +85,9 @@ func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, 
 	return binary.AppendVarint(nil, ttl), nil
 }
 
-// asSequencer turns lease.ErrNotPrimary into group.ErrNotSequencer, which makes the caller retry at the next
+// toNotSequencerError turns lease.ErrNotPrimary into group.ErrNotSequencer, which makes the caller retry at the next
 // sequencer.
-func asSequencer(err error) error {
+func toNotSequencerError(err error) error {
 	if errors.Is(err, lease.ErrNotPrimary) {
 		return group.ErrNotSequencer
 	}
@@ -96,7 +96,7 @@ func asSequencer(err error) error {
 
 // LeaseTimeToLive describes a lease, or returns lease.ErrNotFound.
 func (m *Member) LeaseTimeToLive(ctx context.Context, id int64, keys bool) (LeaseInfo, error) {
-	reply, err := m.seq.ask(ctx, methodTimeToLive, binary.AppendVarint(nil, id))
+	reply, err := m.seq.callIdempotent(ctx, methodTimeToLive, binary.AppendVarint(nil, id))
 	if err != nil {
 		return LeaseInfo{}, err
 	}
@@ -127,7 +127,7 @@ func (lk *leaseKeeper) serveTimeToLive(ctx context.Context, payload []byte) ([]b
 	}
 	granted, remaining, err := lk.leases.TimeToLive(id)
 	if err != nil {
-		return nil, asSequencer(err)
+		return nil, toNotSequencerError(err)
 	}
 	return binary.AppendVarint(binary.AppendVarint(nil, granted), remaining), nil
 }
@@ -184,14 +184,14 @@ func (lk *leaseKeeper) expired(ctx context.Context) []int64 {
 	return revocationBatch(lk.leases.Expired, func(id int64) int {
 		// An inexact count is acceptable: it only determines the size of the batch. The revocation itself finds all
 		// keys.
-		attached, _ := lk.backend.space.AttachedKeys(ctx, id, expiryKeys)
+		attached, _ := lk.backend.space.AttachedKeys(ctx, id, maxExpiryBatchKeys)
 		return len(attached)
 	})
 }
 
-// revocationBatch collects expired leases until it has expiryBatch leases or expiryKeys keys.
+// revocationBatch collects expired leases until it has maxExpiryBatchLeases leases or maxExpiryBatchKeys keys.
 func revocationBatch(expired func(n int) []int64, keysOf func(id int64) int) (ids []int64) {
-	for keys := 0; len(ids) < expiryBatch && keys < expiryKeys; {
+	for keys := 0; len(ids) < maxExpiryBatchLeases && keys < maxExpiryBatchKeys; {
 		next := expired(1)
 		if len(next) == 0 {
 			break

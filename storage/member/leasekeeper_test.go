@@ -8,7 +8,7 @@ import (
 
 // TestRevocationsAreBounded: however many leases expire at once, they are revoked in bounded batches.
 func TestRevocationsAreBounded(t *testing.T) {
-	for keys, want := range map[int]int{0: expiryBatch, 1: expiryBatch, expiryKeys / 10: 10, expiryKeys: 1, expiryKeys - 1: 2} {
+	for keys, want := range map[int]int{0: maxExpiryBatchLeases, 1: maxExpiryBatchLeases, maxExpiryBatchKeys / 10: 10, maxExpiryBatchKeys: 1, maxExpiryBatchKeys - 1: 2} {
 		next := int64(0)
 		expired := func(n int) (ids []int64) {
 			for range n {

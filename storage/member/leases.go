@@ -24,8 +24,8 @@ type leases struct {
 	// released is set by Member.ReleaseLeases. Until then, Config.HoldLeases keeps leases from expiring.
 	released bool
 
-	mu     sync.RWMutex // guards the map below; no other lock is taken while it is held
-	joined map[int64][]mvcc.GroupID
+	mu            sync.RWMutex // guards the map below; no other lock is taken while it is held
+	groupsByLease map[int64][]mvcc.GroupID
 }
 
 // load reloads all leases from core's state.
@@ -50,7 +50,7 @@ func (l *leases) load(core *mvcc.Store) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.joined = joined
+	l.groupsByLease = joined
 	return nil
 }
 
@@ -74,15 +74,15 @@ func (l *leases) applied(changes []mvcc.LeaseChange) {
 func (l *leases) updateGroups(c mvcc.LeaseChange) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	groups := slices.DeleteFunc(slices.Clone(l.joined[c.ID]), func(g mvcc.GroupID) bool { return g == c.Group })
+	groups := slices.DeleteFunc(slices.Clone(l.groupsByLease[c.ID]), func(g mvcc.GroupID) bool { return g == c.Group })
 	if c.Kind == mvcc.LeaseJoined {
 		groups = append(groups, c.Group)
 	}
 	if len(groups) == 0 {
-		delete(l.joined, c.ID)
+		delete(l.groupsByLease, c.ID)
 		return
 	}
-	l.joined[c.ID] = groups
+	l.groupsByLease[c.ID] = groups
 }
 
 // Joined implements evaluate.Leases.
@@ -93,7 +93,7 @@ func (l *leases) Joined(id int64, g mvcc.GroupID) bool { return slices.Contains(
 func (l *leases) Groups(id int64) []mvcc.GroupID {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return l.joined[id]
+	return l.groupsByLease[id]
 }
 
 // groupsOf returns the groups that a request touches.

@@ -40,7 +40,7 @@ type logRows struct {
 
 // These errors explain why the raft logs cannot be moved from Pebble to log files.
 var (
-	errNoRoomForFiles = errors.New("not enough disk space to copy the raft logs")
+	errNoSpaceForLogs = errors.New("not enough disk space to copy the raft logs")
 	errMountPoint     = errors.New("cannot replace the raft log directory, which might be a mount point")
 )
 
@@ -59,7 +59,7 @@ func (be *backend) openLogs() (logStore, error) {
 			return rows, err
 		}
 		err = be.moveLogs(rows)
-		if errors.Is(err, errNoRoomForFiles) || errors.Is(err, errMountPoint) {
+		if errors.Is(err, errNoSpaceForLogs) || errors.Is(err, errMountPoint) {
 			be.cfg.Logger.Warn("cannot move the raft logs from the database to files; the next start tries again", "dir", be.dir.LogDir(), "error", err)
 			return rows, nil
 		}
@@ -105,8 +105,8 @@ func (be *backend) logConfig(dir string) raftlog.Config {
 
 func (be *backend) openLogRows() (logRows, error) {
 	db, err := engine.Open(engine.Config{
-		Dir: be.dir.LogDir(), FS: be.cfg.FS, Log: true,
-		CacheBytes: logCacheBytes, MemTableBytes: logMemTables * be.cfg.MemTableBytes,
+		Dir: be.dir.LogDir(), FS: be.cfg.FS, EnableWAL: true,
+		CacheBytes: logCacheBytes, MemTableBytes: logMemTableFactor * be.cfg.MemTableBytes,
 		Logger: be.cfg.Logger, Fatal: be.fail, Stalls: &be.metrics.logStalls, Clock: be.cfg.Clock,
 	})
 	if err != nil {
@@ -115,8 +115,8 @@ func (be *backend) openLogRows() (logRows, error) {
 	return logRows{group.NewRowLogs(db), db}, nil
 }
 
-// movedBytes is roughly the size of one batch of entries that moveLogs copies.
-const movedBytes = 4 << 20
+// moveBatchBytes is roughly the size of one batch of entries that moveLogs copies.
+const moveBatchBytes = 4 << 20
 
 // moveLogs copies the raft logs from Pebble to plain files. It writes to a temporary directory, which it renames into
 // place at the end.
@@ -176,12 +176,12 @@ func (be *backend) moveLog(from group.Logs, to *raftlog.Files, g mvcc.GroupID) e
 	if err != nil || !begun {
 		return err
 	}
-	c := raftlog.Change{Group: g, Restart: &stored.Begins, HardState: stored.HardState}
+	c := raftlog.Change{Group: g, Restart: &stored.Truncated, HardState: stored.HardState}
 	bytes := 0
-	for next := stored.Begins.Index + 1; ; {
+	for next := stored.Truncated.Index + 1; ; {
 		left, _, known, err := engine.SpaceLeft(be.cfg.FS, be.cfg.Dir)
 		if err == nil && known && left < uint64(minFreeBytes+bytes) {
-			return errNoRoomForFiles
+			return errNoSpaceForLogs
 		}
 		if err := to.Write([]raftlog.Change{c}, true); err != nil || next > last {
 			return err
@@ -191,7 +191,7 @@ func (be *backend) moveLog(from group.Logs, to *raftlog.Files, g mvcc.GroupID) e
 			c.Entries = append(c.Entries, e)
 			next++
 			bytes += len(e.GetData())
-			return bytes < movedBytes
+			return bytes < moveBatchBytes
 		})
 		if err != nil {
 			return err

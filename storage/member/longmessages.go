@@ -21,8 +21,8 @@ import (
 //
 // NB: a member that runs the first release cannot receive long messages until it is upgraded.
 
-// maxLongMessage limits the size of a raft message. Protobuf supports nothing larger.
-const maxLongMessage = math.MaxInt32
+// maxLongMessageBytes limits the size of a raft message. Protobuf supports nothing larger.
+const maxLongMessageBytes = math.MaxInt32
 
 // longMessage identifies an oversized raft message by its destination. sendLong uses it to drop duplicates, because
 // raft may resend a message that is still being sent.
@@ -51,7 +51,7 @@ func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload [
 			if len(rest) == 0 {
 				return nil, io.EOF
 			}
-			chunk := rest[:min(len(rest), snapshotChunk)]
+			chunk := rest[:min(len(rest), snapshotChunkBytes)]
 			rest = rest[len(chunk):]
 			return chunk, nil
 		})
@@ -72,8 +72,8 @@ func (rt *raftTransport) receiveLong(index int, next func() ([]byte, error)) err
 		if err != nil {
 			return err
 		}
-		if len(payload)+len(chunk) > maxLongMessage {
-			return fmt.Errorf("member: raft message exceeds the limit of %d bytes", maxLongMessage)
+		if len(payload)+len(chunk) > maxLongMessageBytes {
+			return fmt.Errorf("member: raft message exceeds the limit of %d bytes", maxLongMessageBytes)
 		}
 		payload = append(payload, chunk...)
 	}

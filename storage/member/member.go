@@ -27,16 +27,16 @@ type Member struct {
 	leaseKeeper *leaseKeeper
 
 	// The parts that manage the cluster.
-	membership *membership
-	amnesia    *amnesiaGuard
-	reconfig   *reconfig
-	formats    *formats
-	placer     *leaderPlacer
-	handover   *handover
-	transport  *raftTransport
-	promises   *promises
-	clocks     *clocks
-	tokenKeys  *tokenKeys
+	membership    *membership
+	dataLossGuard *dataLossGuard
+	reconfig      *reconfig
+	formats       *formats
+	placer        *leaderPlacer
+	handover      *handover
+	transport     *raftTransport
+	promises      *promises
+	clocks        *clocks
+	tokenKeys     *tokenKeys
 
 	// The following parts handle old versions and backups.
 	compactions *compactions
@@ -49,7 +49,7 @@ type Member struct {
 	// The parts that monitor the member.
 	readiness *readiness
 	health    *health
-	pauses    *pauses
+	pauses    *pauseDetector
 	hasher    *hasher
 	comparer  *comparer
 
@@ -57,7 +57,7 @@ type Member struct {
 	mirroring atomic.Bool
 	// dropWarnings throttles the warning that watch events were dropped from memory.
 	dropWarnings throttle.Throttle
-	closing      sync.Once
+	closeOnce    sync.Once
 }
 
 // newMember creates and connects the parts of a member, without I/O. Each part depends only on earlier ones, except
@@ -71,11 +71,11 @@ func newMember(cfg Config) *Member {
 	m.network = &network{env: e, backend: m.backend, connectedAt: map[uint64]time.Time{}}
 	m.seq = &sequencerLink{env: e, backend: m.backend, network: m.network, serve: m.serveAsSequencer}
 	m.membership = &membership{env: e, backend: m.backend, network: m.network}
-	m.amnesia = &amnesiaGuard{env: e, backend: m.backend, network: m.network, confirmedBy: map[uint64]bool{}}
+	m.dataLossGuard = &dataLossGuard{env: e, backend: m.backend, network: m.network, confirmedBy: map[uint64]bool{}}
 	m.readiness = &readiness{env: e, backend: m.backend, ready: make(chan struct{})}
 	m.promises = &promises{env: e, backend: m.backend, network: m.network}
 	m.health = &health{env: e, backend: m.backend}
-	m.pauses = &pauses{env: e, backend: m.backend, seq: m.seq}
+	m.pauses = &pauseDetector{env: e, backend: m.backend, seq: m.seq}
 	m.compactions = &compactions{env: e, backend: m.backend, scrubDue: make(chan struct{}, 1)}
 	m.records = &records{env: e, backend: m.backend, seq: m.seq}
 	m.leases = &leases{env: e, backend: m.backend}
@@ -113,7 +113,7 @@ func newMember(cfg Config) *Member {
 		env: e, backend: m.backend, network: m.network, membership: m.membership, reads: m.reads, hasher: m.hasher,
 	}
 	m.backups = &backups{env: e, backend: m.backend, membership: m.membership, reads: m.reads, leases: m.leases}
-	m.clocks = &clocks{env: e, network: m.network, ahead: map[uint64]time.Duration{}}
+	m.clocks = &clocks{env: e, network: m.network, offsets: map[uint64]time.Duration{}}
 	m.tokenKeys = &tokenKeys{env: e, network: m.network, membership: m.membership, clocks: m.clocks}
 	return m
 }

@@ -68,7 +68,7 @@ func (ms *membership) list() []Info {
 	return members
 }
 
-func find(members []Info, id uint64) (Info, bool) {
+func findMember(members []Info, id uint64) (Info, bool) {
 	i := slices.IndexFunc(members, func(i Info) bool { return i.ID == id })
 	if i < 0 {
 		return Info{}, false
@@ -78,7 +78,7 @@ func find(members []Info, id uint64) (Info, bool) {
 
 // LinearizableMembers returns the cluster's members, including every change that was acknowledged before the call.
 func (m *Member) LinearizableMembers(ctx context.Context) ([]Info, error) {
-	reply, err := m.seq.ask(ctx, methodLinearizableMembers, nil)
+	reply, err := m.seq.callIdempotent(ctx, methodLinearizableMembers, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -19,19 +19,19 @@ import (
 // metrics holds the member's metrics. They have etcd's names where possible, so that etcd's alerts and dashboards work.
 // Metrics of the raft log are summed over all groups. Metrics of leadership describe only core.
 type metrics struct {
-	fsync, commit         prometheus.Histogram
-	hash, hashRev         prometheus.Histogram
-	compaction, pause     prometheus.Histogram
-	promoted              prometheus.Counter
-	notPromoted           *prometheus.CounterVec
-	slowApplies           atomic.Int64
-	ranges, txns, reading atomic.Int64
-	slowReads, badReads   atomic.Int64
+	fsync, commit                      prometheus.Histogram
+	hash, hashRev                      prometheus.Histogram
+	compaction, compactionPause        prometheus.Histogram
+	promoteSuccesses                   prometheus.Counter
+	promoteFailures                    *prometheus.CounterVec
+	slowApplies                        atomic.Int64
+	ranges, txns, inflightReads        atomic.Int64
+	slowReadIndexes, failedReadIndexes atomic.Int64
 	// pendingWrites and failedWrites count the writes that start on this member, including those that it forwards to
 	// the sequencer.
 	pendingWrites, failedWrites atomic.Int64
-	// compacted is the Unix time at which this member last finished deleting compacted versions.
-	compacted atomic.Int64
+	// lastCompactionTime is the Unix time at which this member last finished deleting compacted versions.
+	lastCompactionTime atomic.Int64
 
 	logStalls, stateStalls engine.Stalls
 }
@@ -60,13 +60,13 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"The latency distribution of storage hash by revision operation.", hashBuckets),
 		compaction: histogram("etcd_debugging", "mvcc", "db_compaction_total_duration_milliseconds",
 			"Bucketed histogram of db compaction total duration.", prometheus.ExponentialBuckets(100, 2, 14)),
-		pause: histogram("etcd_debugging", "mvcc", "db_compaction_pause_duration_milliseconds",
+		compactionPause: histogram("etcd_debugging", "mvcc", "db_compaction_pause_duration_milliseconds",
 			"Bucketed histogram of db compaction pause duration.", prometheus.ExponentialBuckets(1, 2, 13)),
-		promoted: auto.NewCounter(prometheus.CounterOpts{ //nolint:promlinter // The name is etcd's.
+		promoteSuccesses: auto.NewCounter(prometheus.CounterOpts{ //nolint:promlinter // The name is etcd's.
 			Namespace: "etcd", Subsystem: "server", Name: "learner_promote_successes",
 			Help: "The total number of successful learner promotions while this member is leader.",
 		}),
-		notPromoted: auto.NewCounterVec(prometheus.CounterOpts{ //nolint:promlinter // The names are etcd's.
+		promoteFailures: auto.NewCounterVec(prometheus.CounterOpts{ //nolint:promlinter // The names are etcd's.
 			Namespace: "etcd", Subsystem: "server", Name: "learner_promote_failures",
 			Help: "The total number of failed learner promotions (likely learner not ready) while this member is leader.",
 		}, []string{"Reason"}),
@@ -84,31 +84,31 @@ func (m *metrics) Observe(seconds float64) {
 	}
 }
 
-// promotion records the outcome of an attempt to promote a learner. A failure is labelled with one of a fixed set of
+// observePromotion records the outcome of an attempt to promote a learner. A failure is labelled with one of a fixed set of
 // errors.
-func (m *metrics) promotion(err error) {
+func (m *metrics) observePromotion(err error) {
 	if err == nil {
-		m.promoted.Inc()
+		m.promoteSuccesses.Inc()
 		return
 	}
 	for _, known := range []error{ErrLearnerNotReady, ErrMemberNotFound, ErrNotLearner, ErrNotEnoughStarted, ErrUnhealthy} {
 		if errors.Is(err, known) {
-			m.notPromoted.WithLabelValues(known.Error()).Inc()
+			m.promoteFailures.WithLabelValues(known.Error()).Inc()
 			return
 		}
 	}
-	m.notPromoted.WithLabelValues("other").Inc()
+	m.promoteFailures.WithLabelValues("other").Inc()
 }
 
-// confirmation updates the failure counters after the ReadIndex step of a linearizable read. A read that the client
+// observeReadIndex updates the failure counters after the ReadIndex step of a linearizable read. A read that the client
 // cancelled is not a failure.
-func (m *metrics) confirmation(err error) {
+func (m *metrics) observeReadIndex(err error) {
 	switch {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 	case errors.Is(err, group.ErrTimeout):
-		m.slowReads.Add(1)
+		m.slowReadIndexes.Add(1)
 	default:
-		m.badReads.Add(1)
+		m.failedReadIndexes.Add(1)
 	}
 }
 
@@ -194,7 +194,7 @@ func (m *Member) register(reg prometheus.Registerer) {
 		m.backend.sum(func(r *replica) int64 { return r.store.MissingTombstones() }))
 	gauge("pebbledash", "member", "log_write_running_seconds", "Time spent so far on the current raft log write, or 0 "+
 		"if no write is in progress.",
-		func() float64 { return m.backend.writer.Stalled().Seconds() })
+		func() float64 { return m.backend.writer.CurrentWriteDuration().Seconds() })
 	gauge("pebbledash", "member", "voters", "Members of the cluster that are not learners.",
 		func() float64 { return float64(len(m.backend.core.Replicas().Voters)) })
 	gauge("etcd", "server", "has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.",
@@ -217,9 +217,9 @@ func (m *Member) register(reg prometheus.Registerer) {
 	counter("etcd", "server", "slow_apply_total",
 		"The total number of slow apply requests (likely overloaded from slow disk).", m.metrics.slowApplies.Load)
 	counter("etcd", "server", "slow_read_indexes_total",
-		"The total number of pending read indexes not in sync with leader's or timed out read index requests.", m.metrics.slowReads.Load)
+		"The total number of pending read indexes not in sync with leader's or timed out read index requests.", m.metrics.slowReadIndexes.Load)
 	counter("etcd", "server", "read_indexes_failed_total",
-		"The total number of failed read indexes seen.", m.metrics.badReads.Load)
+		"The total number of failed read indexes seen.", m.metrics.failedReadIndexes.Load)
 
 	stat := func(value func(mvcc.Stats) int64) func() int64 {
 		return func() int64 { return int64(m.backend.sum(func(r *replica) int64 { return value(r.store.Stats()) })()) }
@@ -231,17 +231,17 @@ func (m *Member) register(reg prometheus.Registerer) {
 	counter("etcd", "mvcc", "delete_total", "Total number of deletes seen by this member.",
 		stat(func(t mvcc.Stats) int64 { return t.Deletes }))
 	gauge("etcd", "mvcc", "db_open_read_transactions", "The number of currently open read transactions",
-		func() float64 { return float64(m.metrics.reading.Load()) })
+		func() float64 { return float64(m.metrics.inflightReads.Load()) })
 	gauge("etcd_debugging", "mvcc", "total_put_size_in_bytes", "The total size of put kv pairs seen by this member.",
 		m.backend.sum(func(r *replica) int64 { return r.store.Stats().PutBytes }))
 	gauge("etcd_debugging", "mvcc", "current_revision", "The current revision of store.",
-		func() float64 { return float64(m.backend.line.Present()) })
+		func() float64 { return float64(m.backend.line.Current()) })
 	gauge("etcd_debugging", "mvcc", "compact_revision", "The revision of the last compaction in store.",
 		func() float64 { return float64(m.Compacted()) })
 	counter("etcd_debugging", "mvcc", "db_compaction_keys_total", "Total number of db keys compacted.",
 		stat(func(t mvcc.Stats) int64 { return t.Scrubbed }))
 	gauge("etcd_debugging", "mvcc", "db_compaction_last", "The unix time of the last db compaction. Resets to 0 on start.",
-		func() float64 { return float64(m.metrics.compacted.Load()) })
+		func() float64 { return float64(m.metrics.lastCompactionTime.Load()) })
 
 	names := make([]string, len(m.backend.replicas))
 	groups := make([]*group.Group, len(m.backend.replicas))

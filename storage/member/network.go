@@ -51,8 +51,8 @@ func (nw *network) callMember(ctx context.Context, id uint64, method byte, paylo
 	return reply, nil
 }
 
-// untilAnswered retries a call until it succeeds or the member with the given ID disconnects.
-func (nw *network) untilAnswered(ctx context.Context, id uint64, ask func(ctx context.Context, id uint64) error) {
+// retryWhileConnected retries a call until it succeeds or the member with the given ID disconnects.
+func (nw *network) retryWhileConnected(ctx context.Context, id uint64, ask func(ctx context.Context, id uint64) error) {
 	for nw.isConnected(id) && ask(ctx, id) != nil {
 		if nw.sleep(ctx, nw.cfg.electionTimeout()); ctx.Err() != nil {
 			return
@@ -91,9 +91,9 @@ func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) ||
 // heardFrom is called when a raft message arrives from a member. It records the current tick.
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
-// expectAll starts measuring the silence of connected peers that have never sent us a raft message. A new sequencer
-// calls expectAll, because such a peer would otherwise never count as silent.
-func (nw *network) expectAll() {
+// startSilenceTimers starts measuring the silence of connected peers that have never sent us a raft message. A new sequencer
+// calls startSilenceTimers, because such a peer would otherwise never count as silent.
+func (nw *network) startSilenceTimers() {
 	for _, id := range nw.connectedMembers() {
 		nw.lastHeard.LoadOrStore(id, nw.ticks.Load())
 	}
@@ -114,9 +114,9 @@ func (nw *network) silentTicks(id uint64) int {
 	return int(nw.ticks.Load() - at.(uint64))
 }
 
-// isGone reports whether a member has been silent for so long that leaders no longer keep log entries for it. It also
+// isLongSilent reports whether a member has been silent for so long that leaders no longer keep log entries for it. It also
 // returns true if the member has never sent a message.
-func (nw *network) isGone(id uint64) bool {
+func (nw *network) isLongSilent(id uint64) bool {
 	at, ok := nw.lastHeard.Load(id)
 	return !ok || nw.ticks.Load()-at.(uint64) > uint64(laggardSilenceTimeouts*nw.cfg.ElectionTicks)
 }

@@ -11,11 +11,11 @@ import (
 // observer implements [group.Observer] for one replica, backend.replicas[place]. It passes the replica's notifications
 // on to the member's components.
 type observer struct {
-	m     *Member
-	place int
+	m          *Member
+	groupIndex int
 }
 
-func (o observer) isCore() bool { return o.place == 0 }
+func (o observer) isCore() bool { return o.groupIndex == 0 }
 
 // Applied implements group.Observer.
 func (o observer) Applied(index uint64, out *mvcc.Outcome) {
@@ -48,7 +48,7 @@ func (o observer) Restoring(floor int64) {
 
 // Restored implements group.Observer.
 func (o observer) Restored(at mvcc.Applied) {
-	o.m.cfg.Logger.Info("applied a snapshot", "group", o.m.backend.replicas[o.place].name, "index", at.Index)
+	o.m.cfg.Logger.Info("applied a snapshot", "group", o.m.backend.replicas[o.groupIndex].name, "index", at.Index)
 	// Scrub again, because the snapshot may contain compacted versions that this member had already deleted.
 	o.m.compactions.wakeScrubber()
 	o.m.tombstones.wake()
@@ -76,8 +76,8 @@ func (o observer) LeadershipChanged(term uint64) {
 
 // Fenced implements group.Observer.
 func (o observer) Fenced(epoch, completed uint64) {
-	o.m.backend.replicas[o.place].completed.Store(completed)
-	o.m.seq.local.Fenced(o.place, epoch, completed)
+	o.m.backend.replicas[o.groupIndex].completed.Store(completed)
+	o.m.seq.local.Fenced(o.groupIndex, epoch, completed)
 }
 
 // Changed implements group.Observer.
@@ -108,7 +108,7 @@ func (m *Member) onEpochBegin(uint64) {
 		m.fail(err)
 		return
 	}
-	m.network.expectAll()
+	m.network.startSilenceTimers()
 	m.seq.isLocal.Store(true)
 	// Extend the leases, because clients could not renew them during the election.
 	extend := m.cfg.electionTimeout()

@@ -24,9 +24,9 @@ func Open(ctx context.Context, cfg Config) (*Member, error) {
 	select {
 	case <-opened.done:
 	case <-m.failed:
-		m.waitForTask(opened, failedLimit)
+		m.waitForTask(opened, abortTimeout)
 	case <-ctx.Done():
-		m.waitForTask(opened, failedLimit)
+		m.waitForTask(opened, abortTimeout)
 	}
 	if opened.finished() && opened.err == nil {
 		return m, nil
@@ -57,14 +57,14 @@ func (m *Member) open(ctx context.Context) error {
 		return err
 	}
 	m.history.open()
-	if m.cfg.ForceNewCluster && m.amnesia.looksNew() && m.backend.origin == emptyOrigin() {
+	if m.cfg.ForceNewCluster && m.dataLossGuard.looksNew() && m.backend.origin == emptyOrigin() {
 		// The disk may have been wiped. --force-new-cluster would then replace the cluster's data with an empty store.
 		return errNeverReplicated
 	}
 	if err := m.backend.forceNewCluster(ctx); err != nil {
 		return err
 	}
-	m.amnesia.arm()
+	m.dataLossGuard.arm()
 	m.leases.Lessor = lease.New(lease.Config{Clock: m.cfg.Clock, Registerer: m.cfg.Registerer})
 	if err := m.leases.load(m.backend.core.store); err != nil {
 		return err
@@ -91,7 +91,7 @@ func (m *Member) open(ctx context.Context) error {
 // openReplicas opens every group's state and log, and bootstraps the groups that are new.
 func (m *Member) openReplicas(ctx context.Context) (err error) {
 	stores := map[mvcc.GroupID]*mvcc.Store{}
-	voters, rows := m.backend.founders()
+	voters, rows := m.backend.initialVoters()
 	for _, g := range m.backend.routes.Groups() {
 		r := &replica{id: g.ID, name: g.Name}
 		if r.store, err = mvcc.Open(m.backend.state, g.ID); err != nil {
@@ -131,11 +131,11 @@ func (m *Member) openReplicas(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	m.health.applying, m.health.committing = make([]stallCounter, len(m.backend.replicas)), make([]stallCounter, len(m.backend.replicas))
+	m.health.applyStalls, m.health.commitStalls = make([]stallCounter, len(m.backend.replicas)), make([]stallCounter, len(m.backend.replicas))
 	m.backend.space = keyspace.New(m.backend.routes, stores)
 	m.reads.reader = heldReader{m.backend.space, m.env}
-	if m.cfg.Through != nil {
-		m.reads.reader = m.cfg.Through(m.reads.reader)
+	if m.cfg.WrapReader != nil {
+		m.reads.reader = m.cfg.WrapReader(m.reads.reader)
 	}
 	return nil
 }
@@ -143,10 +143,10 @@ func (m *Member) openReplicas(ctx context.Context) (err error) {
 // openLine creates the sequencer and the [revline.Line], which tracks revisions across all groups.
 func (m *Member) openLine() error {
 	line := revline.Config{
-		Sink:     m.cfg.Events,
-		Advanced: m.onAdvance,
-		Tell:     m.promises.send,
-		Forgot:   m.onEventsDropped,
+		Sink:            m.cfg.Events,
+		OnAdvance:       m.onAdvance,
+		OnPromise:       m.promises.send,
+		OnEventsDropped: m.onEventsDropped,
 	}
 	for _, r := range m.backend.replicas {
 		closed, err := r.store.Closed()
@@ -165,9 +165,9 @@ func (m *Member) openLine() error {
 	cfg.Next, cfg.NextAt = m.backend.line.NextMultiGroup, m.backend.line.NextMultiGroupAt
 	m.seq.local = sequencer.New(sequencer.Config{
 		Line: m.backend.line, Core: m.backend.core.store, MultiGroup: evaluate.NewMultiGroup(m.backend.space, cfg), Logger: m.cfg.Logger,
-		Begun: m.onEpochBegin, Ended: m.onEpochEnd, Fatal: m.fail, Traced: m.cfg.Traced, Clock: m.cfg.Clock,
+		OnEpochBegin: m.onEpochBegin, OnEpochEnd: m.onEpochEnd, Fatal: m.fail, Traced: m.cfg.Traced, Clock: m.cfg.Clock,
 		// Run evaluations on worker goroutines, so that Member.Close waits for them before it closes the database.
-		Evaluate: m.workers.Go,
+		GoEvaluate: m.workers.Go,
 	})
 	return nil
 }
@@ -176,7 +176,7 @@ func (m *Member) openLine() error {
 func (m *Member) evaluateConfig() evaluate.Config {
 	return evaluate.Config{
 		Leases: m.leases, MinTTL: lease.MinTTL(m.cfg.TickInterval, m.cfg.ElectionTicks),
-		Present: m.backend.line.Present, Compacted: m.compactions.decided.Load,
+		CurrentRevision: m.backend.line.Current, Compacted: m.compactions.decided.Load,
 		Mirroring: m.mirroring.Load, CheckVersion: m.records.checkVersion, Limits: m.formats.limits, Panicked: m.panicked,
 		Time: func() int64 { return group.Time(m.Formats(), m.cfg.Clock) },
 	}
@@ -253,7 +253,7 @@ func (m *Member) openPeers() {
 		return
 	}
 	m.network.peers = peer.New(peer.Config{
-		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, HandleBatch: m.writes.serveBatch, Answered: m.writes.onAnswers,
+		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID, Handler: handler{m}, HandleBatch: m.writes.serveBatch, OnCallsDone: m.writes.onAnswers,
 		Listeners: m.cfg.PeerListeners, TLSOnly: m.cfg.PeerTLSOnly, Dial: m.cfg.dialConfig(),
 		FirstState: string(m.backend.origin.encode()), AdmitFirstState: m.backend.origin.admit,
 		Logger: m.cfg.Logger, Clock: m.cfg.Clock, Registerer: m.cfg.Registerer,

@@ -49,7 +49,7 @@ func TestOtherInitialCluster(t *testing.T) {
 	start := func(members string, presumed bool) string {
 		var log strings.Builder
 		m, err := member.Open(t.Context(), member.Config{
-			Dir: "data", Name: "a", InitialCluster: members, PresumedCluster: presumed, FS: fs,
+			Dir: "data", Name: "a", InitialCluster: members, InitialClusterIsDefault: presumed, FS: fs,
 			Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn})),
 		})
 		require.NoError(t, err)

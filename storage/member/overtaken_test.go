@@ -32,7 +32,7 @@ func (r interrupted) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 func TestCompactionOvertakesTransaction(t *testing.T) {
 	var then func()
 	m := start(t, engine.NewMem(), nil, func(cfg *member.Config) {
-		cfg.Through = func(r evaluate.Reader) evaluate.Reader { return interrupted{r, &then} }
+		cfg.WrapReader = func(r evaluate.Reader) evaluate.Reader { return interrupted{r, &then} }
 	})
 	defer func() { require.NoError(t, m.Close()) }()
 	k := []byte("k")

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// pauses detects that the process was suspended, for example in a paused virtual machine.
-type pauses struct {
+// pauseDetector detects that the process was suspended, for example in a paused virtual machine.
+type pauseDetector struct {
 	*env
 	backend *backend
 	seq     *sequencerLink
@@ -19,7 +19,7 @@ type pauses struct {
 }
 
 // tick is called every Config.TickInterval. If the call is late, tick assumes that the process was suspended.
-func (p *pauses) tick() {
+func (p *pauseDetector) tick() {
 	now := p.cfg.Clock.Since(p.began)
 	if p.isTickOverdue(now) {
 		p.doubtUntil.Store(int64(now + p.cfg.electionTimeout()))
@@ -27,7 +27,7 @@ func (p *pauses) tick() {
 	p.lastTick.Store(int64(now))
 }
 
-func (p *pauses) isTickOverdue(now time.Duration) bool {
+func (p *pauseDetector) isTickOverdue(now time.Duration) bool {
 	last := time.Duration(p.lastTick.Load())
 	return last > 0 && now-last > p.cfg.electionTimeout()/2
 }
@@ -35,7 +35,7 @@ func (p *pauses) isTickOverdue(now time.Duration) bool {
 // mayBeDeposed reports whether this member acts as the sequencer and its process was recently suspended. If so, the
 // other members may have elected a new sequencer meanwhile. The result is only a hint, which helps to avoid failed
 // writes.
-func (p *pauses) mayBeDeposed() bool {
+func (p *pauseDetector) mayBeDeposed() bool {
 	if !p.seq.isLocal.Load() || p.backend.core.IsSoleVoter() {
 		return false
 	}

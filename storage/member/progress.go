@@ -6,16 +6,16 @@ const (
 	// progressGroup is a dummy raft group ID that marks the messages of [Member.RequestProgress]. Older releases see an
 	// unknown group, and ignore these messages. The value is part of the protocol between members.
 	progressGroup = 0
-	// maxProgressKey limits the length of the key passed to RequestProgress. That key is a resource's root key, such as
+	// maxProgressKeyBytes limits the length of the key passed to RequestProgress. That key is a resource's root key, such as
 	// /registry/pods. The longest root keys have about 320 bytes.
-	maxProgressKey = 1024
+	maxProgressKeyBytes = 1024
 )
 
 // RequestProgress asks the other voters to send progress notifications to the watches of a resource (see
 // [Config.ProgressWanted]). It does not block, and the message may be lost.
 func (m *Member) RequestProgress(key []byte, revision int64) {
 	r := m.backend.core.Replicas()
-	if m.network.peers == nil || r.Alone() || len(key) > maxProgressKey {
+	if m.network.peers == nil || r.Alone() || len(key) > maxProgressKeyBytes {
 		return
 	}
 	// This encoding is part of the protocol between members.

@@ -71,7 +71,7 @@ func isForSequencer(method byte) bool {
 // message. The codes are part of the protocol between members.
 var remoteErrors = map[byte]error{
 	1: group.ErrNotSequencer, 2: group.ErrLeaderChanged, 3: group.ErrNoLeader, 4: group.ErrTimeout,
-	5: group.ErrTooManyRequests, 6: group.ErrStopped, 7: group.ErrTooLarge, 8: group.ErrTooLargeYet,
+	5: group.ErrTooManyRequests, 6: group.ErrStopped, 7: group.ErrTooLarge, 8: group.ErrTooLargeUntilUpgrade,
 	9:  evaluate.ErrAnswerTooLong,
 	10: mvcc.ErrCompacted, 11: mvcc.ErrFutureRevision,
 	20: evaluate.ErrKeyNotFound, 21: evaluate.ErrInternal, 22: evaluate.ErrRecordsChanged,
@@ -103,7 +103,7 @@ func fromRemote(err error) error {
 			// stopped.
 			return group.ErrLeaderChanged
 		case e != nil:
-			return asSequencer(e) // Older members send lease.ErrNotPrimary, not ErrNotSequencer.
+			return toNotSequencerError(e) // Older members send lease.ErrNotPrimary, not ErrNotSequencer.
 		}
 		return errors.New(remote.Message)
 	case errors.Is(err, peer.ErrNotSent), errors.Is(err, peer.ErrBusy):

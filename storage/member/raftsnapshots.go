@@ -18,22 +18,22 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// snapshotChunk is the approximate size of a snapshot's chunks.
-const snapshotChunk = 512 << 10
+// snapshotChunkBytes is the approximate size of a snapshot's chunks.
+const snapshotChunkBytes = 512 << 10
 
 const (
-	// minPause and maxPause bound the exponential backoff after a failed snapshot.
-	minPause = 500 * time.Millisecond
-	maxPause = 5 * time.Second
-	// maxCostlyPause limits the backoff after a slow attempt to send a snapshot. That backoff equals the duration of
-	// the failed attempt, and so can exceed maxPause.
-	maxCostlyPause = time.Minute
+	// minSnapshotBackoff and maxSnapshotBackoff bound the exponential backoff after a failed snapshot.
+	minSnapshotBackoff = 500 * time.Millisecond
+	maxSnapshotBackoff = 5 * time.Second
+	// maxSlowSnapshotBackoff limits the backoff after a slow attempt to send a snapshot. That backoff equals the duration of
+	// the failed attempt, and so can exceed maxSnapshotBackoff.
+	maxSlowSnapshotBackoff = time.Minute
 )
 
 var (
-	errTermEnded   = errors.New("member: the group's raft term ended while the snapshot was being sent")
-	errLogReleased = errors.New("member: the log entries that follow the snapshot are no longer retained")
-	errNoRoom      = errors.New("member: not enough disk space for the snapshot")
+	errTermEnded          = errors.New("member: the group's raft term ended while the snapshot was being sent")
+	errLogReleased        = errors.New("member: the log entries that follow the snapshot are no longer retained")
+	errNoSpaceForSnapshot = errors.New("member: not enough disk space for the snapshot")
 )
 
 var errCorruptSource = errors.New("member: this member has a CORRUPT alarm, so it refuses to send snapshots; " +
@@ -66,7 +66,7 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 			if news {
 				log.Warn("could not send a snapshot; retrying with backoff", "error", err)
 			}
-			rt.waitBackoff(ctx, r, l, max(snapshotBackoff(failures), min(rt.cfg.Clock.Since(began), maxCostlyPause)))
+			rt.waitBackoff(ctx, r, l, max(snapshotBackoff(failures), min(rt.cfg.Clock.Since(began), maxSlowSnapshotBackoff)))
 		}
 		// Report the outcome to raft only if this is the latest snapshot, because raft cannot distinguish the outcomes
 		// of different snapshots.
@@ -81,7 +81,7 @@ func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *ra
 	if err := rt.checkNotCorrupt(); err != nil {
 		return err
 	}
-	export, err := r.store.Export(snapshotChunk)
+	export, err := r.store.Export(snapshotChunkBytes)
 	if err != nil {
 		return err
 	}
@@ -113,11 +113,11 @@ func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *ra
 
 // snapshotBackoff returns the backoff after a number of consecutive failures.
 func snapshotBackoff(failures int) time.Duration {
-	pause := minPause
-	for ; failures > 1 && pause < maxPause; failures-- {
+	pause := minSnapshotBackoff
+	for ; failures > 1 && pause < maxSnapshotBackoff; failures-- {
 		pause *= 2
 	}
-	return min(pause, maxPause)
+	return min(pause, maxSnapshotBackoff)
 }
 
 // waitBackoff waits for d, or until the receiver reconnects or the raft term changes.
@@ -145,7 +145,7 @@ func (rt *raftTransport) checkStillUseful(r *replica, l *laggard) error {
 	switch {
 	case r.Status().Term != l.term:
 		return errTermEnded
-	case !r.laggards.isKept(l):
+	case !r.laggards.retainsLogFor(l):
 		return errLogReleased
 	}
 	return nil
@@ -171,8 +171,8 @@ func (r *replica) encodedSnapshotSize() []byte {
 	return binary.BigEndian.AppendUint64(nil, min(onDisk, uint64(max(r.store.Bytes(), 0))))
 }
 
-// checkRoom returns errNoRoom if a snapshot cannot fit on the disk. It runs before the transfer.
-func (rt *raftTransport) checkRoom(s *raftpb.Snapshot) error {
+// checkDiskSpace returns errNoSpaceForSnapshot if a snapshot cannot fit on the disk. It runs before the transfer.
+func (rt *raftTransport) checkDiskSpace(s *raftpb.Snapshot) error {
 	size := s.GetData()
 	s.Data = nil
 	if len(size) != 8 {
@@ -180,7 +180,7 @@ func (rt *raftTransport) checkRoom(s *raftpb.Snapshot) error {
 	}
 	left, _, known, err := engine.SpaceLeft(rt.cfg.FS, rt.cfg.Dir)
 	if err == nil && known && left < binary.BigEndian.Uint64(size) {
-		return errNoRoom
+		return errNoSpaceForSnapshot
 	}
 	return nil
 }
@@ -214,11 +214,11 @@ func (rt *raftTransport) receiveSnapshot(ctx context.Context, from uint64, heade
 		return errors.New("member: the header of a received snapshot has an unexpected raft message type")
 	}
 	r := rt.backend.replicas[i]
-	if err := rt.checkRoom(msg.GetSnapshot()); err != nil {
+	if err := rt.checkDiskSpace(msg.GetSnapshot()); err != nil {
 		return err
 	}
-	r.receiving.Add(1)
-	defer r.receiving.Add(-1)
+	r.incomingSnapshots.Add(1)
+	defer r.incomingSnapshots.Add(-1)
 	rt.cfg.Logger.Info("receiving a snapshot", "group", r.name, "from", FormatID(from),
 		"index", msg.GetSnapshot().GetMetadata().GetIndex())
 	in, err := rt.receiveRows(r, next)

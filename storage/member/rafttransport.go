@@ -51,7 +51,7 @@ func (rt *raftTransport) canWait(r *replica, msg *raftpb.Message) bool {
 		return len(msg.GetEntries()) == 0 && rt.seq.isLocal.Load()
 	case raftpb.MsgAppResp:
 		// A duplicate acknowledgment can wait, because it tells the leader nothing new.
-		return r.acknowledged.Swap(msg.GetIndex()) == msg.GetIndex() && !msg.GetReject()
+		return r.lastAckedIndex.Swap(msg.GetIndex()) == msg.GetIndex() && !msg.GetReject()
 	}
 	return false
 }

@@ -50,8 +50,8 @@ func (m *Member) Read(
 func (rp *readPath) atHead(
 	ctx context.Context, groups mvcc.GroupSet, serializable bool, fn func(head int64) (evaluate.Result, error),
 ) (evaluate.Result, error) {
-	rp.metrics.reading.Add(1)
-	defer rp.metrics.reading.Add(-1)
+	rp.metrics.inflightReads.Add(1)
+	defer rp.metrics.inflightReads.Add(-1)
 	trace := rp.trace(ctx)
 	for {
 		compacted := rp.backend.space.Compacted()
@@ -117,7 +117,7 @@ func (rp *readPath) revision(ctx context.Context, groups mvcc.GroupSet, serializ
 	// Fast path on the sequencer: skip raft's leadership check if the read is serializable or the cluster has only one
 	// voter.
 	if rp.seq.isLocal.Load() && (serializable || rp.backend.core.IsSoleVoter()) {
-		if rev := rp.backend.line.Present(); rp.backend.line.IsSettled(groups, rev) {
+		if rev := rp.backend.line.Current(); rp.backend.line.IsSettled(groups, rev) {
 			return rev, nil
 		}
 	}
@@ -150,7 +150,7 @@ func (rp *readPath) linearizableRevision(ctx context.Context, groups mvcc.GroupS
 	if err != nil && ctx.Err() != nil {
 		err = rp.cause(ctx)
 	}
-	rp.metrics.confirmation(err)
+	rp.metrics.observeReadIndex(err)
 	return p.Revision, err
 }
 

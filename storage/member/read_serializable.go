@@ -18,8 +18,8 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 	if rp.seq.isLocal.Load() {
 		wait, cancel := rp.withRequestTimeout(ctx)
 		defer cancel()
-		rev := rp.backend.line.Present()
-		err := rp.unlessStuck(wait, func(ctx context.Context) error { return rp.backend.line.WaitSettled(ctx, groups, rev) })
+		rev := rp.backend.line.Current()
+		err := rp.waitUnlessStuck(wait, func(ctx context.Context) error { return rp.backend.line.WaitSettled(ctx, groups, rev) })
 		if err == nil {
 			return rev, nil
 		}
@@ -28,7 +28,7 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 		}
 	}
 	// Clients should not see the revision decrease, so try to read at the highest revision that they may have seen.
-	shown := rp.backend.line.Present()
+	shown := rp.backend.line.Current()
 	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
 		return shown, nil
 	}
@@ -47,10 +47,10 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
 	}
-	if shown := rp.backend.line.Present(); rp.backend.line.Closed() < shown {
+	if shown := rp.backend.line.Current(); rp.backend.line.Closed() < shown {
 		wait, cancel := context.WithTimeout(ctx, rp.cfg.electionTimeout())
 		defer cancel()
-		err := rp.unlessStuck(wait, func(ctx context.Context) error { return rp.backend.line.WaitClosed(ctx, shown) })
+		err := rp.waitUnlessStuck(wait, func(ctx context.Context) error { return rp.backend.line.WaitClosed(ctx, shown) })
 		if err != nil && ctx.Err() != nil {
 			return 0, ctx.Err()
 		}
@@ -63,9 +63,9 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	return rp.backend.line.Closed(), nil
 }
 
-// unlessStuck runs waitFn, but gives up with errStuck if this member stops catching up. Once per tick, waitFn is
+// waitUnlessStuck runs waitFn, but gives up with errStuck if this member stops catching up. Once per tick, waitFn is
 // canceled, and is restarted unless isStuck returns true.
-func (rp *readPath) unlessStuck(ctx context.Context, waitFn func(context.Context) error) error {
+func (rp *readPath) waitUnlessStuck(ctx context.Context, waitFn func(context.Context) error) error {
 	for !rp.isStuck() {
 		tick, cancel := context.WithTimeout(ctx, rp.cfg.TickInterval)
 		err := waitFn(tick)
@@ -79,7 +79,7 @@ func (rp *readPath) unlessStuck(ctx context.Context, waitFn func(context.Context
 
 // isStuck reports whether a read should stop waiting for the closed revision to advance.
 func (rp *readPath) isStuck() bool {
-	still := rp.health.stalledFor(&rp.health.closing)
+	still := rp.health.stalledFor(&rp.health.closedRevStall)
 	if still == 0 {
 		return false
 	}

@@ -37,7 +37,7 @@ func newLagging(t *testing.T) *lagging {
 	require.NoError(t, err)
 	l := &lagging{Member: newMember(Config{})}
 	stores := map[mvcc.GroupID]*mvcc.Store{}
-	cfg := revline.Config{Sink: l, Advanced: l.compactions.advance}
+	cfg := revline.Config{Sink: l, OnAdvance: l.compactions.advance}
 	for i, g := range routes.Groups() {
 		stores[g.ID], err = mvcc.Open(db, g.ID)
 		require.NoError(t, err)
@@ -142,7 +142,7 @@ func TestShownWithoutPromise(t *testing.T) {
 	l := newLagging(t)
 	close(l.readiness.ready)
 	l.cfg.TickInterval, l.cfg.ElectionTicks = time.Hour, 10
-	l.health.closing.ticks.Store(10)
+	l.health.closedRevStall.ticks.Store(10)
 	l.apply(0, 2, &mvcc.Outcome{})
 	l.apply(1, 4, &mvcc.Outcome{})
 	l.backend.line.ObserveRevision(5)

@@ -102,10 +102,10 @@ func (m *Member) tryPublish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if self, found := find(members, m.id.MemberID); found && self.Name == m.cfg.Name && slices.Equal(self.ClientURLs, m.cfg.ClientURLs) {
+	if self, found := findMember(members, m.id.MemberID); found && self.Name == m.cfg.Name && slices.Equal(self.ClientURLs, m.cfg.ClientURLs) {
 		return nil
 	}
-	if err := m.amnesia.awaitUsedLog(ctx); err != nil {
+	if err := m.dataLossGuard.awaitUsedLog(ctx); err != nil {
 		return err
 	}
 	self := Info{ID: m.id.MemberID, Name: m.cfg.Name, ClientURLs: m.cfg.ClientURLs}

@@ -47,8 +47,8 @@ type reconfig struct {
 
 	// changeSem serializes membership changes, because raft accepts only one at a time.
 	changeSem chan struct{}
-	// unsettled is set while the outcome of a proposed membership change is unknown.
-	unsettled atomic.Bool
+	// outcomeUnknown is set while the outcome of a proposed membership change is unknown.
+	outcomeUnknown atomic.Bool
 }
 
 // memberChange is one membership change. Its JSON is part of the protocol between members.
@@ -59,8 +59,8 @@ type memberChange struct {
 	// Publish is set if Kind is UpdateMember and the change sets the member's name and client URLs.
 	Promote bool `json:"promote,omitempty"`
 	Publish bool `json:"publish,omitempty"`
-	// Again is set if the request is a retry. A retry succeeds if the change has already been applied.
-	Again bool `json:"again,omitempty"`
+	// IsRetry is set if the request is a retry. A retry succeeds if the change has already been applied.
+	IsRetry bool `json:"again,omitempty"`
 }
 
 // MemberAdd adds a member with these peer URLs, which must come from ParseURLs. It returns the new member and the
@@ -118,7 +118,7 @@ func (rc *reconfig) request(ctx context.Context, change memberChange) ([]Info, e
 		}
 		// The sequencer changed, so it is unknown whether this attempt took effect. Mark the next attempt as a retry,
 		// so that it succeeds if the change is already applied.
-		change.Again = true
+		change.IsRetry = true
 	}
 }
 
@@ -159,10 +159,10 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 	if err := rc.settle(ctx); err != nil {
 		return nil, err
 	}
-	if !change.Again || !rc.isApplied(change) {
+	if !change.IsRetry || !rc.isApplied(change) {
 		err := rc.makeChange(ctx, change)
 		if change.Promote {
-			rc.metrics.promotion(err)
+			rc.metrics.observePromotion(err)
 		}
 		if err != nil {
 			return nil, err
@@ -181,7 +181,7 @@ func (rc *reconfig) serveChange(ctx context.Context, payload []byte) ([]byte, er
 // because a change can commit after its request has timed out, and the next change must be checked against the final
 // member list.
 func (rc *reconfig) settle(ctx context.Context) error {
-	if !rc.unsettled.Load() {
+	if !rc.outcomeUnknown.Load() {
 		return nil
 	}
 	// Propose an empty entry and wait until it is applied. Raft applies entries in order, so by then every earlier
@@ -193,7 +193,7 @@ func (rc *reconfig) settle(ctx context.Context) error {
 			rc.membership.changed.notify()
 		})
 	})
-	rc.unsettled.Store(err != nil)
+	rc.outcomeUnknown.Store(err != nil)
 	return err
 }
 
@@ -287,7 +287,7 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 	id := change.Info.ID
 	done := func() bool {
 		r := rc.backend.core.Replicas()
-		have, found := find(rc.membership.list(), id)
+		have, found := findMember(rc.membership.list(), id)
 		same := found && string(have.row()) == string(change.Info.row())
 		switch change.Kind {
 		case group.AddVoter:
@@ -301,11 +301,11 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 		}
 	}
 	err := rc.proposeUntil(ctx, done, func() {
-		rc.unsettled.Store(true)
+		rc.outcomeUnknown.Store(true)
 		rc.backend.core.ProposeConfChange(rc.backend.core.Replicas(), change.Kind, id, change.Info.row())
 	})
 	if err == nil {
-		rc.unsettled.Store(false)
+		rc.outcomeUnknown.Store(false)
 	}
 	return err
 }

@@ -12,7 +12,7 @@ import (
 // checkChange also copies the member's unchanged fields into change.Info.
 func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error {
 	members := rc.membership.list()
-	have, found := find(members, change.Info.ID)
+	have, found := findMember(members, change.Info.ID)
 	removed := rc.membership.isRemoved(change.Info.ID)
 	adds := change.Kind == group.AddLearner || change.Kind == group.AddVoter && !change.Promote
 	if !adds && !found {

@@ -19,11 +19,11 @@ const (
 func (rc *reconfig) checkPromote(ctx context.Context, learner Info) error {
 	ctx, cancel := rc.withRequestTimeout(ctx)
 	defer cancel()
-	err := rc.inSync(ctx, learner.ID)
+	err := rc.checkInSync(ctx, learner.ID)
 	// Retry while a group has no leader.
 	for errors.Is(err, group.ErrNoLeader) {
 		if err = rc.seq.awaitChange(ctx); err == nil {
-			err = rc.inSync(ctx, learner.ID)
+			err = rc.checkInSync(ctx, learner.ID)
 		}
 	}
 	if err != nil || rc.cfg.LaxReconfig {
@@ -36,11 +36,11 @@ func (rc *reconfig) checkPromote(ctx context.Context, learner Info) error {
 	return nil
 }
 
-// inSync returns ErrLearnerNotReady unless the given learner is in sync in every group. It returns
+// checkInSync returns ErrLearnerNotReady unless the given learner is in sync in every group. It returns
 // group.ErrNoLeader if a group has no leader to ask.
-func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
+func (rc *reconfig) checkInSync(ctx context.Context, learner uint64) error {
 	for i := range rc.backend.replicas {
-		if err := rc.askCaughtUp(ctx, caughtUpRequest{Place: i, Learner: learner}); err != nil {
+		if err := rc.askCaughtUp(ctx, caughtUpRequest{GroupIndex: i, Learner: learner}); err != nil {
 			return err
 		}
 	}
@@ -51,8 +51,8 @@ func (rc *reconfig) inSync(ctx context.Context, learner uint64) error {
 // it reports ready, because cluster tools then try to promote it at once.
 func (rc *reconfig) waitInSync(ctx context.Context) {
 	for {
-		self, found := find(rc.membership.list(), rc.id.MemberID)
-		if found && (!self.IsLearner || rc.inSync(ctx, self.ID) == nil) || rc.seq.awaitChange(ctx) != nil {
+		self, found := findMember(rc.membership.list(), rc.id.MemberID)
+		if found && (!self.IsLearner || rc.checkInSync(ctx, self.ID) == nil) || rc.seq.awaitChange(ctx) != nil {
 			return
 		}
 	}
@@ -60,16 +60,16 @@ func (rc *reconfig) waitInSync(ctx context.Context) {
 
 // caughtUpRequest asks a group's leader whether a learner is in sync in that group.
 type caughtUpRequest struct {
-	// Place identifies the raft group by its zero-based position among all groups, sorted by ID.
-	Place   int    `json:"part"`
-	Learner uint64 `json:"learner"`
+	// GroupIndex identifies the raft group by its zero-based position among all groups, sorted by ID.
+	GroupIndex int    `json:"part"`
+	Learner    uint64 `json:"learner"`
 }
 
-// askCaughtUp runs isCaughtUp on the group's leader, which alone tracks the learner's progress.
+// askCaughtUp runs checkCaughtUp on the group's leader, which alone tracks the learner's progress.
 func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpRequest) error {
-	leader := rc.backend.replicas[q.Place].Status().Leader
+	leader := rc.backend.replicas[q.GroupIndex].Status().Leader
 	if leader == rc.id.MemberID {
-		return rc.isCaughtUp(ctx, q)
+		return rc.checkCaughtUp(ctx, q)
 	}
 	if leader == 0 || rc.network.peers == nil {
 		return group.ErrNoLeader
@@ -84,15 +84,15 @@ func (rc *reconfig) askCaughtUp(ctx context.Context, q caughtUpRequest) error {
 // serveCaughtUp answers a caughtUpRequest. It returns no error if the learner is in sync.
 func (rc *reconfig) serveCaughtUp(ctx context.Context, payload []byte) ([]byte, error) {
 	var q caughtUpRequest
-	if err := json.Unmarshal(payload, &q); err != nil || q.Place < 0 || q.Place >= len(rc.backend.replicas) {
+	if err := json.Unmarshal(payload, &q); err != nil || q.GroupIndex < 0 || q.GroupIndex >= len(rc.backend.replicas) {
 		return nil, errors.New("member: received a malformed request to check whether a learner has caught up")
 	}
-	return nil, rc.isCaughtUp(ctx, q)
+	return nil, rc.checkCaughtUp(ctx, q)
 }
 
-// isCaughtUp returns ErrLearnerNotReady if the learner is unreachable, or too far behind in the group.
-func (rc *reconfig) isCaughtUp(ctx context.Context, q caughtUpRequest) error {
-	all, err := rc.backend.replicas[q.Place].progress(ctx)
+// checkCaughtUp returns ErrLearnerNotReady if the learner is unreachable, or too far behind in the group.
+func (rc *reconfig) checkCaughtUp(ctx context.Context, q caughtUpRequest) error {
+	all, err := rc.backend.replicas[q.GroupIndex].progress(ctx)
 	if err != nil {
 		return err
 	}

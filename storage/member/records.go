@@ -162,7 +162,7 @@ func (m *Member) LinearizableRecords(
 }
 
 func (rs *records) getLatest(ctx context.Context, name string) (version int64, rows map[string][]byte, err error) {
-	reply, err := rs.seq.ask(ctx, methodRecords, []byte(name))
+	reply, err := rs.seq.callIdempotent(ctx, methodRecords, []byte(name))
 	if err != nil {
 		return 0, nil, err
 	}

@@ -18,10 +18,10 @@ type replica struct {
 	// laggards tracks the followers that are catching up from a snapshot, so that the leader keeps the log entries that
 	// they will need next.
 	laggards laggards
-	// receiving is the number of snapshots being received.
-	receiving atomic.Int64
-	// acknowledged is the log index in this replica's last response to a raft append.
-	acknowledged atomic.Uint64
+	// incomingSnapshots is the number of snapshots being received.
+	incomingSnapshots atomic.Int64
+	// lastAckedIndex is the log index in this replica's last response to a raft append.
+	lastAckedIndex atomic.Uint64
 	// completed is the ID of the last multi-group change that this group applied before the current epoch.
 	completed atomic.Uint64
 }

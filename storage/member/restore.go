@@ -41,8 +41,8 @@ type RestoreConfig struct {
 	Logger  *slog.Logger
 }
 
-// Restored describes the result of Restore.
-type Restored struct {
+// RestoreResult describes the result of Restore.
+type RestoreResult struct {
 	ClusterID, MemberID uint64
 	// Revision and Compacted are the member's initial revision and compacted revision.
 	Revision, Compacted int64
@@ -66,7 +66,7 @@ type BackupFiles struct {
 //
 // A failed Restore leaves nothing behind. After a disk failure the caller must not close cfg.File, which may still be
 // in use.
-func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
+func Restore(ctx context.Context, cfg RestoreConfig) (_ RestoreResult, err error) {
 	if cfg.FS == nil {
 		cfg.FS = engine.OSFS()
 	}
@@ -77,36 +77,36 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 		cfg.Routes = route.CoreOnly()
 	}
 	if f := cfg.Files; f != nil && f.Plan.Backup.Routes != cfg.Routes.String() {
-		return Restored{}, fmt.Errorf("a restore cannot change the raft groups: the backup has %q, but %q was requested",
+		return RestoreResult{}, fmt.Errorf("a restore cannot change the raft groups: the backup has %q, but %q was requested",
 			f.Plan.Backup.Routes, cfg.Routes.String())
 	}
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)
 	if err != nil {
-		return Restored{}, err
+		return RestoreResult{}, err
 	}
 	self, err := initial.Member(cfg.Name)
 	if err != nil {
-		return Restored{}, err
+		return RestoreResult{}, err
 	}
 	if err := initial.CheckAdvertised(ctx, cfg.Name, cfg.PeerURLs, ResolveTCP); err != nil {
-		return Restored{}, err
+		return RestoreResult{}, err
 	}
 	cfg.Dir = cfg.FS.PathJoin(cfg.Dir) // Clean the path, so that prepareCleanup and DataDir see the same directory.
 	remove, err := prepareCleanup(cfg.FS, cfg.Dir)
 	if err != nil {
-		return Restored{}, err
+		return RestoreResult{}, err
 	}
 	dir, err := OpenDataDir(DataDirConfig{Dir: cfg.Dir, FS: cfg.FS, Logger: cfg.Logger})
 	if err != nil {
 		_, stateErr := cfg.FS.Stat(cfg.FS.PathJoin(cfg.Dir, stateName))
 		if !errors.Is(stateErr, fs.ErrNotExist) || errors.Is(err, ErrLocked) {
-			return Restored{}, err // Do not clean up, because the directory may belong to another process.
+			return RestoreResult{}, err // Do not clean up, because the directory may belong to another process.
 		}
-		return Restored{}, errors.Join(err, remove())
+		return RestoreResult{}, errors.Join(err, remove())
 	}
 	if _, isMember := dir.Identity(); isMember {
 		// The directory was empty at the earlier check, but another process has filled it meanwhile. Do not clean up.
-		return Restored{}, errors.Join(fmt.Errorf("data directory %s already contains a member's data", cfg.Dir), dir.Close())
+		return RestoreResult{}, errors.Join(fmt.Errorf("data directory %s already contains a member's data", cfg.Dir), dir.Close())
 	}
 	defer func() {
 		err = errors.Join(err, dir.Close())
@@ -120,14 +120,14 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ Restored, err error) {
 	}
 	res, err := restoreState(ctx, cfg, dir)
 	if err != nil {
-		return Restored{}, err
+		return RestoreResult{}, err
 	}
 	if err := dir.writeOrigin(origin{Revision: res.Revision, Compacted: res.Compacted, Source: res.source}); err != nil {
-		return Restored{}, err
+		return RestoreResult{}, err
 	}
 	// Create the VERSION file last, because it marks the data directory as complete.
 	if _, _, err := dir.Bind(id, cfg.Version); err != nil {
-		return Restored{}, fmt.Errorf("member: %w", err)
+		return RestoreResult{}, fmt.Errorf("member: %w", err)
 	}
 	res.ClusterID, res.MemberID = id.ClusterID, id.MemberID
 	return res, nil
@@ -191,16 +191,16 @@ const (
 )
 
 // restoreState creates the Pebble database in dir, and fills it from the backup or snapshot file in cfg.
-func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restored, error) {
+func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (RestoreResult, error) {
 	if err := cfg.FS.MkdirAll(dir.StateDir(), dirMode); err != nil {
-		return Restored{}, err
+		return RestoreResult{}, err
 	}
 	if f := cfg.Files; f != nil {
 		if err := f.Repository.Copy(ctx, f.Plan.Backup, cfg.FS, dir.StateDir(), f.Progress); err != nil {
-			return Restored{}, err
+			return RestoreResult{}, err
 		}
 	}
-	var res Restored // The goroutine below owns res until it sends on the done channel.
+	var res RestoreResult // The goroutine below owns res until it sends on the done channel.
 	done, failed := make(chan error, 1), make(chan error, 1)
 	fail := func(err error) {
 		select {
@@ -228,16 +228,16 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 	case err := <-done:
 		return res, err
 	case err := <-failed:
-		return Restored{}, fmt.Errorf("%w: %w", errUnwritable, err)
+		return RestoreResult{}, fmt.Errorf("%w: %w", errUnwritable, err)
 	}
 }
 
 // errUnwritable means that the state could not be written.
 var errUnwritable = errors.New("cannot write to the data directory")
 
-func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Restored) error {
+func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *RestoreResult) error {
 	if f := cfg.Files; f != nil {
-		rs := backup.Restore{Repository: f.Repository, DB: db, Keep: isRestored, Bump: cfg.BumpRevision, Progress: f.Progress}
+		rs := backup.Restore{Repository: f.Repository, DB: db, Keep: shouldRestoreRecord, Bump: cfg.BumpRevision, Progress: f.Progress}
 		err := rs.Run(ctx, f.Plan)
 		res.Revision, res.Compacted, res.source = rs.Revision, rs.Compacted, rs.Source(f.Plan)
 		return err
@@ -286,9 +286,9 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	return to.Finish(revision, compacted, scrubbed)
 }
 
-// isRestored reports whether a restore keeps the given record. The secret that signs tokens is left out, because anyone
+// shouldRestoreRecord reports whether a restore keeps the given record. The secret that signs tokens is left out, because anyone
 // with the backup could use it to forge tokens.
-func isRestored(table, row string) bool {
+func shouldRestoreRecord(table, row string) bool {
 	return table == auth.Table && !auth.IsSecret(row) || table == alarm.Table
 }
 

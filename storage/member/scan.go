@@ -58,7 +58,7 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 			})
 			// Retry only after ErrNoTombstones. It means that a raft snapshot with an unfinished bulk delete arrived
 			// after the call to finishDeletes.
-			if !errors.Is(err, mvcc.ErrNoTombstones) {
+			if !errors.Is(err, mvcc.ErrTombstonesPending) {
 				return err
 			}
 		}

@@ -112,8 +112,8 @@ func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 		// Yield to other goroutines between the steps.
 		err := r.store.ScrubTo(rev, scrubRows, func() bool {
 			worked = true
-			s.metrics.pause.Observe(milliseconds(s.cfg.Clock.Since(step)))
-			s.history.makeRoom(ctx)
+			s.metrics.compactionPause.Observe(milliseconds(s.cfg.Clock.Since(step)))
+			s.history.enforceSizeLimit(ctx)
 			runtime.Gosched()
 			step = s.cfg.Clock.Now()
 			return ctx.Err() == nil
@@ -127,9 +127,9 @@ func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 	}
 	if worked && ctx.Err() == nil {
 		s.metrics.compaction.Observe(milliseconds(s.cfg.Clock.Since(began)))
-		s.metrics.compacted.Store(s.cfg.Clock.Now().Unix())
+		s.metrics.lastCompactionTime.Store(s.cfg.Clock.Now().Unix())
 	}
-	return s.forgetTimes()
+	return s.pruneTimestamps()
 }
 
 // scrubbed returns true if all groups have deleted the versions that a compaction at rev has freed.
@@ -164,10 +164,10 @@ func (s *scrubber) wait(ctx context.Context, rev int64) error {
 	}
 }
 
-// forgetTimes deletes revision timestamps once they are older than the history's longest retention period.
-func (s *scrubber) forgetTimes() error {
+// pruneTimestamps deletes revision timestamps once they are older than the history's longest retention period.
+func (s *scrubber) pruneTimestamps() error {
 	for _, r := range s.backend.replicas {
-		if err := r.store.ForgetTimes(s.history.timesHorizon(), s.cfg.Clock.Now()); err != nil {
+		if err := r.store.PruneTimestamps(s.history.timesHorizon(), s.cfg.Clock.Now()); err != nil {
 			return fmt.Errorf("member: cannot delete old revision timestamps of raft group %q: %w", r.name, err)
 		}
 	}

@@ -56,7 +56,7 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 }
 
 // call sends an RPC to the sequencer. It returns group.ErrLeaderChanged if the sequencer changes or disconnects midway.
-// The RPC may or may not have run in that case. For an idempotent RPC, use [sequencerLink.ask], which retries instead.
+// The RPC may or may not have run in that case. For an idempotent RPC, use [sequencerLink.callIdempotent], which retries instead.
 func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	err = sl.retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)
@@ -73,9 +73,9 @@ func (sl *sequencerLink) callOnce(ctx context.Context, method byte, payload []by
 	return sl.callRemote(ctx, method, payload)
 }
 
-// ask is like sequencerLink.call, but retries at the next sequencer if the current one is lost. The RPC must be
+// callIdempotent is like sequencerLink.call, but retries at the next sequencer if the current one is lost. The RPC must be
 // idempotent.
-func (sl *sequencerLink) ask(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
+func (sl *sequencerLink) callIdempotent(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	ctx, cancel := sl.withRequestTimeout(ctx)
 	defer cancel()
 	err = sl.retry(ctx, func(ctx context.Context) error {

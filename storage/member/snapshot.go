@@ -47,7 +47,7 @@ func (bk *backups) snapshot(ctx context.Context, begin func(size int64) io.Write
 	}
 	defer view.Close()
 	src := snapshot.Source{View: view}
-	if err := bk.describe(&src); err != nil {
+	if err := bk.addClusterData(&src); err != nil {
 		return err
 	}
 	b, err := snapshot.New(ctx, src)
@@ -76,8 +76,8 @@ func (bk *backups) newView(ctx context.Context) (*mvcc.View, error) {
 	}
 }
 
-// describe reads the members, users and alarms from src.View, and adds them to src for the snapshot file.
-func (bk *backups) describe(src *snapshot.Source) error {
+// addClusterData reads the members, users and alarms from src.View, and adds them to src for the snapshot file.
+func (bk *backups) addClusterData(src *snapshot.Source) error {
 	version, rows, err := src.View.Records(auth.Table)
 	if err != nil {
 		return err

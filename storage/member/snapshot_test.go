@@ -128,7 +128,7 @@ func sameStore(t *testing.T, want, got *member.Member) {
 func fillMember(t *testing.T, m *member.Member, seed uint64, steps int) {
 	t.Helper()
 	model, gen := sim.NewModel(), sim.NewGenerator(seed)
-	gen.Keys, gen.BigValue = nil, 20_000
+	gen.Keys, gen.MaxBigValueBytes = nil, 20_000
 	for _, k := range groupKeys {
 		gen.Keys = append(gen.Keys, []byte(k), []byte(k+"/2"))
 	}

@@ -29,7 +29,7 @@ func TestSlowWriteIsReportedOnce(t *testing.T) {
 	var out strings.Builder
 	m := newMember(Config{Logger: slog.New(slog.NewTextHandler(&out, nil))})
 	m.backend.dir, m.backend.logs = &DataDir{fs: engine.NewMem(), dir: "data"}, logFiles{}
-	for _, took := range []time.Duration{0, slowWrite - 1, slowWrite, slowWrite + 1, time.Hour, 0, slowWrite + 2, slowWrite + 3} {
+	for _, took := range []time.Duration{0, slowLogWriteThreshold - 1, slowLogWriteThreshold, slowLogWriteThreshold + 1, time.Hour, 0, slowLogWriteThreshold + 2, slowLogWriteThreshold + 3} {
 		m.placer.reportSlow(took)
 	}
 	require.Equal(t, 2, strings.Count(out.String(), "disk is slow"), out.String())

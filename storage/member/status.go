@@ -29,12 +29,12 @@ func (m *Member) Status() Status {
 		ClusterID: m.id.ClusterID, MemberID: m.id.MemberID,
 		Leader: s.Leader, Term: s.Term, Index: s.Commit, AppliedIndex: m.backend.core.AppliedIndex(),
 		IsLearner: slices.Contains(r.Learners, m.id.MemberID),
-		DBSize:    emptyBytes + m.Bytes(),
+		DBSize:    emptyDBSize + m.Bytes(),
 	}
 }
 
-// emptyBytes is the size of an empty etcd database. It keeps Status.DBSize above 0, because tools divide by that size.
-const emptyBytes = 20 << 10
+// emptyDBSize is the size of an empty etcd database. It keeps Status.DBSize above 0, because tools divide by that size.
+const emptyDBSize = 20 << 10
 
 // Leader returns the ID of core's leader, or 0 if none is known.
 func (m *Member) Leader() uint64 { return m.backend.core.Status().Leader }
@@ -83,7 +83,7 @@ func (m *Member) Groups() []GroupStatus {
 }
 
 // Revision returns the greatest revision that clients may see.
-func (m *Member) Revision() int64 { return m.backend.line.Present() }
+func (m *Member) Revision() int64 { return m.backend.line.Current() }
 
 // Closed returns the greatest revision r such that this member has applied every change up to r.
 func (m *Member) Closed() int64 { return m.backend.line.Closed() }

@@ -38,11 +38,11 @@ type tokenKey struct {
 
 const (
 	tokenKeyBytes = 32
-	// tokenKeyLife is how long a member signs tokens with one key. The key is accepted for twice as long.
-	tokenKeyLife = 24 * time.Hour
-	// tokenKeyAhead is how long a member waits before it signs with a new key, so that the other members can fetch the
+	// tokenKeyRotationPeriod is how long a member signs tokens with one key. The key is accepted for twice as long.
+	tokenKeyRotationPeriod = 24 * time.Hour
+	// tokenKeyActivationDelay is how long a member waits before it signs with a new key, so that the other members can fetch the
 	// key first.
-	tokenKeyAhead = time.Hour
+	tokenKeyActivationDelay = time.Hour
 	// tokenKeyInterval is how often a member fetches the other members' token-signing keys.
 	tokenKeyInterval = 10 * time.Minute
 	// maxTokenKeys bounds the number of a member's token-signing keys. It allows for the previous, the current and the
@@ -54,16 +54,16 @@ const (
 func (k *tokenKeys) renew(now time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if len(k.own) == 0 || !now.Before(k.own[0].activeFrom.Add(tokenKeyLife-tokenKeyAhead)) {
+	if len(k.own) == 0 || !now.Before(k.own[0].activeFrom.Add(tokenKeyRotationPeriod-tokenKeyActivationDelay)) {
 		key := tokenKey{make([]byte, tokenKeyBytes), now}
 		if len(k.own) > 0 {
-			key.activeFrom = now.Add(tokenKeyAhead)
+			key.activeFrom = now.Add(tokenKeyActivationDelay)
 		}
 		_, _ = rand.Read(key.key) // never fails
 		k.own = slices.Insert(k.own, 0, key)
 	}
 	for i := 1; i < len(k.own); i++ {
-		if !now.Before(k.own[i-1].activeFrom.Add(tokenKeyLife)) {
+		if !now.Before(k.own[i-1].activeFrom.Add(tokenKeyRotationPeriod)) {
 			k.own = slices.Clip(k.own[:i])
 		}
 	}
@@ -99,8 +99,8 @@ func (k *tokenKeys) of(id uint64) [][]byte {
 	return k.others[id]
 }
 
-// HaveTokenKeys reports whether the cluster's format level lets each member sign auth tokens with its own key.
-func (m *Member) HaveTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
+// SupportsTokenKeys reports whether the cluster's format level lets each member sign auth tokens with its own key.
+func (m *Member) SupportsTokenKeys() bool { return m.Formats() >= group.TokenKeyFormats }
 
 // loop periodically renews this member's token-signing keys, and fetches the other members' keys. It also measures the
 // offset of each member's clock, because a token's expiry time is based on the clock of the member that issued the

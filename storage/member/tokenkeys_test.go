@@ -20,7 +20,7 @@ func TestTokenKeysAreRenewed(t *testing.T) {
 		require.LessOrEqual(t, len(keys), maxTokenKeys)
 		for _, key := range keys {
 			if last, ok := used[string(key)]; ok {
-				require.LessOrEqual(t, now.Sub(last), tokenKeyLife)
+				require.LessOrEqual(t, now.Sub(last), tokenKeyRotationPeriod)
 			}
 			if _, ok := told[string(key)]; !ok {
 				told[string(key)] = now

@@ -107,12 +107,12 @@ func (c *Config) catchUpTruncateIndex(log *group.Log, maxIndex uint64) uint64 {
 	first, _ := log.FirstIndex()
 	from := min(max(maxIndex-min(maxIndex, c.CatchUpEntries), first-1), maxIndex)
 	return from + uint64(sort.Search(int(maxIndex-from), func(i int) bool {
-		return bytesFor(log, from+uint64(i)) <= maxCatchUpBytes
+		return logBytesAfter(log, from+uint64(i)) <= maxCatchUpBytes
 	}))
 }
 
-// bytesFor returns the disk space needed to keep the entries after the given index.
-func bytesFor(log *group.Log, index uint64) int64 {
+// logBytesAfter returns the disk space needed to keep the entries after the given index.
+func logBytesAfter(log *group.Log, index uint64) int64 {
 	// Use the size of the entries or the size of the log files that hold them, whichever is larger. The file size is 0
 	// if the log is stored in Pebble.
 	return max(log.BytesBehind(index), log.PinnedBytes(index+1))
@@ -130,7 +130,7 @@ func (tr *truncator) updateLaggards(ctx context.Context) {
 		if err != nil {
 			return // The member is stopping.
 		}
-		r.laggards.updateProgress(all, tr.cfg.catchUpTruncateIndex(r.log, r.AppliedIndex()), tr.network.isGone)
+		r.laggards.updateProgress(all, tr.cfg.catchUpTruncateIndex(r.log, r.AppliedIndex()), tr.network.isLongSilent)
 		for held := r.heldBytes(); held > tr.cfg.HeldLogBytes; held = r.heldBytes() {
 			for _, id := range r.laggards.dropSlowest() {
 				tr.cfg.Logger.Warn("a member is still too far behind after a snapshot, "+

@@ -292,7 +292,7 @@ func TestIdleLogKeepsLittle(t *testing.T) {
 // largeRows simulates a log that is stored in a database. The log has 100 entries of 100 MiB each.
 type largeRows struct{ group.RowLogs }
 
-func (largeRows) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) error) (s raftlog.Stored, begun bool, err error) {
+func (largeRows) Load(_ mvcc.GroupID, entry func(raftlog.Position, int) error) (s raftlog.LogState, begun bool, err error) {
 	for i := range uint64(100) {
 		err = errors.Join(err, entry(raftlog.Position{Index: i + 1, Term: 1}, 100<<20))
 	}

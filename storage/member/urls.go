@@ -79,8 +79,8 @@ func ResolveTCPWith(ctx context.Context, resolver *net.Resolver, hostPort string
 	return net.JoinHostPort(best.Unmap().String(), port), nil
 }
 
-// sameEndpoints returns an error that describes how two lists of URLs differ, or nil if they are equal.
-func sameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
+// checkSameEndpoints returns an error that describes how two lists of URLs differ, or nil if they are equal.
+func checkSameEndpoints(ctx context.Context, a, b []string, resolve Resolver) error {
 	if len(a) != len(b) {
 		return fmt.Errorf("the flags list different numbers of URLs for this member: "+
 			"%d in --initial-cluster, %d in --initial-advertise-peer-urls", len(a), len(b))

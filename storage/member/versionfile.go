@@ -139,7 +139,7 @@ func (d *DataDir) readVersion() (*versionFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot read %s: %w", d.path(versionName), err)
 	}
-	v, err := decodeVersion(content, d.newest)
+	v, err := decodeVersion(content, d.maxFormats)
 	if errors.Is(err, errNewerFormat) {
 		return nil, fmt.Errorf("refusing to open data directory %s: %w; upgrade the binary", d.dir, err)
 	}

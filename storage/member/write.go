@@ -20,7 +20,7 @@ type writePath struct {
 	backend     *backend
 	network     *network
 	seq         *sequencerLink
-	pauses      *pauses
+	pauses      *pauseDetector
 	compactions *compactions
 	records     *records
 	leases      *leases
@@ -73,7 +73,7 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked evalu
 	if ctx.Err() != nil {
 		return evaluate.Result{}, wp.cause(ctx) // Do not send a request whose caller has given up.
 	}
-	b, p := wp.newBatch(), &group.Proposal{Checked: checked}
+	b, p := wp.newBatch(), &group.Proposal{TableVersion: checked}
 	p.Set(ctx, op, nil)
 	if !b.addRemote(p) {
 		return evaluate.Result{}, group.ErrNotSequencer
@@ -124,7 +124,7 @@ func runsDuringCorruptAlarm(op evaluate.Op) bool {
 // tryLocal makes one attempt to run a request on this member. A large delete needs its keys counted in advance. If the
 // count is missing, tryLocal returns an *evaluate.UncountedError.
 func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (res evaluate.Result, err error) {
-	b, p := wp.newBatch(), &group.Proposal{Checked: checked}
+	b, p := wp.newBatch(), &group.Proposal{TableVersion: checked}
 	p.Set(ctx, op, nil)
 	err = evaluate.ErrMultiGroup
 	if b.addLocal(p) {
@@ -140,8 +140,8 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, checked evalu
 	return res, err
 }
 
-// unsettledPause is the delay before a large delete is retried, if the store was too busy to count the keys.
-const unsettledPause = 10 * time.Millisecond
+// countRetryDelay is the delay before a large delete is retried, if the store was too busy to count the keys.
+const countRetryDelay = 10 * time.Millisecond
 
 // count counts the keys that a large delete would remove. Evaluation refuses such a delete until its keys are counted,
 // so the caller must retry the request with the returned counts.
@@ -151,8 +151,8 @@ func (wp *writePath) count(ctx context.Context, u *evaluate.UncountedError) (eva
 	}
 	defer wp.release()
 	counts, err := u.Count(wp.untilStop(ctx))
-	if err == nil && u.Unsettled(ctx, counts) {
-		_ = wp.await(ctx, wp.stopCtx.Done(), unsettledPause) // The next attempt notices if ctx has ended.
+	if err == nil && u.WasBusy(ctx, counts) {
+		_ = wp.await(ctx, wp.stopCtx.Done(), countRetryDelay) // The next attempt notices if ctx has ended.
 	}
 	return counts, err
 }

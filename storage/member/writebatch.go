@@ -26,7 +26,7 @@ func (wp *writePath) newBatch() WriteBatch { return WriteBatch{writes: wp} }
 // Add tries to add a request to the batch. It returns false for some requests, such as range deletes. The caller must
 // then use [Member.Do] instead.
 //
-// When an added request finishes, the caller must check the outcome with [MustRetry]. The caller must also report each
+// When an added request finishes, the caller must check the outcome with [NeedsRetry]. The caller must also report each
 // added request to [Member.ObserveWrite] or [Member.ObserveAbandonedWrite].
 func (b *WriteBatch) Add(p *group.Proposal) (ok bool) {
 	wp := b.writes
@@ -43,9 +43,9 @@ func (b *WriteBatch) Add(p *group.Proposal) (ok bool) {
 	return ok
 }
 
-// MustRetry reports whether a write that failed with err in a WriteBatch must be repeated with Member.Do. Such a write
+// NeedsRetry reports whether a write that failed with err in a WriteBatch must be repeated with Member.Do. Such a write
 // had no effect.
-func MustRetry(err error) bool {
+func NeedsRetry(err error) bool {
 	return errors.Is(err, group.ErrNotSequencer) || errors.Is(err, evaluate.ErrMultiGroup) ||
 		errors.Is(err, evaluate.ErrMirroring) || errors.Is(err, evaluate.ErrRecordsChanged)
 }
@@ -82,7 +82,7 @@ func (b *WriteBatch) addRemote(p *group.Proposal) bool {
 		return false
 	}
 	f := &forwarded{pending: &wp.pending, proposal: p}
-	f.Caller, p.Executor = f, f
+	f.UserData, p.Executor = f, f
 	b.remote = append(b.remote, f)
 	return true
 }

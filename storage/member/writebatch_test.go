@@ -40,7 +40,7 @@ func (a *tally) Finished(ps []*group.Proposal) {
 		} else {
 			a.done.Add(1)
 		}
-		p.Caller.(*atomic.Int32).Add(1)
+		p.UserData.(*atomic.Int32).Add(1)
 	}
 }
 
@@ -59,10 +59,10 @@ func TestEachWriteFinishesOnce(t *testing.T) {
 			for !closed.Load() {
 				batch := m.NewWriteBatch()
 				for i := range 16 * len(groupKeys) {
-					p := &group.Proposal{Caller: new(atomic.Int32)}
+					p := &group.Proposal{UserData: new(atomic.Int32)}
 					p.Set(t.Context(), &evaluate.Put{Key: fmt.Append([]byte(groupKeys[i%4]), c, i)}, &all)
 					if batch.Add(p) {
-						told[c] = append(told[c], p.Caller.(*atomic.Int32))
+						told[c] = append(told[c], p.UserData.(*atomic.Int32))
 					}
 				}
 				batch.Submit()

@@ -9,10 +9,10 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// Adoption configures Adopt.
-type Adoption struct {
-	// At is the revision of the backup. Newer versions in the checkpoint are dropped.
-	At int64
+// AdoptConfig configures Adopt.
+type AdoptConfig struct {
+	// BackupRevision is the revision of the backup. Newer versions in the checkpoint are dropped.
+	BackupRevision int64
 	// Revision and Compacted are the restored cluster's initial and compacted revisions.
 	// Invariant: At <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
@@ -21,25 +21,25 @@ type Adoption struct {
 	Keep func(table, row string) bool
 }
 
-// Adopted is the result of Adopt.
-type Adopted struct {
-	// Dropped counts the versions that were discarded because they were written while the backup was being taken.
-	Dropped int64
-	// Revoked counts the revoked leases that Adopt recreated because restored keys use them.
-	Revoked int64
+// AdoptResult is the result of Adopt.
+type AdoptResult struct {
+	// DroppedVersions counts the versions that were discarded because they were written while the backup was being taken.
+	DroppedVersions int64
+	// RecreatedLeases counts the revoked leases that Adopt recreated because restored keys use them.
+	RecreatedLeases int64
 }
 
-// revokedTTL is the TTL, in seconds, of a lease that Adopt recreates. A restore can bring back keys whose lease was
+// recreatedLeaseTTL is the TTL, in seconds, of a lease that Adopt recreates. A restore can bring back keys whose lease was
 // revoked during the backup. The short TTL makes these keys expire promptly.
-const revokedTTL = 1
+const recreatedLeaseTTL = 1
 
 // adopter holds the state of one call of Adopt. It writes in batches of limited size.
 type adopter struct {
-	Adoption
-	ctx   context.Context
-	db    *engine.DB
-	batch *engine.Batch
-	found Adopted
+	AdoptConfig
+	ctx    context.Context
+	db     *engine.DB
+	batch  *engine.Batch
+	result AdoptResult
 }
 
 // Adopt turns db, a Pebble checkpoint from a backup, into the initial state of a new cluster. It undoes all changes to
@@ -48,26 +48,26 @@ type adopter struct {
 //
 // Leases cannot be rolled back, because they have no old versions. If a restored key refers to a revoked lease, Adopt
 // recreates the lease.
-func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a Adoption) (Adopted, error) {
-	ad := &adopter{Adoption: a, ctx: ctx, db: db, batch: db.NewBatch()}
+func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a AdoptConfig) (AdoptResult, error) {
+	ad := &adopter{AdoptConfig: a, ctx: ctx, db: db, batch: db.NewBatch()}
 	defer func() { _ = ad.batch.Close() }()
 	if err := ad.run(groups); err != nil {
-		return Adopted{}, fmt.Errorf("mvcc: cannot prepare the backup's data for the restored member: %w", err)
+		return AdoptResult{}, fmt.Errorf("mvcc: cannot prepare the backup's data for the restored member: %w", err)
 	}
-	return ad.found, nil
+	return ad.result, nil
 }
 
 func (ad *adopter) run(groups []GroupID) error {
-	if ad.At < FirstRevision || ad.At > ad.Revision || ad.Compacted > ad.Revision {
+	if ad.BackupRevision < FirstRevision || ad.BackupRevision > ad.Revision || ad.Compacted > ad.Revision {
 		return fmt.Errorf("invalid revisions for a restore: backup revision %d, new cluster's revision %d, compacted revision %d",
-			ad.At, ad.Revision, ad.Compacted)
+			ad.BackupRevision, ad.Revision, ad.Compacted)
 	}
 	for _, g := range groups {
 		s, err := Open(ad.db, g)
 		if err != nil {
 			return err
 		}
-		if err := ad.group(s); err != nil {
+		if err := ad.rollBackGroup(s); err != nil {
 			return fmt.Errorf("cannot restore group %d: %w", g, err)
 		}
 	}
@@ -103,25 +103,25 @@ func (ad *adopter) maybeCommit() error {
 	return ad.commit()
 }
 
-// group rolls one group's store back to the backup's revision, and removes the old cluster's metadata from it.
-func (ad *adopter) group(s *Store) error {
-	if s.Scrubbed() > ad.At {
-		return fmt.Errorf("the data is compacted at revision %d, which is later than the backup's revision %d", s.Scrubbed(), ad.At)
+// rollBackGroup rolls one group's store back to the backup's revision, and removes the old cluster's metadata from it.
+func (ad *adopter) rollBackGroup(s *Store) error {
+	if s.Scrubbed() > ad.BackupRevision {
+		return fmt.Errorf("the data is compacted at revision %d, which is later than the backup's revision %d", s.Scrubbed(), ad.BackupRevision)
 	}
 	// The checkpoint may contain a compaction that was decided after the backup's revision. That compaction must not
 	// take effect.
 	s.DeferCompactions()
 	// Write the remaining tombstones of any pending bulk deletes. A member finishes its bulk deletes before it takes a
 	// backup, but a raft snapshot might bring new bulk deletes during the backup.
-	err := s.FinishDeletes(ad.ctx, ad.At)
+	err := s.FinishDeletes(ad.ctx, ad.BackupRevision)
 	for errors.Is(err, ErrBulkDiffers) {
-		err = s.FinishDeletes(ad.ctx, ad.At)
+		err = s.FinishDeletes(ad.ctx, ad.BackupRevision)
 	}
 	if err != nil {
 		return err
 	}
 	applied := Applied{Revision: ad.Revision, Written: s.applied.Written}
-	lower, upper := s.group.revsKey(nil, Revision{Main: ad.At + 1}), s.group.revsKey(nil, Revision{Main: maxRevision})
+	lower, upper := s.group.revsKey(nil, Revision{Main: ad.BackupRevision + 1}), s.group.revsKey(nil, Revision{Main: maxRevision})
 	// s.each iterates over a fixed view, so the callback may commit batches.
 	err = s.each(lower, upper, func(revs, key []byte) error {
 		freed, err := ad.drop(s, revs, key)
@@ -136,7 +136,7 @@ func (ad *adopter) group(s *Store) error {
 		return err
 	}
 	_, end := s.group.bounds(tableTime)
-	if err := ad.batch.DeleteRange(s.group.timeKey(nil, ad.At+1), end, nil); err != nil {
+	if err := ad.batch.DeleteRange(s.group.timeKey(nil, ad.BackupRevision+1), end, nil); err != nil {
 		return err
 	}
 	for _, d := range s.pending() {
@@ -158,7 +158,7 @@ func (ad *adopter) group(s *Store) error {
 			return err
 		}
 	}
-	for _, name := range []string{metaClosed, metaCompacted, metaConfState, metaDecision, metaRestored, metaUnfinished} {
+	for _, name := range []string{metaClosed, metaCompacted, metaConfState, metaDecision, metaRestored, metaPartlyApplied} {
 		if err := ad.batch.Delete(s.group.metaKey(name), nil); err != nil {
 			return err
 		}
@@ -172,7 +172,7 @@ func (ad *adopter) detach(s *Store, d *bulkDelete) error {
 	lower, upper := s.group.attachBounds(d.Lease)
 	return s.each(lower, upper, func(row, _ []byte) error {
 		_, key := splitAttachKey(row)
-		h, live, err := s.HeadAt(key, ad.At)
+		h, live, err := s.HeadAt(key, ad.BackupRevision)
 		if err != nil || live && h.Lease == d.Lease {
 			return err
 		}
@@ -200,7 +200,7 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	if err = errors.Join(err, closer.Close()); err != nil {
 		return 0, err
 	}
-	ad.found.Dropped++
+	ad.result.DroppedVersions++
 	if h.Lease != 0 {
 		err = ad.batch.Delete(g.attachKey(nil, h.Lease, key), nil)
 	}
@@ -210,7 +210,7 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 	}
 	// If the key had a lease at the backup's revision, put the key back into the lease index.
 	stays := Head{}
-	if err := s.point(key, ad.At, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
+	if err := s.lookup(key, ad.BackupRevision, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
 		return freed, err
 	}
 	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
@@ -251,8 +251,8 @@ func (ad *adopter) repairLeases(g GroupID) error {
 		if !there {
 			// The lease was revoked during the backup, but its keys are being restored. Recreate it with a short TTL,
 			// so that these keys expire.
-			ad.found.Revoked++
-			if err := ad.batch.Set(CoreGroup.leaseKey(nil, id), appendLease(nil, revokedTTL, 0), nil); err != nil {
+			ad.result.RecreatedLeases++
+			if err := ad.batch.Set(CoreGroup.leaseKey(nil, id), appendLease(nil, recreatedLeaseTTL, 0), nil); err != nil {
 				return err
 			}
 			// Commit, so that hasLease finds the lease when the other groups are processed.

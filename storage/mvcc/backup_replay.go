@@ -174,7 +174,7 @@ func (r *Replay) Finish(ctx context.Context, fallbackLeases []Lease) error {
 		candidates[l.ID] = l
 	}
 	for _, s := range stores {
-		err := r.rows.settleAttachments(ctx, s, func(id int64) error {
+		err := r.rows.pruneLeaseIndex(ctx, s, func(id int64) error {
 			l, ok := candidates[id]
 			if !ok {
 				return nil

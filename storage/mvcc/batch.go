@@ -213,7 +213,7 @@ func (b *Batch) add(kind effectKind, r *effectReader) error {
 		return b.addLease(LeaseChange{ID: id, Remaining: remaining, Kind: LeaseCheckpointed}, ttl, remaining)
 	case effectCompact:
 		main := r.num()
-		if before := max(b.store.decided, b.out.Compacted); main <= before {
+		if before := max(b.store.decidedCompaction, b.out.Compacted); main <= before {
 			return fmt.Errorf("compaction at revision %d is out of order: the previous one was at %d", main, before)
 		}
 		b.out.Compactions, b.out.Compacted = append(b.out.Compactions, main), main
@@ -347,15 +347,17 @@ func (b *Batch) detach(lease int64, key []byte) error {
 	return b.rows.Delete(b.keyBuf, nil)
 }
 
-// EpochPosition returns [Applied.Epoch], [Applied.Number] and [Applied.Completed] as they will be once this batch is
+// EpochPosition returns [Applied.Epoch], [Applied.EntryNumber] and [Applied.Completed] as they will be once this batch is
 // committed.
 func (b *Batch) EpochPosition() (epoch, number, completed uint64) {
-	return b.next.Epoch, b.next.Number, b.next.Completed
+	return b.next.Epoch, b.next.EntryNumber, b.next.Completed
 }
 
 // SetEpochPosition sets the group's sequencer epoch, and the number of the last entry applied in that epoch. See
 // [Applied.Epoch].
-func (b *Batch) SetEpochPosition(epoch, number uint64) { b.next.Epoch, b.next.Number = epoch, number }
+func (b *Batch) SetEpochPosition(epoch, number uint64) {
+	b.next.Epoch, b.next.EntryNumber = epoch, number
+}
 
 // SetCompleted records that the group has applied its part of the multi-group change with the given ID.
 func (b *Batch) SetCompleted(id uint64) { b.next.Completed = id }
@@ -408,7 +410,7 @@ func (b *Batch) Len() int {
 func (b *Batch) Commit() (Outcome, error) {
 	s := b.store
 	err := b.addIndex()
-	if err == nil && (b.long || s.unfinished != 0) {
+	if err == nil && (b.long || s.partlyAppliedRev != 0) {
 		err = b.endLong()
 	}
 	if err != nil {
@@ -433,8 +435,8 @@ func (b *Batch) Commit() (Outcome, error) {
 	}
 	s.stats.add(b)
 	if b.out.Compacted > 0 {
-		s.decided = b.out.Compacted
-		if !s.deferred {
+		s.decidedCompaction = b.out.Compacted
+		if !s.compactionsDeferred {
 			s.Compact(b.out.Compacted)
 		}
 	}
@@ -453,7 +455,7 @@ func (b *Batch) commitBulk() error {
 	// Delete the obsolete rows of the lease index.
 	for row := range b.detached {
 		lease, key := splitAttachKey([]byte(row))
-		if b.bulk.needs(lease, key) || s.pending().needs(lease, key) {
+		if b.bulk.needsLeaseRow(lease, key) || s.pending().needsLeaseRow(lease, key) {
 			continue // A bulk delete needs this row to find the key, and will remove the row afterwards.
 		}
 		if err := b.pb.Delete([]byte(row), nil); err != nil {

@@ -16,10 +16,10 @@ func TestCountsAreForgotten(t *testing.T) {
 	s := newScript(t)
 	s.apply([]string{"put a 1"})
 	span := func(i int) mvcc.Span { return mvcc.SpanOf(fmt.Appendf(nil, "k%06d", i), []byte("l")) }
-	known := func(i int) bool { _, ok := s.store.KnownCount(span(i), 2); return ok }
+	known := func(i int) bool { _, ok := s.store.CachedCount(span(i), 2); return ok }
 	const bound = 1024
 	for i := range 3 * bound {
-		s.store.NoteCount(span(i), 2, int64(i))
+		s.store.SetCachedCount(span(i), 2, int64(i))
 		require.True(t, known(i))
 		if i >= bound {
 			require.False(t, known(i-bound))
@@ -27,7 +27,7 @@ func TestCountsAreForgotten(t *testing.T) {
 		}
 	}
 	for i := 2 * bound; i < 3*bound; i++ {
-		n, ok := s.store.KnownCount(span(i), 2)
+		n, ok := s.store.CachedCount(span(i), 2)
 		require.True(t, ok)
 		require.EqualValues(t, i, n)
 	}

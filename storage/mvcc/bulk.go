@@ -71,7 +71,7 @@ type bulkDelete struct {
 	// them, hold either lock.
 	written      int64  // number of tombstones written so far
 	writtenBytes int64  // total size of the keys whose tombstones are written
-	at           []byte // the last key processed so far
+	lastKey      []byte // the last key processed so far
 }
 
 // bulkDeletes holds the pending BulkDeletes of a store, in revision order.
@@ -102,12 +102,12 @@ func (bd bulkDeletes) deletes(key []byte, modRev, maxRev int64, getLease func() 
 
 // deletesHead reports whether any bulk delete up to maxRev removes the given version of a key.
 func (bd bulkDeletes) deletesHead(key []byte, h Head, maxRev int64) bool {
-	return bd.next(key, h, maxRev) != 0
+	return bd.deletedAt(key, h, maxRev) != 0
 }
 
-// next returns the revision of the first bulk delete that removes the given version of a key. It ignores bulk deletes
+// deletedAt returns the revision of the first bulk delete that removes the given version of a key. It ignores bulk deletes
 // after maxRev, and returns 0 if it finds none.
-func (bd bulkDeletes) next(key []byte, h Head, maxRev int64) int64 {
+func (bd bulkDeletes) deletedAt(key []byte, h Head, maxRev int64) int64 {
 	for _, d := range bd {
 		if d.Rev.Main > maxRev {
 			break
@@ -125,13 +125,13 @@ func (bd bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// needs reports whether key must stay in the lease index, because a bulk delete is working through the lease's keys and
+// needsLeaseRow reports whether key must stay in the lease index, because a bulk delete is working through the lease's keys and
 // has not reached this key yet.
 //
 // REQUIRES: Store.commitMu is held.
-func (bd bulkDeletes) needs(lease int64, key []byte) bool {
+func (bd bulkDeletes) needsLeaseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool {
-		return d.Lease == lease && d.spans(key) && bytes.Compare(key, d.at) > 0
+		return d.Lease == lease && d.spans(key) && bytes.Compare(key, d.lastKey) > 0
 	})
 }
 
@@ -141,8 +141,8 @@ func (bd bulkDeletes) mayDetach(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return (d.Lease == 0 || d.Lease == lease) && d.spans(key) })
 }
 
-// in returns the BulkDeletes that might delete keys within span. It ignores BulkDeletes after maxRev.
-func (bd bulkDeletes) in(span Span, maxRev int64) (some bulkDeletes) {
+// overlapping returns the BulkDeletes that might delete keys within span. It ignores BulkDeletes after maxRev.
+func (bd bulkDeletes) overlapping(span Span, maxRev int64) (some bulkDeletes) {
 	for _, d := range bd {
 		if d.Rev.Main <= maxRev && d.Touches(span) {
 			some = append(some, d)
@@ -254,7 +254,7 @@ func (d *bulkDelete) encode() []byte {
 	e.bytes(d.Last)
 	e.num(d.written)
 	e.num(d.writtenBytes)
-	e.bytes(d.at)
+	e.bytes(d.lastKey)
 	return e.buf
 }
 
@@ -277,7 +277,7 @@ func decodeBulk(key, row []byte) (*bulkDelete, error) {
 			Rev: rev, Keys: r.num(), KeyBytes: r.num(), Lease: r.num(),
 			First: bytes.Clone(r.bytes()), Last: bytes.Clone(r.bytes()),
 		},
-		written: r.num(), writtenBytes: r.num(), at: bytes.Clone(r.bytes()),
+		written: r.num(), writtenBytes: r.num(), lastKey: bytes.Clone(r.bytes()),
 	}
 	if r.err == nil && len(r.buf) > 0 {
 		r.err = errors.New("trailing bytes")

@@ -19,17 +19,17 @@ func (s Selection) has(key []byte, h Head, live bool) bool {
 	return live && (s.Lease == 0 || h.Lease == s.Lease) && s.Span.Contains(key)
 }
 
-// Selected summarizes the keys of a Selection at a revision.
-type Selected struct {
-	// At is the revision of the count. Keys is the number of selected keys, and KeyBytes is their total length.
-	At, Keys, KeyBytes int64
+// SelectionStats summarizes the keys of a Selection at a revision.
+type SelectionStats struct {
+	// Revision is the revision of the count. Keys is the number of selected keys, and KeyBytes is their total length.
+	Revision, Keys, KeyBytes int64
 	// First and Last are inclusive bounds of the selected keys. The bounds may be wider than necessary.
 	First, Last []byte
 }
 
-// Change adjusts the counts and bounds after a key's version has changed from prev to cur. prevLive and curLive report
+// ApplyChange adjusts the counts and bounds after a key's version has changed from prev to cur. prevLive and curLive report
 // whether the key existed before and after.
-func (sel *Selected) Change(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
+func (sel *SelectionStats) ApplyChange(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
 	had, has := s.has(key, prev, prevLive), s.has(key, cur, curLive)
 	switch {
 	case has && !had:
@@ -43,7 +43,7 @@ func (sel *Selected) Change(s Selection, key []byte, prev Head, prevLive bool, c
 }
 
 // add extends [First, Last] to include key.
-func (sel *Selected) add(key []byte) {
+func (sel *SelectionStats) add(key []byte) {
 	if sel.First == nil || bytes.Compare(key, sel.First) < 0 {
 		sel.First = bytes.Clone(key)
 	}
@@ -52,19 +52,19 @@ func (sel *Selected) add(key []byte) {
 	}
 }
 
-// ErrUnsettled means that keys cannot be counted right now, because the store is in the middle of applying a very large
+// ErrCountBusy means that keys cannot be counted right now, because the store is in the middle of applying a very large
 // write or a compaction. The caller should retry.
-var ErrUnsettled = errors.New("mvcc: cannot count keys while a large write or a compaction is being applied")
+var ErrCountBusy = errors.New("mvcc: cannot count keys while a large write or a compaction is being applied")
 
-// Select counts the keys of a selection at the newest applied revision.
-func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
+// CountSelection counts the keys of a selection at the newest applied revision.
+func (s *Store) CountSelection(ctx context.Context, sel Selection) (SelectionStats, error) {
 	if sel.Lease != 0 {
-		return s.selectAttached(ctx, sel)
+		return s.countAttached(ctx, sel)
 	}
-	n := Selected{At: s.head()}
-	sc, err := s.scan(ctx, sel.Span, n.At)
+	n := SelectionStats{Revision: s.fullyAppliedRevision()}
+	sc, err := s.scan(ctx, sel.Span, n.Revision)
 	if errors.Is(err, ErrCompacted) {
-		return n, ErrUnsettled
+		return n, ErrCountBusy
 	}
 	if err != nil {
 		return n, err
@@ -72,7 +72,7 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 	defer func() { _ = sc.Close() }()
 	for sc.Next() {
 		if n.Keys++; n.Keys%stepsPerCheck == 0 {
-			s.worked.Add(1)
+			s.workDone.Add(1)
 		}
 		n.KeyBytes += int64(len(sc.Key()))
 		if n.Keys == 1 {
@@ -83,17 +83,17 @@ func (s *Store) Select(ctx context.Context, sel Selection) (Selected, error) {
 	return n, sc.Err()
 }
 
-// head returns the newest revision known to be fully applied in this store. It is never below the compacted
+// fullyAppliedRevision returns the newest revision known to be fully applied in this store. It is never below the compacted
 // revision.
-func (s *Store) head() int64 {
+func (s *Store) fullyAppliedRevision() int64 {
 	// An idle group can be compacted past its last write. The compacted revision counts as applied, because a
 	// compaction waits until all earlier changes are applied.
 	return max(s.Revision(), s.Compacted())
 }
 
-// selectAttached counts a lease's keys. It always counts at the newest applied revision, because the lease index is not
+// countAttached counts a lease's keys. It always counts at the newest applied revision, because the lease index is not
 // versioned.
-func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, err error) {
+func (s *Store) countAttached(ctx context.Context, sel Selection) (n SelectionStats, err error) {
 	// The count's revision is the applied or the compacted revision, whichever is higher. (An idle group can be
 	// compacted past its last write.) Read the compacted revision before opening the iterator, so that the iterator
 	// sees all changes up to that revision.
@@ -113,19 +113,19 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 		return n, err
 	}
 	// Give up if a very large log entry is only partly written, because the count would include part of its changes.
-	unfinished, err := viewRevision(view, s.group.metaKey(metaUnfinished))
+	unfinished, err := viewRevision(view, s.group.metaKey(metaPartlyApplied))
 	if err != nil {
 		return n, err
 	}
-	if n.At = max(applied.Revision, compacted); unfinished > applied.Revision {
-		return n, ErrUnsettled
+	if n.Revision = max(applied.Revision, compacted); unfinished > applied.Revision {
+		return n, ErrCountBusy
 	}
 	pending, err := s.viewBulk(view)
 	if err != nil {
 		return n, err
 	}
 	// To list the lease's keys, pretend that a bulk delete revokes the lease at the next revision.
-	all := &bulkDelete{BulkDelete: BulkDelete{Rev: Revision{Main: n.At + 1}, Lease: sel.Lease, First: sel.Span.Key}}
+	all := &bulkDelete{BulkDelete: BulkDelete{Rev: Revision{Main: n.Revision + 1}, Lease: sel.Lease, First: sel.Span.Key}}
 	keys, err := s.bulkKeysIn(ctx, view, all, sel.Span, pending)
 	if err != nil {
 		return n, err
@@ -133,7 +133,7 @@ func (s *Store) selectAttached(ctx context.Context, sel Selection) (n Selected, 
 	defer func() { err = errors.Join(err, keys.close()) }()
 	for keys.next() {
 		if n.Keys++; n.Keys%stepsPerCheck == 0 {
-			s.worked.Add(1)
+			s.workDone.Add(1)
 			if err := ctx.Err(); err != nil {
 				return n, err
 			}
@@ -171,7 +171,7 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 			return false, nil
 		}
 		if n%stepsPerCheck == 0 {
-			if s.worked.Add(1); ctx.Err() != nil {
+			if s.workDone.Add(1); ctx.Err() != nil {
 				return false, ctx.Err()
 			}
 		}
@@ -186,15 +186,15 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 	return true, it.Error()
 }
 
-// Reselect brings an earlier result of [Store.Select] up to date. It examines only the keys that have changed after
+// RecountSelection brings an earlier result of [Store.CountSelection] up to date. It examines only the keys that have changed after
 // revision old.At. If such an update is impossible or too costly, ok is false, and the caller must count from scratch.
-func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Selected, ok bool, err error) {
+func (s *Store) RecountSelection(ctx context.Context, sel Selection, old SelectionStats) (n SelectionStats, ok bool, err error) {
 	n = old
 	// Choose the new revision before listing the changes, so that the list is complete up to that revision.
-	n.At = s.head()
+	n.Revision = s.fullyAppliedRevision()
 	keys := map[string]struct{}{}
 	// Give up if there is more than about one change per 16 keys, because counting from scratch is then faster.
-	ok, err = s.ChangedSince(ctx, sel.Span, old.At, int(old.Keys/16)+stepsPerCheck, keys)
+	ok, err = s.ChangedSince(ctx, sel.Span, old.Revision, int(old.Keys/16)+stepsPerCheck, keys)
 	for key := range keys {
 		if !ok || err != nil {
 			break
@@ -202,18 +202,18 @@ func (s *Store) Reselect(ctx context.Context, sel Selection, old Selected) (n Se
 		if ctx.Err() != nil {
 			return n, false, ctx.Err()
 		}
-		ok, err = s.changeSelected(sel, []byte(key), &n, old.At)
+		ok, err = s.updateSelectionStats(sel, []byte(key), &n, old.Revision)
 	}
 	return n, ok && err == nil, err
 }
 
-func (s *Store) changeSelected(sel Selection, key []byte, n *Selected, since int64) (ok bool, err error) {
+func (s *Store) updateSelectionStats(sel Selection, key []byte, n *SelectionStats, since int64) (ok bool, err error) {
 	before, was, err := s.HeadAt(key, since)
 	if err == nil {
 		var now Head
 		var is bool
-		if now, is, err = s.HeadAt(key, n.At); err == nil {
-			n.Change(sel, key, before, was, now, is)
+		if now, is, err = s.HeadAt(key, n.Revision); err == nil {
+			n.ApplyChange(sel, key, before, was, now, is)
 			return true, nil
 		}
 	}

@@ -18,8 +18,8 @@ type bulkKeys struct {
 	d     *bulkDelete
 	// scan reads the keys as they were just before d. It is set only if d deletes a range.
 	scan *Scanner
-	// attached is an iterator over the lease index. It is set only if d revokes a lease.
-	attached *engine.Iterator
+	// leaseIter is an iterator over the lease index. It is set only if d revokes a lease.
+	leaseIter *engine.Iterator
 	// data is the iterator that reads the versions of the lease's keys.
 	data *engine.Iterator
 	// earlier is the list of pending bulk deletes that precede d.
@@ -36,11 +36,11 @@ type bulkKeys struct {
 	err  error
 }
 
-// rest returns the span of the keys that still lack tombstones.
-func (d *bulkDelete) rest() Span {
+// remainingSpan returns the span of the keys that still lack tombstones.
+func (d *bulkDelete) remainingSpan() Span {
 	span := d.Span()
-	if len(d.at) > 0 {
-		span.Key = append(bytes.Clone(d.at), 0)
+	if len(d.lastKey) > 0 {
+		span.Key = append(bytes.Clone(d.lastKey), 0)
 	}
 	return span
 }
@@ -67,7 +67,7 @@ func (s *Store) bulkKeysIn(ctx context.Context, it *engine.Iterator, d *bulkDele
 	} else {
 		_, upper = s.group.attachBounds(d.Lease)
 	}
-	k.attached, err = it.Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{LowerBound: lower, UpperBound: upper}})
+	k.leaseIter, err = it.Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{LowerBound: lower, UpperBound: upper}})
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("mvcc: cannot read a lease's keys during a bulk delete: %w", err), data.Close())
 	}
@@ -101,17 +101,17 @@ func (k *bulkKeys) next() bool {
 
 func (k *bulkKeys) nextAttached() (ok bool) {
 	if k.begun {
-		ok = k.attached.Next()
+		ok = k.leaseIter.Next()
 	} else {
-		k.begun, ok = true, k.attached.First()
+		k.begun, ok = true, k.leaseIter.First()
 	}
 	if !ok {
-		if err := k.attached.Error(); err != nil {
+		if err := k.leaseIter.Error(); err != nil {
 			k.err = fmt.Errorf("mvcc: cannot read a lease's keys during a bulk delete: %w", err)
 		}
 		return false
 	}
-	_, k.key = splitAttachKey(k.attached.Key())
+	_, k.key = splitAttachKey(k.leaseIter.Key())
 	return true
 }
 
@@ -139,7 +139,7 @@ func (k *bulkKeys) close() error {
 	if k.scan != nil {
 		return k.scan.Close()
 	}
-	return errors.Join(k.attached.Close(), k.data.Close())
+	return errors.Join(k.leaseIter.Close(), k.data.Close())
 }
 
 // ErrBulkDiffers means that this replica has diverged: its keys for a [BulkDelete] do not match the logged count or
@@ -211,7 +211,7 @@ func (s *Store) nextBulkKeys(ctx context.Context, d *bulkDelete, n int) (found [
 		return nil, false, fmt.Errorf("mvcc: cannot read the keys for a bulk delete: %w", err)
 	}
 	defer func() { err = errors.Join(err, view.Close()) }()
-	keys, err := s.bulkKeysIn(ctx, view, d, d.rest(), nil)
+	keys, err := s.bulkKeysIn(ctx, view, d, d.remainingSpan(), nil)
 	if err != nil {
 		return nil, false, err
 	}
@@ -237,7 +237,7 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	defer func() { err = errors.Join(err, b.Close()) }()
 	next := *d
 	for _, k := range keys {
-		next.at = k.key
+		next.lastKey = k.key
 		if k.spared {
 			continue
 		}
@@ -260,7 +260,7 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 	if err = errors.Join(err, b.Commit(engine.NoSync)); err != nil {
 		return err
 	}
-	d.written, d.writtenBytes, d.at = next.written, next.writtenBytes, next.at
+	d.written, d.writtenBytes, d.lastKey = next.written, next.writtenBytes, next.lastKey
 	return nil
 }
 
@@ -334,9 +334,9 @@ func attachedAgain(data *engine.Iterator, seekKey []byte, lease, minRev, applied
 	return false, data.Error()
 }
 
-// TombstonesAtOnce is the recommended n for WriteTombstones. Writing that many tombstones blocks the applying
+// TombstoneBatchSize is the recommended n for WriteTombstones. Writing that many tombstones blocks the applying
 // goroutine for a few milliseconds.
-const TombstonesAtOnce = 256
+const TombstoneBatchSize = 256
 
 // FinishDeletes writes the remaining tombstones of all bulk deletes up to revision rev.
 func (s *Store) FinishDeletes(ctx context.Context, rev int64) error {
@@ -344,7 +344,7 @@ func (s *Store) FinishDeletes(ctx context.Context, rev int64) error {
 		if l := s.pending(); len(l) == 0 || l[0].Rev.Main > rev {
 			return nil
 		}
-		if _, err := s.WriteTombstones(ctx, TombstonesAtOnce); err != nil {
+		if _, err := s.WriteTombstones(ctx, TombstoneBatchSize); err != nil {
 			return err
 		}
 		runtime.Gosched() // Give the applier a chance to take s.commitMu.

@@ -168,7 +168,7 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 		return fmt.Errorf("mvcc: cannot read the changes of a key: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	if k.bulk = pending.in(SpanOf(key, nil), to); len(k.bulk) > 0 {
+	if k.bulk = pending.overlapping(SpanOf(key, nil), to); len(k.bulk) > 0 {
 		it.SetBounds(lower, engine.AppendPrefix(s.group.dataPrefix(nil, key)))
 	}
 	if err := s.checkCompacted(from); err != nil {
@@ -242,7 +242,7 @@ func (k *keyChanges) maybeEmitDelete(version *Head, upTo int64) error {
 	if version == nil || len(k.bulk) == 0 {
 		return nil
 	}
-	if main := k.bulk.next(k.key, *version, upTo); main >= k.from {
+	if main := k.bulk.deletedAt(k.key, *version, upTo); main >= k.from {
 		return k.fn(deletion(bytes.Clone(k.key), main))
 	}
 	return nil

@@ -6,8 +6,8 @@ import "sync"
 // count is cached between pages.
 
 const (
-	// countsSize is the maximum number of cached counts. Eviction is harmless: the keys are just counted again.
-	countsSize = 1024
+	// maxCachedCounts is the maximum number of cached counts. Eviction is harmless: the keys are just counted again.
+	maxCachedCounts = 1024
 	// maxCountKeyBytes limits the combined length of a cached span's start and end keys.
 	maxCountKeyBytes = 4096
 )
@@ -34,8 +34,8 @@ func spanCountKey(span Span, rev int64) countKey {
 	return k
 }
 
-// Known returns a span's cached key count at revision rev, if there is one.
-func (c *Counts) Known(span Span, rev int64) (int64, bool) {
+// Get returns a span's cached key count at revision rev, if there is one.
+func (c *Counts) Get(span Span, rev int64) (int64, bool) {
 	k := spanCountKey(span, rev)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -43,8 +43,8 @@ func (c *Counts) Known(span Span, rev int64) (int64, bool) {
 	return n, ok
 }
 
-// Note stores a span's key count at revision rev. REQUIRES: all changes up to rev are applied.
-func (c *Counts) Note(span Span, rev, n int64) {
+// Put stores a span's key count at revision rev. REQUIRES: all changes up to rev are applied.
+func (c *Counts) Put(span Span, rev, n int64) {
 	if len(span.Key)+len(span.End) > maxCountKeyBytes {
 		return
 	}
@@ -58,23 +58,23 @@ func (c *Counts) Note(span Span, rev, n int64) {
 		c.counts = make(map[countKey]int64)
 	}
 	c.counts[k] = n
-	if len(c.order) < countsSize {
+	if len(c.order) < maxCachedCounts {
 		c.order = append(c.order, k)
 		return
 	}
 	delete(c.counts, c.order[c.next])
 	c.order[c.next] = k
-	c.next = (c.next + 1) % countsSize
+	c.next = (c.next + 1) % maxCachedCounts
 }
 
-// KnownCount returns a span's cached key count at revision rev, if there is one.
-func (s *Store) KnownCount(span Span, rev int64) (int64, bool) {
+// CachedCount returns a span's cached key count at revision rev, if there is one.
+func (s *Store) CachedCount(span Span, rev int64) (int64, bool) {
 	// Report a miss for a compacted revision, so that the caller scans and gets ErrCompacted.
 	if s.checkCompacted(rev) != nil {
 		return 0, false
 	}
-	return s.counts.Known(span, rev)
+	return s.counts.Get(span, rev)
 }
 
-// NoteCount caches a span's key count at revision rev. REQUIRES: rev is visible to readers.
-func (s *Store) NoteCount(span Span, rev, n int64) { s.counts.Note(span, rev, n) }
+// SetCachedCount caches a span's key count at revision rev. REQUIRES: rev is visible to readers.
+func (s *Store) SetCachedCount(span Span, rev, n int64) { s.counts.Put(span, rev, n) }

@@ -12,7 +12,7 @@ import (
 // belongs to the caller.
 func (s *Store) Get(key []byte, rev int64) (*mvccpb.KeyValue, error) {
 	var kv *mvccpb.KeyValue
-	err := s.point(key, rev, func(h Head, value []byte) { kv = h.cloneKeyValue(key, value) })
+	err := s.lookup(key, rev, func(h Head, value []byte) { kv = h.cloneKeyValue(key, value) })
 	return kv, err
 }
 
@@ -22,16 +22,16 @@ func (s *Store) Head(key []byte) (h Head, ok bool, err error) { return s.HeadAt(
 
 // HeadAt returns the key's metadata at main revision rev. ok reports whether the key existed then.
 func (s *Store) HeadAt(key []byte, rev int64) (h Head, ok bool, err error) {
-	err = s.point(key, rev, func(found Head, _ []byte) { h, ok = found, true })
+	err = s.lookup(key, rev, func(found Head, _ []byte) { h, ok = found, true })
 	return h, ok, err
 }
 
 // Latest is like Get, but returns the newest applied version.
 func (s *Store) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.Get(key, maxRevision) }
 
-// point is a lookup of one key at rev. If the key existed then, its version is passed to fn. The value is valid only
+// lookup is a lookup of one key at rev. If the key existed then, its version is passed to fn. The value is valid only
 // during the call.
-func (s *Store) point(key []byte, rev int64, fn func(Head, []byte)) error {
+func (s *Store) lookup(key []byte, rev int64, fn func(Head, []byte)) error {
 	if len(key) == 0 {
 		return nil
 	}

@@ -38,7 +38,7 @@ func HashKV(
 	defer w.close()
 	// Open the read views first, and then check the compacted revision. In the opposite order, a compaction could
 	// delete versions between the two steps.
-	if maxCompacted = compactedIn(stores, minCompacted); rev < maxCompacted {
+	if maxCompacted = maxCompactedRevision(stores, minCompacted); rev < maxCompacted {
 		return 0, 0, ErrCompacted
 	}
 	// As in etcd, a version from before the compaction is hashed only if it is current at rev. etcd makes an exception
@@ -54,8 +54,8 @@ func HashKV(
 	return h.sum, maxCompacted, err
 }
 
-// compactedIn returns the maximum of the given revision and the stores' compacted revisions.
-func compactedIn(stores []*Store, compacted int64) int64 {
+// maxCompactedRevision returns the maximum of the given revision and the stores' compacted revisions.
+func maxCompactedRevision(stores []*Store, compacted int64) int64 {
 	for _, s := range stores {
 		compacted = max(compacted, s.Compacted())
 	}

@@ -81,7 +81,7 @@ func (t *HashTail) HashKV(ctx context.Context, stores []*Store, compactedRev fun
 	defer w.close()
 	// The hash is computed at revision t.To. A compaction above that revision may have removed versions that the hash
 	// needs.
-	if compactedIn(stores, compactedRev()) > t.To {
+	if maxCompactedRevision(stores, compactedRev()) > t.To {
 		return 0, ErrCompacted
 	}
 	h := newHasher()

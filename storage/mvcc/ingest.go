@@ -156,7 +156,7 @@ func (in *Ingest) addRow(key, value []byte) error {
 	if in.last != nil && engine.Compare(in.last, key) >= 0 {
 		return fmt.Errorf("row %x is out of order: the previous row is %x", key, in.last)
 	}
-	if err := in.note(key, value); err != nil {
+	if err := in.captureMetadata(key, value); err != nil {
 		return err
 	}
 	if !in.wroteRestored && engine.Compare(key, in.keys.restored) > 0 {
@@ -168,8 +168,8 @@ func (in *Ingest) addRow(key, value []byte) error {
 	return in.write(key, value)
 }
 
-// note inspects a received row, and remembers metadata such as the applied index.
-func (in *Ingest) note(key, value []byte) (err error) {
+// captureMetadata inspects a received row, and remembers metadata such as the applied index.
+func (in *Ingest) captureMetadata(key, value []byte) (err error) {
 	switch {
 	case key[2] == tableBulk:
 		d, err := decodeBulk(key, value)
@@ -295,7 +295,7 @@ func (in *Ingest) Commit(ctx context.Context, s *Store) error {
 	// The snapshot lacks the old versions that its sender deleted after a compaction. Compact this store to the same
 	// revision, so that reads of these versions are refused.
 	s.Compact(in.scrubbed)
-	s.scrubbing.Store(in.scrubbed)
+	s.scrubStartedRev.Store(in.scrubbed)
 	// Register the snapshot's bulk deletes before its rows become visible. Otherwise readers would see deleted keys.
 	s.addIngestedBulk(in.bulk)
 	// NB: Store.view relies on this order: register the bulk deletes, increment ingestCount, replace the rows.

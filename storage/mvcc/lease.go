@@ -106,8 +106,8 @@ func (s *Store) LeaseKeys(id int64) ([][]byte, error) {
 	return s.AttachedKeys(context.Background(), id, 0)
 }
 
-// errEnough stops an iteration early.
-var errEnough = errors.New("mvcc: the requested number of keys has been read")
+// errStopIteration stops an iteration early.
+var errStopIteration = errors.New("mvcc: the requested number of keys has been read")
 
 // AttachedKeys returns the keys that are attached to a lease, in order. A nonzero limit caps the number of keys.
 func (s *Store) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte, error) {
@@ -132,11 +132,11 @@ func (s *Store) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte
 			}
 		}
 		if keys = append(keys, key); len(keys) == limit {
-			return errEnough
+			return errStopIteration
 		}
 		return nil
 	})
-	if errors.Is(err, errEnough) {
+	if errors.Is(err, errStopIteration) {
 		err = nil
 	}
 	return keys, err

@@ -9,7 +9,7 @@ import "errors"
 //  1. Reads at a revision do not see the new rows, because the store's revision has not advanced yet. LeaseKeys and
 //     the evaluation of writes do see them. That is correct for evaluation, which must see all earlier writes.
 //  2. A crash is harmless, because the entry is applied again and writes the same rows.
-//  3. A marker row, metaUnfinished, tells [Store.Verify] not to report the new rows as corruption.
+//  3. A marker row, metaPartlyApplied, tells [Store.Verify] not to report the new rows as corruption.
 //  4. [Store.WriteTombstones] must not remove a key from the lease index just because the key's new version lacks the
 //     lease. The entry may have revoked the lease before writing that version, and the revocation needs the index to
 //     find the key (see attachedAgain).
@@ -28,7 +28,7 @@ func (s *Store) IsLong(bytes int) bool { return bytes > s.longBytes }
 // IsPartlyApplied reports whether an entry that takes several batches (see [Store.IsLong]) has been written only in
 // part.
 func (s *Store) IsPartlyApplied() (bool, error) {
-	unfinished, err := s.readMetaRevision(metaUnfinished)
+	unfinished, err := s.readMetaRevision(metaPartlyApplied)
 	return unfinished > s.Revision(), err
 }
 
@@ -49,12 +49,12 @@ func (b *Batch) maybeWriteLong() error {
 }
 
 func (b *Batch) writeLong() error {
-	if err := b.rows.Set(b.store.group.metaKey(metaUnfinished), encodeRevision(b.next.Revision), nil); err != nil {
+	if err := b.rows.Set(b.store.group.metaKey(metaPartlyApplied), encodeRevision(b.next.Revision), nil); err != nil {
 		return err
 	}
-	b.store.unfinished = b.next.Revision
+	b.store.partlyAppliedRev = b.next.Revision
 	b.written += b.rows.Len()
-	b.store.worked.Add(1)
+	b.store.workDone.Add(1)
 	if err := b.store.commitRows(b.rows); err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong writes the remaining rows of a long entry, if b holds such an entry. It also deletes the metaUnfinished row
+// endLong writes the remaining rows of a long entry, if b holds such an entry. It also deletes the metaPartlyApplied row
 // once that row is no longer needed.
 func (b *Batch) endLong() error {
 	if b.long {
@@ -70,11 +70,11 @@ func (b *Batch) endLong() error {
 			return err
 		}
 	}
-	// The metaUnfinished row marks a large log entry as partly written. Delete the row only when that entry is
+	// The metaPartlyApplied row marks a large log entry as partly written. Delete the row only when that entry is
 	// complete. After a crash, earlier entries may be replayed first, and they must leave the row in place.
-	if b.store.unfinished == 0 || b.store.unfinished > b.next.Revision {
+	if b.store.partlyAppliedRev == 0 || b.store.partlyAppliedRev > b.next.Revision {
 		return nil
 	}
-	b.store.unfinished = 0
-	return b.pb.Delete(b.store.group.metaKey(metaUnfinished), nil)
+	b.store.partlyAppliedRev = 0
+	return b.pb.Delete(b.store.group.metaKey(metaPartlyApplied), nil)
 }

@@ -191,7 +191,7 @@ func TestTombstonesAmidLongEntry(t *testing.T) {
 // TestAdoptUnfinished: Adopt drops all rows of a partly written long entry.
 func TestAdoptUnfinished(t *testing.T) {
 	adopt := func(db *engine.DB) []rawRow {
-		a := mvcc.Adoption{At: 2, Revision: 2}
+		a := mvcc.AdoptConfig{BackupRevision: 2, Revision: 2}
 		_, err := mvcc.Adopt(context.Background(), db, []mvcc.GroupID{mvcc.CoreGroup}, a)
 		require.NoError(t, err)
 		return dump(t, db, mvcc.CoreGroup)

@@ -29,8 +29,8 @@ const (
 	// metaRestored holds the index and term of the last raft snapshot that the store has ingested, 8 bytes each (see
 	// Store.Restored).
 	metaRestored = "restored"
-	// metaUnfinished: the highest revision written by a partly applied entry, 8 bytes; see long_entry.go.
-	metaUnfinished = "unfinished"
+	// metaPartlyApplied: the highest revision written by a partly applied entry, 8 bytes; see long_entry.go.
+	metaPartlyApplied = "unfinished"
 )
 
 // Applied is the position up to which the log has been applied.
@@ -41,7 +41,7 @@ type Applied struct {
 	Revision int64
 	// Epoch is the epoch of the group's last fence. Number is the number of the last entry applied in that epoch
 	// (docs/protocol.md, section 2).
-	Epoch, Number uint64
+	Epoch, EntryNumber uint64
 	// Completed is the ID of the last decision that this group has completed.
 	Completed uint64
 	// Written is the size in bytes of all versions that the group has ever written (see Store.Bytes).
@@ -60,7 +60,7 @@ const appliedLen = 7 * 8
 func (a Applied) encode() []byte { return a.append(make([]byte, 0, appliedLen)) }
 
 func (a Applied) append(b []byte) []byte {
-	for _, v := range [...]uint64{a.Index, a.Term, uint64(a.Revision), a.Epoch, a.Number, a.Completed, uint64(a.Written)} {
+	for _, v := range [...]uint64{a.Index, a.Term, uint64(a.Revision), a.Epoch, a.EntryNumber, a.Completed, uint64(a.Written)} {
 		b = binary.BigEndian.AppendUint64(b, v)
 	}
 	return b
@@ -72,7 +72,7 @@ func decodeApplied(b []byte) (Applied, error) {
 	}
 	at := func(i int) uint64 { return binary.BigEndian.Uint64(b[8*i:]) }
 	return Applied{
-		Index: at(0), Term: at(1), Revision: int64(at(2)), Epoch: at(3), Number: at(4), Completed: at(5),
+		Index: at(0), Term: at(1), Revision: int64(at(2)), Epoch: at(3), EntryNumber: at(4), Completed: at(5),
 		Written: int64(at(6)),
 	}, nil
 }

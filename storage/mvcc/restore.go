@@ -36,8 +36,8 @@ func NewRestore(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupI
 	}
 }
 
-// MaxImported is the highest revision that a snapshot or a migration may import. It leaves room for later writes.
-const MaxImported = 7 << 60
+// MaxImportedRevision is the highest revision that a snapshot or a migration may import. It leaves room for later writes.
+const MaxImportedRevision = 7 << 60
 
 // Version adds a version of a key.
 func (r *Restore) Version(v *Version) error {
@@ -49,7 +49,7 @@ func (r *Restore) Version(v *Version) error {
 		return fmt.Errorf("mvcc: restore: revision %d.%d is out of order: the previous revision is %d.%d", rev.Main, rev.Sub, last.Main, last.Sub)
 	case len(v.Key) == 0:
 		return fmt.Errorf("mvcc: restore: revision %d.%d has no key", rev.Main, rev.Sub)
-	case !v.Tombstone && (v.Head.Mod != rev.Main || v.Head.Create <= 0 || v.Head.Create > rev.Main || v.Head.Version <= 0 || v.Head.Version > MaxImported):
+	case !v.Tombstone && (v.Head.Mod != rev.Main || v.Head.Create <= 0 || v.Head.Create > rev.Main || v.Head.Version <= 0 || v.Head.Version > MaxImportedRevision):
 		return fmt.Errorf("mvcc: restore: revision %d.%d of key %q has inconsistent metadata: version %d, create revision %d, mod revision %d",
 			rev.Main, rev.Sub, v.Key, v.Head.Version, v.Head.Create, v.Head.Mod)
 	}
@@ -65,7 +65,7 @@ func (r *Restore) Version(v *Version) error {
 		return err
 	}
 	if !v.Tombstone && v.Head.Lease != 0 {
-		// Attach the key to its lease. settleAttachments deletes this row if a later version detaches the key.
+		// Attach the key to its lease. pruneLeaseIndex deletes this row if a later version detaches the key.
 		r.keyBuf = g.attachKey(r.keyBuf[:0], v.Head.Lease, v.Key)
 		if err := r.set(r.keyBuf, nil); err != nil {
 			return err
@@ -112,7 +112,7 @@ func (r *Restore) commit() error {
 //
 // REQUIRES: scrubbedRev <= compactedRev <= revision, and no version is above revision.
 func (r *Restore) Finish(revision, compactedRev, scrubbedRev int64) error {
-	if revision > MaxImported {
+	if revision > MaxImportedRevision {
 		return fmt.Errorf("mvcc: cannot restore data at revision %d: the revision is too high", revision)
 	}
 	if revision < r.last.Main || scrubbedRev > compactedRev || compactedRev > revision {
@@ -125,7 +125,7 @@ func (r *Restore) Finish(revision, compactedRev, scrubbedRev int64) error {
 		if err := r.commit(); err != nil {
 			return fmt.Errorf("mvcc: cannot write the restored data: %w", err)
 		}
-		if err := r.attach(g); err != nil {
+		if err := r.reconcileLeases(g); err != nil {
 			return err
 		}
 		applied := Applied{Revision: revision, Written: r.written[g]}
@@ -153,8 +153,8 @@ func (r *Restore) Finish(revision, compactedRev, scrubbedRev int64) error {
 	return nil
 }
 
-// attach removes stale rows from g's lease index. It also adds a row to core for each lease that has keys in g.
-func (r *Restore) attach(g GroupID) error {
+// reconcileLeases removes stale rows from g's lease index. It also adds a row to core for each lease that has keys in g.
+func (r *Restore) reconcileLeases(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {
 		return err
@@ -162,7 +162,7 @@ func (r *Restore) attach(g GroupID) error {
 	// joined is the ID of the last lease that was recorded in core. The lease index is sorted by lease, so comparing
 	// with this ID is enough to skip duplicates.
 	var joined int64
-	return r.settleAttachments(context.Background(), s, func(lease int64) error {
+	return r.pruneLeaseIndex(context.Background(), s, func(lease int64) error {
 		if g == CoreGroup || lease == joined || !r.leases[lease] {
 			return nil
 		}
@@ -171,10 +171,10 @@ func (r *Restore) attach(g GroupID) error {
 	})
 }
 
-// settleAttachments deletes the stale rows of the lease index, and calls fn with the lease of each remaining row.
+// pruneLeaseIndex deletes the stale rows of the lease index, and calls fn with the lease of each remaining row.
 //
 // REQUIRES: the restored rows are committed.
-func (r *Restore) settleAttachments(ctx context.Context, s *Store, fn func(lease int64) error) error {
+func (r *Restore) pruneLeaseIndex(ctx context.Context, s *Store, fn func(lease int64) error) error {
 	lower, upper := s.group.bounds(tableAttach)
 	return s.each(lower, upper, func(row, _ []byte) error {
 		lease, key := splitAttachKey(row)

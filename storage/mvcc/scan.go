@@ -125,7 +125,7 @@ func (s *Store) openSegment(span Span, rev int64) (openSegment, error) {
 		_ = it.Close()
 		return openSegment{}, err
 	}
-	return openSegment{s, it, deletes.in(span, rev)}, nil
+	return openSegment{s, it, deletes.overlapping(span, rev)}, nil
 }
 
 // ScanLatest is like Scan, but reads the newest applied state.
@@ -159,7 +159,7 @@ func (sc *Scanner) nextInSegment() bool {
 				return false
 			}
 		}
-		live, moved := sc.settle()
+		live, moved := sc.seekVisible()
 		if live {
 			return true
 		}
@@ -184,10 +184,10 @@ func (sc *Scanner) nextSegment() {
 	sc.started = false
 }
 
-// settle moves the iterator past versions that are newer than the scan's revision, and sets sc.key to the iterator's
+// seekVisible moves the iterator past versions that are newer than the scan's revision, and sets sc.key to the iterator's
 // key. The first result reports whether that key exists at the scan's revision. The second is false at the end or on an
 // error.
-func (sc *Scanner) settle() (live, ok bool) {
+func (sc *Scanner) seekVisible() (live, ok bool) {
 	for {
 		key, rev, err := splitDataKey(sc.it.Key())
 		if err != nil {

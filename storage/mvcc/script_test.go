@@ -162,9 +162,9 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	// adopt at=REVISION [revision=N] [compacted=N] restores the store as if it were a backup taken at REVISION. The
 	// options set the current and the compacted revision of the result.
 	case "adopt":
-		var a mvcc.Adoption
-		d.ScanArgs(t, "at", &a.At)
-		a.Revision = a.At
+		var a mvcc.AdoptConfig
+		d.ScanArgs(t, "at", &a.BackupRevision)
+		a.Revision = a.BackupRevision
 		d.MaybeScanArgs(t, "revision", &a.Revision)
 		d.MaybeScanArgs(t, "compacted", &a.Compacted)
 		found, err := mvcc.Adopt(t.Context(), s.db, []mvcc.GroupID{mvcc.CoreGroup}, a)
@@ -176,7 +176,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 		s.log = nil
 		_, err = s.store.Verify(t.Context(), func([]byte) bool { return true }, func(damage string) { t.Error(damage) })
 		require.NoError(t, err)
-		return fmt.Sprintf("dropped %d versions, %d leases had been revoked", found.Dropped, found.Revoked)
+		return fmt.Sprintf("dropped %d versions, %d leases had been revoked", found.DroppedVersions, found.RecreatedLeases)
 
 	default:
 		t.Fatalf("unknown command %q", d.Cmd)
@@ -403,14 +403,14 @@ func (s *script) readLine(line string) (out []string, err error) {
 		n, err := s.count(ctx, args, rev)
 		return []string{fmt.Sprint(n)}, err
 	case "known-count":
-		n, ok := s.store.KnownCount(mvcc.SpanOf([]byte(args[0]), []byte(args[1])), rev)
+		n, ok := s.store.CachedCount(mvcc.SpanOf([]byte(args[0]), []byte(args[1])), rev)
 		if !ok {
 			return []string{"not known"}, nil
 		}
 		return []string{fmt.Sprint(n)}, nil
 	case "note-count":
 		n, err := strconv.ParseInt(args[2], 10, 64)
-		s.store.NoteCount(mvcc.SpanOf([]byte(args[0]), []byte(args[1])), rev, n)
+		s.store.SetCachedCount(mvcc.SpanOf([]byte(args[0]), []byte(args[1])), rev, n)
 		return []string{"noted"}, err
 	case "changes":
 		return s.changes(ctx, args)

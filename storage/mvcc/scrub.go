@@ -31,7 +31,7 @@ func (s *Store) Scrubbed() int64 { return s.scrubbed.Load() }
 
 // CompleteFrom returns the oldest revision whose data [Store.Scrub] has left intact. To verify that a read at rev
 // missed nothing, check after the read that rev >= CompleteFrom().
-func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubbing.Load()) }
+func (s *Store) CompleteFrom() int64 { return max(s.scrubbed.Load(), s.scrubStartedRev.Load()) }
 
 // Scrub deletes the versions that compactions have freed. It works through the changes in revision order, and does not
 // visit unchanged keys. It stops early if it reaches an unfinished [BulkDelete]. Only one goroutine may call it.
@@ -128,8 +128,8 @@ type scrubRound struct {
 	tooLong bool
 	// last is the revision up to which all compacted versions have been deleted so far.
 	last int64
-	// looked is the number of changes examined so far.
-	looked int
+	// numExamined is the number of changes examined so far.
+	numExamined int
 	// keptBytes is the total size of the versions copied to the history. It is limited to maxBytes.
 	keptBytes, maxBytes int64
 	// tombstones holds the tombstones of the most recently scrubbed revision. A watch that starts at that revision
@@ -212,7 +212,7 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 			r.to = rev.Main - 1
 			break
 		} else if n >= 2*limit {
-			r.cutLong(rev.Main)
+			r.stopBefore(rev.Main)
 			break
 		}
 		key, err := it.ValueAndErr()
@@ -228,8 +228,8 @@ func (r *scrubRound) list(it *engine.Iterator, limit int) error {
 	return nil
 }
 
-// looksPerYield is the number of lookups after which findReplaced lets other goroutines run.
-const looksPerYield = 16
+// lookupsPerYield is the number of lookups after which findReplaced lets other goroutines run.
+const lookupsPerYield = 16
 
 // findReplaced looks up the version that each change replaced. If r.keeper is set, findReplaced offers these versions
 // to the keeper.
@@ -249,8 +249,8 @@ func (r *scrubRound) findReplaced(data *engine.Iterator, changes []scrubChange) 
 	var seek []byte
 	ok := false
 	for i, c := range byKey {
-		r.looked++
-		if i%looksPerYield == 0 {
+		r.numExamined++
+		if i%lookupsPerYield == 0 {
 			runtime.Gosched()
 		}
 		seek = r.store.group.dataKey(seek[:0], c.key, c.rev)
@@ -343,7 +343,7 @@ func (r *scrubRound) step(stepRows int) error {
 	if err := r.store.commitScrub(&step, to); err != nil {
 		return fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
 	}
-	r.last, r.store.resumed = to, true
+	r.last, r.store.scrubResumed = to, true
 	r.store.partlyScrubbed.Store(false)
 	return nil
 }
@@ -378,7 +378,7 @@ func (r *scrubRound) delete(step *scrubStep, key []byte, rev Revision, size int)
 // commitScrub commits a batch that deletes compacted versions. It also stores the given revision as Scrub's progress.
 // REQUIRES: s.scrubMu is held.
 func (s *Store) commitScrub(step *scrubStep, to int64) error {
-	s.scrubbing.Store(to)
+	s.scrubStartedRev.Store(to)
 	freed := s.freed + step.freed
 	err := step.batch.Set(s.group.metaKey(metaScrubbed), encodeRevision(to), nil)
 	if err == nil {

@@ -35,11 +35,11 @@ type Keeper interface {
 // SetKeeper sets the store's Keeper. It must be called before the first [Store.Scrub].
 func (s *Store) SetKeeper(k Keeper) { s.keeper = k }
 
-// errTooMuch means that one round of [Store.Scrub] would copy more than [Keeper.MaxRoundBytes] to the history.
-var errTooMuch = errors.New("mvcc: the batch of compacted versions is too large to copy to the history")
+// errRoundTooLarge means that one round of [Store.Scrub] would copy more than [Keeper.MaxRoundBytes] to the history.
+var errRoundTooLarge = errors.New("mvcc: the batch of compacted versions is too large to copy to the history")
 
 // withinKeeperLimit keeps the round within [Keeper.MaxRoundBytes]. It calls fn with a limit on the number of changes,
-// and retries with a lower limit whenever fn returns errTooMuch.
+// and retries with a lower limit whenever fn returns errRoundTooLarge.
 func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) error {
 	if r.keeper == nil {
 		return fn(limit)
@@ -49,13 +49,13 @@ func (r *scrubRound) withinKeeperLimit(limit int, fn func(limit int) error) erro
 		if s.roundChanges > 0 {
 			n = min(limit, s.roundChanges)
 		}
-		r.changes, r.looked, r.keptBytes, r.maxBytes = nil, 0, 0, bytes
+		r.changes, r.numExamined, r.keptBytes, r.maxBytes = nil, 0, 0, bytes
 		if n == 1 {
 			r.maxBytes = math.MaxInt64
 		}
 		err := fn(n)
-		if errors.Is(err, errTooMuch) {
-			s.roundChanges = max(min(r.looked, n)/2, 1)
+		if errors.Is(err, errRoundTooLarge) {
+			s.roundChanges = max(min(r.numExamined, n)/2, 1)
 			continue
 		}
 		if err == nil && r.keptBytes < bytes/4 {
@@ -76,7 +76,7 @@ func (r *scrubRound) keep(data *engine.Iterator, key []byte, rev Revision, freed
 		return fmt.Errorf("mvcc: cannot read a compacted version to add it to the history: %w", err)
 	}
 	if r.keptBytes += int64(len(key) + len(row)); r.keptBytes > r.maxBytes {
-		return errTooMuch
+		return errRoundTooLarge
 	}
 	k.Keep(key, rev, row)
 	return nil

@@ -18,14 +18,14 @@ import (
 // scrubFrom returns the revision after which scrubbing should resume. REQUIRES: s.scrubMu is held.
 func (s *Store) scrubFrom() int64 {
 	from := s.scrubbed.Load()
-	if !s.resumed || s.partlyScrubbed.Load() {
+	if !s.scrubResumed || s.partlyScrubbed.Load() {
 		from = max(from-1, 0)
 	}
 	return from
 }
 
-// cutLong makes r stop just before the given revision, which has too many changes to scrub in one go.
-func (r *scrubRound) cutLong(main int64) {
+// stopBefore makes r stop just before the given revision, which has too many changes to scrub in one go.
+func (r *scrubRound) stopBefore(main int64) {
 	// If this is the round's first unscrubbed revision, give up and let [Store.scrubLong] take over.
 	if r.tooLong = main-1 <= r.last; r.tooLong {
 		r.changes = nil
@@ -54,7 +54,7 @@ func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause fun
 				return false, err
 			}
 			for isLast := len(next) == 0; ; {
-				goOn, err = r.stepOfLong(ingestsAtStart, stepRows, isLast)
+				goOn, err = r.scrubLongStep(ingestsAtStart, stepRows, isLast)
 				if err != nil {
 					return false, fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
 				}
@@ -119,8 +119,8 @@ func (r *scrubRound) listPart(it *engine.Iterator, limit int) (next []byte, err 
 	return next, nil
 }
 
-// stepOfLong runs one step of scrubLong. It returns false if the store has ingested a raft snapshot in the meantime.
-func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {
+// scrubLongStep runs one step of scrubLong. It returns false if the store has ingested a raft snapshot in the meantime.
+func (r *scrubRound) scrubLongStep(ingestsAtStart int64, stepRows int, isLast bool) (bool, error) {
 	s := r.store
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
@@ -159,6 +159,6 @@ func (r *scrubRound) stepOfLong(ingestsAtStart int64, stepRows int, isLast bool)
 		return false, err
 	}
 	s.partlyScrubbed.Store(false)
-	s.resumed = true
+	s.scrubResumed = true
 	return true, nil
 }

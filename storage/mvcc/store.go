@@ -22,17 +22,17 @@ type Store struct {
 	compacted atomic.Int64
 	// scrubbed is the revision up to which [Store.Scrub] has deleted compacted versions.
 	scrubbed atomic.Int64
-	// scrubbing is the revision up to which Scrub has started to delete compacted versions.
-	scrubbing atomic.Int64
+	// scrubStartedRev is the revision up to which Scrub has started to delete compacted versions.
+	scrubStartedRev atomic.Int64
 	// partlyScrubbed is set while the revision in Store.scrubbed is only partly scrubbed (see scrublong.go).
 	partlyScrubbed atomic.Bool
-	// resumed is set when Scrub makes progress, and cleared by Open and by a raft snapshot. While it is false, Scrub
+	// scrubResumed is set when Scrub makes progress, and cleared by Open and by a raft snapshot. While it is false, Scrub
 	// starts again at the last scrubbed revision, because that revision may be only partly scrubbed (see scrublong.go).
 	// Guarded by scrubMu.
-	resumed bool
+	scrubResumed bool
 	// roundChanges estimates how many changes fit in [Keeper.MaxRoundBytes]. 0 means no limit.
 	roundChanges int
-	// scrubMu serializes WriteTombstones, ForgetTimes, Ingest.Commit, and the steps of Scrub.
+	// scrubMu serializes WriteTombstones, PruneTimestamps, Ingest.Commit, and the steps of Scrub.
 	// Lock order: scrubMu, then commitMu.
 	scrubMu sync.Mutex
 	// ingestCount counts the ingested raft snapshots. Readers and Scrub use it to detect that a snapshot was ingested
@@ -54,27 +54,27 @@ type Store struct {
 	missingTombstones atomic.Int64
 	// lastBulk is an upper bound on the revisions of the store's BulkDeletes. See LastBulk.
 	lastBulk atomic.Int64
-	// worked is the progress counter that WorkDone returns.
-	worked atomic.Int64
+	// workDone is the progress counter that WorkDone returns.
+	workDone atomic.Int64
 
 	// applied is the position of the last applied log entry. The applying goroutine owns it.
 	applied Applied
-	// decided is the revision of the last compaction in the log. That compaction might not be in effect yet. The
+	// decidedCompaction is the revision of the last compaction in the log. That compaction might not be in effect yet. The
 	// applying goroutine owns this field.
-	decided int64
+	decidedCompaction int64
 	// scratch is owned by the applying goroutine.
 	scratch scratch
 	// staged holds the pieces of an incomplete entry. The applying goroutine owns it.
 	staged      [][]byte
 	stagedBytes atomic.Int64
-	// unfinished is nonzero while a very large log entry is only partly applied. It is the highest revision of that
+	// partlyAppliedRev is nonzero while a very large log entry is only partly applied. It is the highest revision of that
 	// entry that has been written to the state. The applying goroutine owns this field.
-	unfinished int64
+	partlyAppliedRev int64
 	// longBytes is the size above which a log entry's effects are written in several batches. See SetLongBytes.
 	longBytes int
-	// deferred is set if a compaction takes effect only when [Store.Compact] is called, rather than when its log entry
+	// compactionsDeferred is set if a compaction takes effect only when [Store.Compact] is called, rather than when its log entry
 	// is applied.
-	deferred bool
+	compactionsDeferred bool
 
 	// bytes is the uncompressed size of the stored versions: all bytes ever written, minus those freed.
 	bytes atomic.Int64
@@ -110,7 +110,7 @@ func (s *Store) load() error {
 	if err != nil {
 		return err
 	}
-	if s.unfinished, err = s.readMetaRevision(metaUnfinished); err != nil {
+	if s.partlyAppliedRev, err = s.readMetaRevision(metaPartlyApplied); err != nil {
 		return err
 	}
 	if err = errors.Join(s.loadStaged(), s.loadBulk()); err != nil {
@@ -120,15 +120,15 @@ func (s *Store) load() error {
 	if err != nil {
 		return err
 	}
-	s.applied, s.decided = applied, compacted
+	s.applied, s.decidedCompaction = applied, compacted
 	if err := s.loadBytes(); err != nil {
 		return err
 	}
 	s.scrubbed.Store(scrubbed)
 	s.partlyScrubbed.Store(false)
-	s.resumed = false
+	s.scrubResumed = false
 	s.Compact(scrubbed)
-	if !s.deferred {
+	if !s.compactionsDeferred {
 		s.Compact(compacted)
 	}
 	// Set s.revision last, so that a reader that sees the revision also sees all its effects. Batch.Commit uses the
@@ -142,14 +142,14 @@ func (s *Store) load() error {
 //
 // DeferCompactions returns the revision of the last compaction in the log. Call it before using the store.
 func (s *Store) DeferCompactions() (decided int64) {
-	s.deferred = true
+	s.compactionsDeferred = true
 	s.compacted.Store(s.scrubbed.Load())
-	return s.decided
+	return s.decidedCompaction
 }
 
 // DecidedCompaction returns the revision of the last compaction in the log. Only the applying goroutine may
 // call it.
-func (s *Store) DecidedCompaction() int64 { return s.decided }
+func (s *Store) DecidedCompaction() int64 { return s.decidedCompaction }
 
 // Compact puts a compaction at rev into effect: reads below rev are refused, and Scrub may delete the freed versions.
 // Compact does nothing if a later compaction is in effect.
@@ -165,7 +165,7 @@ func (s *Store) Compact(rev int64) {
 
 // WorkDone returns a progress counter for long operations. The counter increases while the store counts the keys of a
 // bulk delete, or applies a log entry in several batches.
-func (s *Store) WorkDone() int64 { return s.worked.Load() }
+func (s *Store) WorkDone() int64 { return s.workDone.Load() }
 
 // Group returns the store's group.
 func (s *Store) Group() GroupID { return s.group }

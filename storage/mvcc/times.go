@@ -113,14 +113,14 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 	return m, ok, errors.Join(err, merr)
 }
 
-// timesSlack is how long ForgetTimes lets expired timestamps accumulate, so that it can delete many at once.
-const timesSlack = time.Hour
+// timestampPruneSlack is how long PruneTimestamps lets expired timestamps accumulate, so that it can delete many at once.
+const timestampPruneSlack = time.Hour
 
-// ForgetTimes deletes the timestamps that are older than t, whether or not their revisions are compacted.
+// PruneTimestamps deletes the timestamps that are older than t, whether or not their revisions are compacted.
 //
 // The last timestamp before t is kept, because it also dates the following revisions that have no timestamp of their
 // own.
-func (s *Store) ForgetTimes(t, now time.Time) error {
+func (s *Store) PruneTimestamps(t, now time.Time) error {
 	// Hold scrubMu, so that a snapshot cannot replace the store's rows during this call (see [Ingest]).
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
@@ -130,7 +130,7 @@ func (s *Store) ForgetTimes(t, now time.Time) error {
 	}
 	defer func() { _ = it.Close() }()
 	first, ok, err := momentAt(it, it.First())
-	if !ok || t.Sub(first.Time).Abs() < timesSlack {
+	if !ok || t.Sub(first.Time).Abs() < timestampPruneSlack {
 		return err
 	}
 	// Find the last expired timestamp. Do not use a binary search, because a wrong clock leaves the times unsorted.
@@ -138,7 +138,7 @@ func (s *Store) ForgetTimes(t, now time.Time) error {
 	for m := first; ok; m, ok, err = momentAt(it, it.Next()) {
 		if !m.Time.After(t) {
 			last = m
-		} else if m.Time.Sub(now) < timesSlack { // Stop, unless m is far in the future (a wrong clock).
+		} else if m.Time.Sub(now) < timestampPruneSlack { // Stop, unless m is far in the future (a wrong clock).
 			break
 		}
 	}

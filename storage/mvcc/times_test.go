@@ -72,12 +72,12 @@ func TestTimes(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []mvcc.Moment{{Revision: 4, Time: time.Unix(10, 0)}}, all)
 
-	// ForgetTimes keeps the last timestamp before the cutoff, because later revisions may have none of their own.
-	require.NoError(t, store.ForgetTimes(time.Unix(15, 0), time.Unix(9000, 0)))
+	// PruneTimestamps keeps the last timestamp before the cutoff, because later revisions may have none of their own.
+	require.NoError(t, store.PruneTimestamps(time.Unix(15, 0), time.Unix(9000, 0)))
 	require.Equal(t, [2]int64{4, 10}, of(5), "times less than an hour before the cutoff must be kept")
 	timed(t, store, 2, map[int64]int64{13: 8000, 14: 8001}, 13, 15)
 	for range 2 {
-		require.NoError(t, store.ForgetTimes(time.Unix(7000, 0), time.Unix(9000, 0)))
+		require.NoError(t, store.PruneTimestamps(time.Unix(7000, 0), time.Unix(9000, 0)))
 		require.Nil(t, of(9))
 		require.Equal(t, [2]int64{10, 21}, of(11))
 		require.Equal(t, [2]int64{13, 8000}, after(21))
@@ -86,28 +86,28 @@ func TestTimes(t *testing.T) {
 	require.NoError(t, err)
 
 	// Restoring to revision 12 drops the times of all later revisions.
-	_, err = mvcc.Adopt(t.Context(), s.db, []mvcc.GroupID{mvcc.CoreGroup}, mvcc.Adoption{At: 12, Revision: 20})
+	_, err = mvcc.Adopt(t.Context(), s.db, []mvcc.GroupID{mvcc.CoreGroup}, mvcc.AdoptConfig{BackupRevision: 12, Revision: 20})
 	require.NoError(t, err)
 	require.Equal(t, [2]int64{10, 21}, of(100))
 }
 
-// ForgetTimes works even if the first timestamp is far in the future.
+// PruneTimestamps works even if the first timestamp is far in the future.
 func TestForgetTimesAfterClockWasAhead(t *testing.T) {
 	store := newScript(t).store
 	timed(t, store, 1, map[int64]int64{2: 1 << 30, 3: 10, 4: 20, 5: 30, 6: 9000}, 2, 6)
-	require.NoError(t, store.ForgetTimes(time.Unix(8000, 0), time.Unix(9000, 0)))
+	require.NoError(t, store.PruneTimestamps(time.Unix(8000, 0), time.Unix(9000, 0)))
 	all, err := store.Moments(1, 10)
 	require.NoError(t, err)
 	require.Equal(t, []mvcc.Moment{{Revision: 5, Time: time.Unix(30, 0)}, {Revision: 6, Time: time.Unix(9000, 0)}}, all)
 }
 
-// A sequencer whose clock is far behind must not make ForgetTimes delete the valid timestamps before its own.
+// A sequencer whose clock is far behind must not make PruneTimestamps delete the valid timestamps before its own.
 func TestForgetTimesAfterClockWasBehind(t *testing.T) {
 	store := newScript(t).store
 	timed(t, store, 1, map[int64]int64{2: 1000, 3: 2000, 4: 8500, 5: 8600, 6: 1}, 2, 6)
 	before, err := store.Moments(1, 10)
 	require.NoError(t, err)
-	require.NoError(t, store.ForgetTimes(time.Unix(8000, 0), time.Unix(9000, 0)))
+	require.NoError(t, store.PruneTimestamps(time.Unix(8000, 0), time.Unix(9000, 0)))
 	after, err := store.Moments(1, 10)
 	require.NoError(t, err)
 	require.Equal(t, before[1:], after)

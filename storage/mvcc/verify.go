@@ -41,9 +41,9 @@ type verifier struct {
 	compacted int64
 	// isAheadOfCore is set if this group has applied a multi-group change that is not yet in core's state on disk.
 	isAheadOfCore bool
-	// isUndecided is set if a key's versions have a gap, and we cannot tell whether it is damage. Gaps are allowed
+	// isInconclusive is set if a key's versions have a gap, and we cannot tell whether it is damage. Gaps are allowed
 	// up to the compacted revision. But if core's state lags behind this group, the compacted revision is unknown.
-	isUndecided bool
+	isInconclusive bool
 	// revsFound counts the versions that have their row in the revision index (an 'r' row).
 	revsFound int64
 	// attachFound counts the leased keys that have their row in the lease index (an 'a' row).
@@ -62,18 +62,18 @@ type version struct {
 	tombstone bool
 }
 
-// ErrUnfinished means that the member stopped partway through applying a large change or a multi-group change. The
+// ErrPartlyApplied means that the member stopped partway through applying a large change or a multi-group change. The
 // member finishes the change after its next start.
-var ErrUnfinished = errors.New("mvcc: cannot verify the data while a change is only partly applied; " +
+var ErrPartlyApplied = errors.New("mvcc: cannot verify the data while a change is only partly applied; " +
 	"start the member to finish the change, then stop the member and try again")
 
 // Verify checks all rows against the package's invariants, and calls onDamage for each violation. It returns an error,
-// such as [ErrUnfinished], only if it cannot finish the check.
+// such as [ErrPartlyApplied], only if it cannot finish the check.
 //
 // ownsKey reports whether a key belongs to the group. The store must not change during the call.
 func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDamage func(damage string)) (Rows, error) {
-	if s.unfinished > s.applied.Revision || len(s.pending()) > 0 {
-		return Rows{}, ErrUnfinished
+	if s.partlyAppliedRev > s.applied.Revision || len(s.pending()) > 0 {
+		return Rows{}, ErrPartlyApplied
 	}
 	v := &verifier{Store: s, ctx: ctx, ownsKey: ownsKey, onDamage: onDamage}
 	// Ignore an error here. Damage in the core group is reported when that group is verified.
@@ -110,8 +110,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 	if have := s.Bytes(); have != v.rows.Bytes {
 		v.damage("the stored versions total %d bytes, but the group's size counter says %d", v.rows.Bytes, have)
 	}
-	if v.isUndecided {
-		return v.rows, ErrUnfinished
+	if v.isInconclusive {
+		return v.rows, ErrPartlyApplied
 	}
 	return v.rows, nil
 }
@@ -227,7 +227,7 @@ func (v *verifier) checkPredecessor(older version) {
 		if v.isAheadOfCore {
 			// Core's state is out of date, so it may lack a compaction that covers these versions. Versions up to the
 			// compacted revision may have gaps, so we cannot tell whether this mismatch is damage.
-			v.isUndecided = true
+			v.isInconclusive = true
 			return
 		}
 		v.damage("key %q at revision %d %s (the previous version is at revision %d)", v.key, newer.rev.Main, what, older.rev.Main)

@@ -60,13 +60,13 @@ func (s *Store) Versions(
 	}, span, filter, fn)
 }
 
-// ErrNoTombstones means that a [BulkDelete] has not yet written the tombstones of all the keys that it deleted.
-var ErrNoTombstones = errors.New("mvcc: cannot read key versions until a bulk delete has written its tombstones")
+// ErrTombstonesPending means that a [BulkDelete] has not yet written the tombstones of all the keys that it deleted.
+var ErrTombstonesPending = errors.New("mvcc: cannot read key versions until a bulk delete has written its tombstones")
 
 // VersionsIn is like [Store.Versions], but reads from db, which is the store's database or a copy of it.
 //
 // The bulk deletes up to revision upTo must have written all their tombstones in span. Otherwise VersionsIn returns
-// ErrNoTombstones without calling fn.
+// ErrTombstonesPending without calling fn.
 func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo int64, fn func(*Version) error) error {
 	return s.versionsIn(ctx, func(opts *engine.IterOptions) (*engine.Iterator, error) {
 		it, err := db.NewIter(opts)
@@ -74,8 +74,8 @@ func (s *Store) VersionsIn(ctx context.Context, db *engine.DB, span Span, upTo i
 			return nil, err
 		}
 		missing, err := s.viewBulk(it)
-		if err == nil && len(missing.in(span, upTo)) > 0 {
-			err = ErrNoTombstones
+		if err == nil && len(missing.overlapping(span, upTo)) > 0 {
+			err = ErrTombstonesPending
 		}
 		if err != nil {
 			return nil, errors.Join(err, it.Close())
@@ -159,7 +159,7 @@ func (s *Store) viewWithTombstones(ctx context.Context, opts *engine.IterOptions
 		// NB: check again after each call to FinishDeletes, because a raft snapshot can bring more unfinished bulk
 		// deletes at any time.
 		it, pending, err := s.view(opts)
-		if err != nil || len(pending.in(span, upTo)) == 0 {
+		if err != nil || len(pending.overlapping(span, upTo)) == 0 {
 			return it, err
 		}
 		if err := errors.Join(it.Close(), s.FinishDeletes(ctx, upTo)); err != nil {
@@ -188,7 +188,7 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		if last == nil {
 			return nil
 		}
-		main := bulk.next(key, *last, upTo)
+		main := bulk.deletedAt(key, *last, upTo)
 		if last = nil; main == 0 {
 			return nil
 		}

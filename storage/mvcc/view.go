@@ -30,7 +30,7 @@ type View struct {
 //
 // REQUIRES: stores[0] is core's store, and every change up to rev is applied.
 func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func() int64) (*View, error) {
-	its, err := wholeIters(ctx, stores, rev)
+	its, err := openConsistentIters(ctx, stores, rev)
 	if err != nil {
 		return nil, err
 	}
@@ -45,9 +45,9 @@ func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func(
 	return v, nil
 }
 
-// wholeIters finishes the bulk deletes up to rev, and returns an iterator over each store's rows. All the iterators see
+// openConsistentIters finishes the bulk deletes up to rev, and returns an iterator over each store's rows. All the iterators see
 // the same state.
-func wholeIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iterator, error) {
+func openConsistentIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iterator, error) {
 	for {
 		replaced := IngestCount(stores)
 		ranges := make([]engine.Range, len(stores))

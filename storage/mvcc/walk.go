@@ -84,7 +84,7 @@ func (w *walk) addBulk(i int, span Span, from, to int64) error {
 		if d.Rev.Main < from || d.Rev.Main > to {
 			continue
 		}
-		rest := d.rest().intersect(span)
+		rest := d.remainingSpan().intersect(span)
 		if rest.Empty() {
 			continue
 		}

@@ -48,7 +48,7 @@ func (d *dialer) ask(ctx context.Context, url string, method byte, payload []byt
 	request := append(append(make([]byte, 0, 1+len(payload)), method), payload...)
 	var m message
 	if err := l.cc.Invoke(ctx, askMethod, outgoing(request), &m); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrUnknown, orContext(ctx, err))
+		return nil, fmt.Errorf("%w: %w", ErrUnknown, preferContextErr(ctx, err))
 	}
 	return decodeAnswer(m.take())
 }
@@ -63,11 +63,11 @@ func (d *dialer) waitConnected(ctx context.Context, l *link) error {
 	if err != nil && bounded.Err() != nil && ctx.Err() == nil {
 		return fmt.Errorf("peer: no answer in %v", d.cfg.Timeout)
 	}
-	return orContext(ctx, err)
+	return preferContextErr(ctx, err)
 }
 
-// orContext returns ctx.Err() if ctx is done and err is gRPC's Canceled or DeadlineExceeded. Otherwise it returns err.
-func orContext(ctx context.Context, err error) error {
+// preferContextErr returns ctx.Err() if ctx is done and err is gRPC's Canceled or DeadlineExceeded. Otherwise it returns err.
+func preferContextErr(ctx context.Context, err error) error {
 	if c := status.Code(err); err != nil && ctx.Err() != nil && (c == codes.Canceled || c == codes.DeadlineExceeded) {
 		return ctx.Err()
 	}
@@ -80,8 +80,8 @@ func (t *Transport) answerAsk(ctx context.Context, b []byte) ([]byte, error) {
 		return nil, fmt.Errorf("%w: received an empty request", ErrProtocol)
 	}
 	select {
-	case t.asks <- struct{}{}:
-		defer func() { <-t.asks }()
+	case t.askSem <- struct{}{}:
+		defer func() { <-t.askSem }()
 	default:
 		t.metrics.busyCalls.Inc()
 		return failure{class: classBusy}.append(nil), nil

@@ -10,9 +10,9 @@ import (
 
 // AsyncCall is a call that does not block its caller. See [Transport.CallAsync].
 type AsyncCall struct {
-	// Caller is arbitrary data for the caller's use.
-	Caller any
-	Method byte
+	// UserData is arbitrary data for the caller's use.
+	UserData any
+	Method   byte
 	// Payload must not be modified, even after the call has finished.
 	Payload []byte
 
@@ -23,10 +23,10 @@ type AsyncCall struct {
 }
 
 // Outcome returns the result that Transport.Call would have returned.
-// REQUIRES: c has been passed to Config.Answered.
+// REQUIRES: c has been passed to Config.OnCallsDone.
 func (c *AsyncCall) Outcome() (reply []byte, err error) { return c.pending.reply, c.pending.err }
 
-// CallAsync sends a batch of calls to a member. Config.Answered receives the outcomes, possibly
+// CallAsync sends a batch of calls to a member. Config.OnCallsDone receives the outcomes, possibly
 // before CallAsync returns.
 func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 	s := t.session(to)
@@ -64,7 +64,7 @@ func (t *Transport) CallAsync(to uint64, calls []*AsyncCall) {
 			}
 		}
 	}
-	t.answered(failed)
+	t.notifyCallsDone(failed)
 }
 
 // Cancel aborts a pending call, and tells the other member to stop working on it. No outcome is reported for an aborted
@@ -77,17 +77,17 @@ func (c *AsyncCall) Cancel() {
 	_ = s.retract(c.id, &c.pending)
 }
 
-func (t *Transport) answered(calls []*AsyncCall) {
+func (t *Transport) notifyCallsDone(calls []*AsyncCall) {
 	if len(calls) > 0 {
-		t.cfg.Answered(calls)
+		t.cfg.OnCallsDone(calls)
 	}
 }
 
 // Answers collects replies so that they can be sent together. Use it for the calls that Config.HandleBatch receives. It
 // is not safe for concurrent use.
-type Answers struct{ of []answersTo }
+type Answers struct{ batches []answerBatch }
 
-type answersTo struct {
+type answerBatch struct {
 	in      *inbound
 	records []record
 }
@@ -95,19 +95,19 @@ type answersTo struct {
 // Add answers a call. reply and err have the same meaning as the results of Handler.Call.
 func (a *Answers) Add(c *Incoming, reply []byte, err error) {
 	r := c.answer(reply, err)
-	for i := range a.of {
-		if a.of[i].in == c.in {
-			a.of[i].records = append(a.of[i].records, r)
+	for i := range a.batches {
+		if a.batches[i].in == c.in {
+			a.batches[i].records = append(a.batches[i].records, r)
 			return
 		}
 	}
-	a.of = append(a.of, answersTo{c.in, []record{r}})
+	a.batches = append(a.batches, answerBatch{c.in, []record{r}})
 }
 
 // Send queues the answers. It does not block.
 func (a *Answers) Send() {
-	for _, to := range a.of {
+	for _, to := range a.batches {
 		to.in.answer(to.records)
 	}
-	a.of = nil
+	a.batches = nil
 }

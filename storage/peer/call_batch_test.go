@@ -14,7 +14,7 @@ import (
 // collectAnswers returns a channel that receives the finished calls of CallAsync.
 func collectAnswers(c *peer.Config) chan *peer.AsyncCall {
 	answers := make(chan *peer.AsyncCall, 10_000)
-	c.Answered = func(calls []*peer.AsyncCall) {
+	c.OnCallsDone = func(calls []*peer.AsyncCall) {
 		for _, l := range calls {
 			answers <- l
 		}
@@ -26,7 +26,7 @@ func collectAnswers(c *peer.Config) chan *peer.AsyncCall {
 func asyncCalls(n int) []*peer.AsyncCall {
 	calls := make([]*peer.AsyncCall, n)
 	for i := range calls {
-		calls[i] = &peer.AsyncCall{Caller: i, Method: byte(i), Payload: fmt.Append(nil, i)}
+		calls[i] = &peer.AsyncCall{UserData: i, Method: byte(i), Payload: fmt.Append(nil, i)}
 	}
 	return calls
 }
@@ -70,7 +70,7 @@ func TestBatchedCalls(t *testing.T) {
 	for range n {
 		l := receive(t, answers)
 		reply, err := l.Outcome()
-		i := l.Caller.(int)
+		i := l.UserData.(int)
 		if err != nil {
 			require.Equal(t, &peer.RemoteError{Code: 7, Message: "no"}, err)
 			remote++
@@ -162,7 +162,7 @@ func TestAsyncCallCancel(t *testing.T) {
 	}
 	all.Send()
 	l := receive(t, answers)
-	require.Equal(t, 0, l.Caller)
+	require.Equal(t, 0, l.UserData)
 	l.Cancel() // No effect after the answer.
 	eventually(t, func() bool { return from.gathered(t, "pebbledash_peer_calls") == 0 })
 	require.Empty(t, answers)

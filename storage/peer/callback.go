@@ -42,7 +42,7 @@ func (*callback) watch(context.Context, *Config, func(time.Duration)) {}
 // returned stream has completed its handshake. It is closed when ctx is done.
 func (p *peer) askForCallback(ctx context.Context, method string) (*callback, error) {
 	in := p.t.inbound(p.id)
-	if in == nil || !in.callsBack || in.out.push(record{kind: recordCallBack}, false) != nil {
+	if in == nil || !in.supportsCallback || in.out.push(record{kind: recordCallBack}, false) != nil {
 		return nil, errNoCallback
 	}
 	limit, cancel := context.WithTimeout(ctx, p.t.cfg.Dial.Timeout)
@@ -99,12 +99,12 @@ func (t *Transport) acceptCallback(st stream, raw net.Conn) error {
 // connections are open.
 func (p *peer) callBack() {
 	select {
-	case p.callingBack <- struct{}{}:
+	case p.callbackSem <- struct{}{}:
 	default:
 		return
 	}
 	p.t.background.Go(func() {
-		defer func() { <-p.callingBack }()
+		defer func() { <-p.callbackSem }()
 		if err := p.serveCallback(); err != nil {
 			p.log.Debug("a callback connection to a member has ended", slog.Any("error", err))
 		}
@@ -127,7 +127,7 @@ func (t *Transport) bypassesTLS(rawURL string) bool {
 // serveCallback opens a connection to a peer that cannot dial this member. It then serves the connection as if the peer
 // had dialed it.
 func (p *peer) serveCallback() error {
-	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.routes()), p.t.bypassesTLS), callBackMethod)
+	l, st, err := p.dial(p.ctx, slices.DeleteFunc(slices.Clone(p.dialURLs()), p.t.bypassesTLS), callBackMethod)
 	if err != nil {
 		return err
 	}

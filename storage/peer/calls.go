@@ -23,7 +23,7 @@ type pendingCall struct {
 }
 
 // finish signals that c is done. If c is synchronous, finish wakes the waiting goroutine. If c is asynchronous, finish
-// only appends it to the given slice. The caller must pass the returned slice to Transport.answered.
+// only appends it to the given slice. The caller must pass the returned slice to Transport.notifyCallsDone.
 func (c *pendingCall) finish(finished []*AsyncCall) []*AsyncCall {
 	if c.async != nil {
 		return append(finished, c.async)
@@ -108,7 +108,7 @@ func (t *callTable) find(matchMethod func(method byte) bool) (ids []uint64) {
 }
 
 // close fails all pending calls, and returns those that are asynchronous. The caller must pass the result to
-// Transport.answered.
+// Transport.notifyCallsDone.
 //
 // REQUIRES: the connection's send queue is closed. Otherwise a call could fail with ErrNotSent and still be sent.
 func (t *callTable) close(cause error) (finished []*AsyncCall) {

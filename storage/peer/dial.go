@@ -82,20 +82,20 @@ type link struct {
 	// cancel ends the gRPC stream that runs on this connection.
 	cancel context.CancelFunc
 	// conn is the raw connection below TLS, or nil before the first dial has succeeded.
-	conn atomic.Pointer[meter]
+	conn atomic.Pointer[countingConn]
 	// refused is set if nothing listens at the address.
 	refused atomic.Bool
-	// failed holds the error if the TLS handshake has failed.
-	failed atomic.Pointer[error]
+	// handshakeErr holds the error if the TLS handshake has failed.
+	handshakeErr atomic.Pointer[error]
 }
 
-// meter counts the bytes read from a connection.
-type meter struct {
+// countingConn counts the bytes read from a connection.
+type countingConn struct {
 	net.Conn
 	read atomic.Int64
 }
 
-func (m *meter) Read(b []byte) (int, error) {
+func (m *countingConn) Read(b []byte) (int, error) {
 	n, err := m.Conn.Read(b)
 	m.read.Add(int64(n))
 	return n, err
@@ -134,7 +134,7 @@ func (d *dialer) open(rawURL string) (*link, error) {
 	l := &link{cancel: func() {}}
 	connect := func(ctx context.Context, _ string) (net.Conn, error) {
 		if l.conn.Load() != nil { // A link never reconnects, so fail if gRPC dials again.
-			if err := l.failed.Load(); err != nil {
+			if err := l.handshakeErr.Load(); err != nil {
 				return nil, *err
 			}
 			return nil, errClosed
@@ -148,14 +148,14 @@ func (d *dialer) open(rawURL string) (*link, error) {
 			l.refused.Store(errors.Is(err, syscall.ECONNREFUSED) || network == "unix" && errors.Is(err, syscall.ENOENT))
 			return nil, err
 		}
-		m := &meter{Conn: nonblock.Wrap(c)}
+		m := &countingConn{Conn: nonblock.Wrap(c)}
 		l.conn.Store(m)
 		if config == nil {
 			return m, nil
 		}
 		t := tls.Client(m, config)
 		if err := t.HandshakeContext(ctx); err != nil {
-			l.failed.Store(&err)
+			l.handshakeErr.Store(&err)
 			_ = c.Close()
 			return nil, err
 		}

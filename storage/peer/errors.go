@@ -45,8 +45,8 @@ const (
 	classVersion = 6
 )
 
-// maxMessage limits the text of an error on the wire.
-const maxMessage = 4 << 10
+// maxErrorTextBytes limits the text of an error on the wire.
+const maxErrorTextBytes = 4 << 10
 
 // failure is the wire form of an error.
 type failure struct {
@@ -66,7 +66,7 @@ func failureOf(err error) failure {
 	default:
 		f.message = err.Error()
 	}
-	f.message = f.message[:min(len(f.message), maxMessage)]
+	f.message = f.message[:min(len(f.message), maxErrorTextBytes)]
 	return f
 }
 

@@ -23,9 +23,9 @@ const (
 	maxMessageBytes = MaxPayloadBytes + MaxNoticeBytes + maxFrameBytes
 	// maxRecordHead is the maximum size of a record's header: kind, ID, method, error code and payload length.
 	maxRecordHead = 1 + binary.MaxVarintLen64 + 2 + binary.MaxVarintLen64
-	// copyBelow is the size below which a payload is copied into the frame. Larger ones are sent by
+	// zeroCopyThreshold is the size below which a payload is copied into the frame. Larger ones are sent by
 	// reference.
-	copyBelow = 8 << 10
+	zeroCopyThreshold = 8 << 10
 )
 
 // These numbers identify the kind of a message on the wire. They are part of the protocol, and must not be changed.
@@ -80,7 +80,7 @@ func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 	small, large := 0, 0
 	for i := range records {
 		small += maxRecordHead
-		if n := len(records[i].payload); n < copyBelow {
+		if n := len(records[i].payload); n < zeroCopyThreshold {
 			small += n
 		} else {
 			large++
@@ -101,7 +101,7 @@ func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 	ends := make([]int, 0, large)
 	for i := range records {
 		b = records[i].appendHead(b)
-		if p := records[i].payload; len(p) < copyBelow {
+		if p := records[i].payload; len(p) < zeroCopyThreshold {
 			b = append(b, p...)
 		} else {
 			ends = append(ends, len(b))
@@ -113,7 +113,7 @@ func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 	frame := make(mem.BufferSlice, 0, 2*large+1)
 	start := 0
 	for i := range records {
-		if p := records[i].payload; len(p) >= copyBelow {
+		if p := records[i].payload; len(p) >= zeroCopyThreshold {
 			frame = append(frame, whole.Slice(start, ends[0]), mem.SliceBuffer(p))
 			start, ends = ends[0], ends[1:]
 		}

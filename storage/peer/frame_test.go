@@ -34,9 +34,9 @@ func randomRecord(rng *rand.Rand) record {
 	n := rng.IntN(100)
 	switch rng.IntN(20) {
 	case 0:
-		n = copyBelow - 1 + rng.IntN(3)
+		n = zeroCopyThreshold - 1 + rng.IntN(3)
 	case 1:
-		n = rng.IntN(4 * copyBelow)
+		n = rng.IntN(4 * zeroCopyThreshold)
 	case 2:
 		n = 0
 	}

@@ -12,9 +12,9 @@ type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
 	ctx context.Context
-	// callsBack is set if the peer supports callbacks: this member can ask the peer, over this connection, to open a
+	// supportsCallback is set if the peer supports callbacks: this member can ask the peer, over this connection, to open a
 	// new connection (see callback.go).
-	callsBack bool
+	supportsCallback bool
 	// finished is closed when the connection delivers no more input.
 	finished chan struct{}
 	// batch holds the calls decoded from the current gRPC message. Only the reader goroutine uses it.
@@ -56,10 +56,10 @@ func (t *Transport) serveTalk(st stream, raw net.Conn) error {
 			sent:     t.metrics.sentBytes.WithLabelValues(id),
 			received: t.metrics.receivedBytes.WithLabelValues(id),
 		},
-		ctx:       ctx,
-		callsBack: h.newest >= callbackVersion,
-		finished:  make(chan struct{}),
-		active:    map[uint64]*Incoming{},
+		ctx:              ctx,
+		supportsCallback: h.newest >= callbackVersion,
+		finished:         make(chan struct{}),
+		active:           map[uint64]*Incoming{},
 	}
 	defer in.cut()
 	defer t.unregisterInbound(in)
@@ -124,7 +124,7 @@ func (s *inbound) handleRecord(r *record) error {
 	case recordCancel:
 		s.cancelCall(r.id)
 	default:
-		return unexpected(r)
+		return unexpectedRecordError(r)
 	}
 	return nil
 }
@@ -172,7 +172,7 @@ func (s *inbound) cancelCall(id uint64) {
 	c := s.active[id]
 	s.mu.Unlock()
 	if c != nil {
-		c.end()
+		c.markCanceled()
 	}
 }
 

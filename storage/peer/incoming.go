@@ -36,7 +36,7 @@ func (c *Incoming) handle() {
 
 // answer wraps the handler's reply or error in a [record] for the caller. It also cancels the call's context.
 func (c *Incoming) answer(reply []byte, err error) record {
-	c.end()
+	c.markCanceled()
 	if err == nil && len(reply) <= MaxPayloadBytes {
 		return record{kind: recordReply, id: c.id, payload: reply}
 	}
@@ -52,17 +52,17 @@ func (c *Incoming) answer(reply []byte, err error) record {
 type callContext struct {
 	// Context is the connection's context.
 	context.Context //nolint:containedctx // This type is a context.
-	gone            atomic.Bool
+	canceled        atomic.Bool
 
 	// mu guards the fields below. It is held during calls into the context package, which takes its own locks.
 	mu     sync.Mutex
-	whole  context.Context //nolint:containedctx // As above.
+	stdCtx context.Context //nolint:containedctx // As above.
 	cancel context.CancelFunc
 }
 
 // Err implements context.Context.
 func (x *callContext) Err() error {
-	if x.gone.Load() {
+	if x.canceled.Load() {
 		return context.Canceled
 	}
 	return x.Context.Err()
@@ -76,17 +76,17 @@ func (x *callContext) Done() <-chan struct{} { return x.stdContext().Done() }
 func (x *callContext) stdContext() context.Context {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.whole == nil {
-		x.whole, x.cancel = context.WithCancel(x.Context)
-		if x.gone.Load() {
+	if x.stdCtx == nil {
+		x.stdCtx, x.cancel = context.WithCancel(x.Context)
+		if x.canceled.Load() {
 			x.cancel()
 		}
 	}
-	return x.whole
+	return x.stdCtx
 }
 
-func (x *callContext) end() {
-	x.gone.Store(true)
+func (x *callContext) markCanceled() {
+	x.canceled.Store(true)
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if x.cancel != nil {

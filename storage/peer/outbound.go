@@ -13,9 +13,9 @@ type outbound struct {
 	url   string
 	since time.Time
 	calls callTable
-	// answers holds the asynchronous calls whose replies arrived in the current gRPC message. Only the reader goroutine
+	// finishedCalls holds the asynchronous calls whose replies arrived in the current gRPC message. Only the reader goroutine
 	// uses it.
-	answers []*AsyncCall
+	finishedCalls []*AsyncCall
 }
 
 // call sends a call to the other member, and waits for its answer or the end of ctx.
@@ -70,7 +70,7 @@ func (s *outbound) abandon(matchMethod func(method byte) bool) {
 			finished = c.finish(finished)
 		}
 	}
-	s.t.answered(finished)
+	s.t.notifyCallsDone(finished)
 }
 
 // notSent converts an error that kept a call from being sent. It returns ErrBusy for errFull, and wraps any other error
@@ -82,8 +82,8 @@ func notSent(err error) error {
 	return fmt.Errorf("%w: %w", ErrNotSent, err)
 }
 
-// answered passes a received answer to the waiting caller. It does nothing if the caller has given up.
-func (s *outbound) answered(r *record) {
+// handleAnswer passes a received answer to the waiting caller. It does nothing if the caller has given up.
+func (s *outbound) handleAnswer(r *record) {
 	c := s.calls.remove(r.id)
 	if c == nil {
 		return
@@ -93,5 +93,5 @@ func (s *outbound) answered(r *record) {
 	} else {
 		c.err = failure{class: r.method, code: r.code, message: string(r.payload)}.err()
 	}
-	s.answers = c.finish(s.answers)
+	s.finishedCalls = c.finish(s.finishedCalls)
 }

@@ -52,7 +52,7 @@ type notice struct {
 	// after is the value of outbox.numPushed when this notice was queued. The notice is ready to send once that many
 	// records have left the queue.
 	after uint64
-	there bool
+	valid bool
 }
 
 func newOutbox(maxMessages, maxBytes int, lazyDelay time.Duration, c clock.Clock) *outbox {
@@ -160,7 +160,7 @@ func (o *outbox) notify(payload []byte) error {
 		return errClosed
 	}
 	n := notice{payload, o.numPushed, true}
-	if o.nextNotice.there && o.noticePinned {
+	if o.nextNotice.valid && o.noticePinned {
 		o.newerNotice = n
 	} else {
 		o.nextNotice = n
@@ -250,16 +250,16 @@ func (o *outbox) take(batch []record) []record {
 // once all messages ahead of it have left the queue. If two are ready, the older one is dropped.
 func (o *outbox) takeNoticeLocked() ([]byte, bool) {
 	switch {
-	case o.newerNotice.there && o.newerNotice.after <= o.numTaken:
+	case o.newerNotice.valid && o.newerNotice.after <= o.numTaken:
 		n := o.newerNotice.payload
 		o.nextNotice, o.newerNotice, o.noticePinned = notice{}, notice{}, false
 		return n, true
-	case o.nextNotice.there && o.nextNotice.after <= o.numTaken:
+	case o.nextNotice.valid && o.nextNotice.after <= o.numTaken:
 		n := o.nextNotice.payload
 		o.nextNotice, o.newerNotice, o.noticePinned = o.newerNotice, notice{}, false
 		return n, true
 	default:
-		o.noticePinned = o.nextNotice.there
+		o.noticePinned = o.nextNotice.valid
 		return nil, false
 	}
 }
@@ -278,7 +278,7 @@ func (o *outbox) close() (lost int, unsent notice) {
 		}
 	}
 	unsent = o.nextNotice
-	if o.newerNotice.there {
+	if o.newerNotice.valid {
 		unsent = o.newerNotice
 	}
 	o.queue, o.head, o.nextNotice, o.newerNotice = nil, 0, notice{}, notice{}

@@ -132,7 +132,7 @@ func TestNoticesBehindWhatWasSentBefore(t *testing.T) {
 				}
 			}
 		}
-		for o.messages.Load() > 0 || o.nextNotice.there {
+		for o.messages.Load() > 0 || o.nextNotice.valid {
 			take()
 		}
 		require.Equal(t, pushed, got, "seed %d", seed)

@@ -20,17 +20,17 @@ type peer struct {
 	id      uint64
 	log     *slog.Logger
 	dropped prometheus.Counter
-	// complaints is the rate limiter for log lines about dropped messages.
-	complaints throttle.Throttle
-	ctx        context.Context
-	cancel     context.CancelFunc
+	// dropLogThrottle is the rate limiter for log lines about dropped messages.
+	dropLogThrottle throttle.Throttle
+	ctx             context.Context
+	cancel          context.CancelFunc
 	// A send on this channel shortens the pause before the next attempt to connect. The channel has a buffer of one.
 	kicks chan struct{}
 	// If this member cannot dial the peer, askForCallback asks the peer to dial instead. The resulting stream arrives
 	// on this channel.
 	callbacks chan *callback
-	// callingBack is a semaphore. It limits the connections that this member opens at the peer's request.
-	callingBack chan struct{}
+	// callbackSem is a semaphore. It limits the connections that this member opens at the peer's request.
+	callbackSem chan struct{}
 
 	// session is the current connection, or nil if there is none. It is written under mu.
 	session atomic.Pointer[outbound]
@@ -53,7 +53,7 @@ func newPeer(t *Transport, id uint64, urls []string) *peer {
 		dropped:     t.metrics.sentFailures.WithLabelValues(formatID(id)),
 		kicks:       make(chan struct{}, 1),
 		callbacks:   make(chan *callback),
-		callingBack: make(chan struct{}, t.cfg.MaxSnapshots+1),
+		callbackSem: make(chan struct{}, t.cfg.MaxSnapshots+1),
 		urls:        urls,
 		failures:    map[string]string{},
 	}
@@ -78,7 +78,7 @@ func (p *peer) drop(why string, n int) {
 	if why == dropUnconnected {
 		return // The missing connection is logged elsewhere.
 	}
-	if skipped, ok := p.complaints.Allow(p.t.clock.Now()); ok {
+	if skipped, ok := p.dropLogThrottle.Allow(p.t.clock.Now()); ok {
 		p.log.Warn("dropped messages that were addressed to another member; raft will resend them", slog.String("why", why), slog.Int("suppressed", skipped))
 	}
 }
@@ -109,7 +109,7 @@ func (p *peer) notify(payload []byte) {
 	if s := p.session.Load(); s != nil && s.out.notify(payload) == nil {
 		return
 	}
-	p.notice = notice{payload: payload, there: true}
+	p.notice = notice{payload: payload, valid: true}
 }
 
 // run keeps this member connected to the peer until the peer is removed.
@@ -124,7 +124,7 @@ func (p *peer) run() {
 		graceDeadline time.Time
 	)
 	for {
-		hadURLs := len(p.routes()) > 0
+		hadURLs := len(p.dialURLs()) > 0
 		s, refused := p.connect()
 		switch {
 		case p.ctx.Err() != nil:
@@ -191,7 +191,7 @@ func (p *peer) hello() hello {
 // connect dials the peer's URLs in turn. If none works, it asks the peer to dial this member instead. On failure, s is
 // nil, and allRefused reports whether every URL refused the connection.
 func (p *peer) connect() (s *outbound, allRefused bool) {
-	urls := p.routes()
+	urls := p.dialURLs()
 	allRefused = len(urls) > 0
 	for _, url := range urls {
 		l, stream, err := p.t.dialer.greet(p.ctx, url, talkMethod, p.hello())
@@ -204,21 +204,21 @@ func (p *peer) connect() (s *outbound, allRefused bool) {
 		}
 		unreachable := errors.As(err, new(*unreachableError))
 		allRefused = allRefused && unreachable
-		p.failed(url, err, unreachable)
+		p.reportConnectFailure(url, err, unreachable)
 	}
 	c, err := p.askForCallback(p.ctx, talkMethod)
 	if err == nil {
 		return p.newSession(callbackURL, c, c), false
 	}
 	if errors.As(err, new(*refusedError)) {
-		p.failed(callbackURL, err, false)
+		p.reportConnectFailure(callbackURL, err, false)
 	}
 	return nil, allRefused
 }
 
-// routes returns the other member's peer URLs. If this member dialed the current connection, the URL that it dialed
+// dialURLs returns the other member's peer URLs. If this member dialed the current connection, the URL that it dialed
 // comes first.
-func (p *peer) routes() []string {
+func (p *peer) dialURLs() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := p.session.Load()
@@ -240,8 +240,8 @@ func (p *peer) dial(ctx context.Context, urls []string, method string) (l *link,
 	return l, st, err
 }
 
-// failed is called when a connection attempt fails. It does not log repeated errors.
-func (p *peer) failed(url string, err error, unreachable bool) {
+// reportConnectFailure is called when a connection attempt fails. It does not log repeated errors.
+func (p *peer) reportConnectFailure(url string, err error, unreachable bool) {
 	kind := "failed"
 	switch {
 	case unreachable:
@@ -296,8 +296,8 @@ func (p *peer) runSession(s *outbound) {
 	p.t.cfg.Handler.Connected(p.id)
 
 	err := s.read(func(r *record) error { return p.handleRecord(s, r) }, func() {
-		p.t.answered(s.answers)
-		s.answers = nil
+		p.t.notifyCallsDone(s.finishedCalls)
+		s.finishedCalls = nil
 	})
 
 	p.end(s, err)
@@ -312,7 +312,7 @@ func (p *peer) runSession(s *outbound) {
 func (p *peer) begin(s *outbound) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.notice.there {
+	if p.notice.valid {
 		_ = s.out.notify(p.notice.payload)
 		p.notice = notice{}
 	}
@@ -324,26 +324,26 @@ func (p *peer) end(s *outbound, cause error) {
 	p.mu.Lock()
 	p.session.Store(nil)
 	lost, unsent := s.out.close()
-	if unsent.there {
+	if unsent.valid {
 		p.notice = unsent
 	}
 	if lost > 0 {
 		p.drop(dropUnconnected, lost)
 	}
 	p.mu.Unlock()
-	p.t.answered(s.calls.close(cause))
+	p.t.notifyCallsDone(s.calls.close(cause))
 }
 
 // handleRecord dispatches one message from the peer, such as the reply to a call.
 func (p *peer) handleRecord(s *outbound, r *record) error {
 	switch r.kind {
 	case recordReply, recordFailure:
-		s.answered(r)
+		s.handleAnswer(r)
 		return nil
 	case recordCallBack:
 		p.callBack()
 		return nil
 	default:
-		return unexpected(r)
+		return unexpectedRecordError(r)
 	}
 }

@@ -81,6 +81,6 @@ func (s *session) read(onRecord func(r *record) error, onFrameEnd func()) error 
 	}
 }
 
-func unexpected(r *record) error {
+func unexpectedRecordError(r *record) error {
 	return fmt.Errorf("%w: the other member sent a message of unexpected kind %d", ErrProtocol, r.kind)
 }

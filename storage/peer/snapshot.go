@@ -59,7 +59,7 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 	defer context.AfterFunc(p.ctx, cancel)()
 	l, st, err := p.dialForSnapshot(ctx)
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrNotSent, orContext(parent, err))
+		return fmt.Errorf("%w: %w", ErrNotSent, preferContextErr(parent, err))
 	}
 	defer l.close()
 	var helpers sync.WaitGroup
@@ -72,7 +72,7 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 		defer l.cut()
 		var reply message
 		if err := st.RecvMsg(&reply); err != nil {
-			answered <- sendingFailed(parent, err)
+			answered <- snapshotSendError(parent, err)
 			return
 		}
 		_, err := decodeAnswer(reply.take())
@@ -97,13 +97,13 @@ func (p *peer) sendSnapshot(ctx context.Context, header []byte, next func() ([]b
 		}
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
-		return sendingFailed(parent, err)
+		return snapshotSendError(parent, err)
 	}
 	return <-answered
 }
 
-func sendingFailed(ctx context.Context, err error) error {
-	return fmt.Errorf("%w: %w", ErrUnknown, orContext(ctx, err))
+func snapshotSendError(ctx context.Context, err error) error {
+	return fmt.Errorf("%w: %w", ErrUnknown, preferContextErr(ctx, err))
 }
 
 // dialForSnapshot opens a connection for sending a snapshot. It dials the peer, or asks the peer to dial this member.
@@ -117,7 +117,7 @@ func (p *peer) dialForSnapshot(ctx context.Context) (carrier, stream, error) {
 			return c, c, nil
 		}
 	}
-	l, st, err := p.dial(ctx, p.routes(), snapshotMethod)
+	l, st, err := p.dial(ctx, p.dialURLs(), snapshotMethod)
 	if err != nil && !viaCallback {
 		if c, err := p.askForCallback(ctx, snapshotMethod); err == nil {
 			return c, c, nil

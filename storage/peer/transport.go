@@ -70,8 +70,8 @@ type Config struct {
 	// never runs concurrently for the same member. Each request must be completed exactly once, with Answers.Add or
 	// Incoming.Serve.
 	HandleBatch func(from uint64, calls []*Incoming)
-	// Answered is called with the outcomes of CallAsync. It must not block.
-	Answered func(calls []*AsyncCall)
+	// OnCallsDone is called with the outcomes of CallAsync. It must not block.
+	OnCallsDone func(calls []*AsyncCall)
 	// TLSOnly is set if all Listeners use TLS. When a peer asks this member to dial it back (see callback.go), TLSOnly
 	// restricts the dial to the peer's TLS URLs.
 	TLSOnly bool
@@ -148,7 +148,7 @@ type Transport struct {
 	dialer  dialer
 	grpc    *grpc.Server
 	workers *workers
-	asks    chan struct{}
+	askSem  chan struct{}
 	// entrance limits the incoming connections.
 	entrance *entrance.Limiter
 	// snapshotErrors throttles log messages about failed snapshots.
@@ -161,7 +161,7 @@ type Transport struct {
 	cancel context.CancelFunc
 	// background tracks the goroutines that dial other members and run the resulting connections.
 	background sync.WaitGroup
-	closed     sync.Once
+	closeOnce  sync.Once
 
 	// peers holds the members to dial. The map is copy-on-write, under mu.
 	peers atomic.Pointer[map[uint64]*peer]
@@ -187,7 +187,7 @@ func New(cfg Config) *Transport {
 		log:       cfg.Logger,
 		buffers:   bufferpool.Pool{MaxBytes: 2 << 20},
 		clock:     cfg.Clock,
-		asks:      make(chan struct{}, cfg.MaxAsks),
+		askSem:    make(chan struct{}, cfg.MaxAsks),
 		snapshots: map[*hello]net.Conn{},
 		workers:   &workers{work: make(chan *Incoming)},
 		accepted:  map[uint64]*inbound{},
@@ -220,7 +220,7 @@ func (t *Transport) Serve() error {
 
 // Close closes all connections, and waits for running Handler methods to return.
 func (t *Transport) Close() {
-	t.closed.Do(func() {
+	t.closeOnce.Do(func() {
 		t.mu.Lock()
 		t.cancel()
 		t.mu.Unlock()

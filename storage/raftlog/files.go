@@ -32,14 +32,14 @@ type Change struct {
 	Entries []*raftpb.Entry
 	// HardState is raft's hard state as protobuf, or nil if it is unchanged.
 	HardState []byte
-	// Before is the last index that the log had prior to this change.
-	Before uint64
+	// PrevLastIndex is the last index that the log had prior to this change.
+	PrevLastIndex uint64
 }
 
-// Stored holds the metadata of a group's raft log.
-type Stored struct {
-	// Begins is the position that immediately precedes the log's first entry.
-	Begins    Position
+// LogState holds the metadata of a group's raft log.
+type LogState struct {
+	// Truncated is the position that immediately precedes the log's first entry.
+	Truncated Position
 	HardState []byte
 }
 
@@ -69,8 +69,8 @@ type Files struct {
 	// unsynced is set if the last write to the log file was not synced.
 	unsynced bool
 	failed   bool
-	// places holds the file position of each raft entry in the record that is being written. The slice is reused.
-	places []place
+	// locations holds the file position of each raft entry in the record that is being written. The slice is reused.
+	locations []entryLocation
 
 	// mu guards the fields below. Changing them requires both mu and writeMu, so either lock suffices for reading.
 	//
@@ -145,19 +145,19 @@ func (f *Files) Groups() []mvcc.GroupID {
 
 // Load calls fn for each entry of a group's log, in order, and returns the log's state. It returns false if the log was
 // never written.
-func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s Stored, found bool, err error) {
+func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s LogState, found bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l := f.find(g)
 	if l == nil {
-		return Stored{}, false, nil
+		return LogState{}, false, nil
 	}
 	for i, p := range l.entries {
-		if err := fn(Position{l.Begins.Index + 1 + uint64(i), p.term}, int(p.length)); err != nil {
-			return Stored{}, false, err
+		if err := fn(Position{l.Truncated.Index + 1 + uint64(i), p.term}, int(p.length)); err != nil {
+			return LogState{}, false, err
 		}
 	}
-	return l.Stored, true, nil
+	return l.LogState, true, nil
 }
 
 // PinnedBytes returns the total size of the log files that cannot be removed until group g drops the entry at the given
@@ -202,7 +202,7 @@ func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
 	if err != nil {
 		return nil, err
 	}
-	row := make([]byte, entryBytes+int(p.length))
+	row := make([]byte, entryHeaderBytes+int(p.length))
 	if _, err := file.ReadAt(row, p.offset); err != nil && !errors.Is(err, io.EOF) {
 		return nil, err
 	}
@@ -215,17 +215,17 @@ func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
 
 // pin locates an entry, and protects its file from reuse and removal until unpin is called. While the file is pinned,
 // the caller can read it without a lock.
-func (f *Files) pin(g mvcc.GroupID, index uint64) (*segment, place, error) {
+func (f *Files) pin(g mvcc.GroupID, index uint64) (*segment, entryLocation, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l := f.find(g)
 	if l == nil || !l.has(index) {
-		return nil, place{}, errors.New("the entry is not in the raft log")
+		return nil, entryLocation{}, errors.New("the entry is not in the raft log")
 	}
 	p := l.at(index)
 	i := slices.IndexFunc(f.segments, func(s *segment) bool { return s.number == p.segment })
 	if i < 0 {
-		return nil, place{}, errors.New("the log file that holds the entry is missing")
+		return nil, entryLocation{}, errors.New("the log file that holds the entry is missing")
 	}
 	f.segments[i].readers++
 	return f.segments[i], p, nil

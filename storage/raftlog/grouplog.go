@@ -9,7 +9,7 @@ import (
 
 // groupLog is the log of one group.
 type groupLog struct {
-	Stored
+	LogState
 	id mvcc.GroupID
 	// truncatedOnDisk is the raft index up to which the log is durably truncated.
 	truncatedOnDisk uint64
@@ -17,11 +17,11 @@ type groupLog struct {
 	oldestNeeded uint64
 	// entries holds the location of each entry on disk, in index order. A later entry is never in an older segment.
 	// During loading, the list can contain placeholders, whose segment number is 0.
-	entries []place
+	entries []entryLocation
 }
 
-// place is the location of an entry.
-type place struct {
+// entryLocation is the location of an entry.
+type entryLocation struct {
 	term    uint64
 	offset  int64
 	segment uint64
@@ -31,43 +31,43 @@ type place struct {
 	entryType byte
 }
 
-func (l *groupLog) last() uint64 { return l.Begins.Index + uint64(len(l.entries)) }
+func (l *groupLog) last() uint64 { return l.Truncated.Index + uint64(len(l.entries)) }
 
 func (l *groupLog) lastTerm() uint64 {
 	if n := len(l.entries); n > 0 {
 		return l.entries[n-1].term
 	}
-	return l.Begins.Term
+	return l.Truncated.Term
 }
 
 // has returns true if the log contains the entry at index.
-func (l *groupLog) has(index uint64) bool { return index > l.Begins.Index && index <= l.last() }
+func (l *groupLog) has(index uint64) bool { return index > l.Truncated.Index && index <= l.last() }
 
-func (l *groupLog) at(index uint64) place { return l.entries[index-l.Begins.Index-1] }
+func (l *groupLog) at(index uint64) entryLocation { return l.entries[index-l.Truncated.Index-1] }
 
-func (l *groupLog) restart(p Position) { l.Begins, l.entries = p, nil }
+func (l *groupLog) restart(p Position) { l.Truncated, l.entries = p, nil }
 
 // truncate drops the entries up to p.
 func (l *groupLog) truncate(p Position) {
-	if p.Index > l.Begins.Index {
-		l.entries = l.entries[min(p.Index-l.Begins.Index, uint64(len(l.entries))):]
-		l.Begins = p
+	if p.Index > l.Truncated.Index {
+		l.entries = l.entries[min(p.Index-l.Truncated.Index, uint64(len(l.entries))):]
+		l.Truncated = p
 	}
 }
 
 // markWritten records that the log on disk matches the log in memory.
 func (l *groupLog) markWritten() {
-	l.truncatedOnDisk, l.oldestNeeded = l.Begins.Index, math.MaxUint64
+	l.truncatedOnDisk, l.oldestNeeded = l.Truncated.Index, math.MaxUint64
 	if len(l.entries) > 0 {
 		l.oldestNeeded = l.entries[0].segment
 	}
 }
 
 // put adds an entry, and drops any old entries at or after its index.
-func (l *groupLog) put(index uint64, p place) error {
-	if index <= l.Begins.Index || index > l.last()+1 {
-		return fmt.Errorf("cannot append entry %d of group %d: the log has entries %d to %d", index, l.id, l.Begins.Index+1, l.last())
+func (l *groupLog) put(index uint64, p entryLocation) error {
+	if index <= l.Truncated.Index || index > l.last()+1 {
+		return fmt.Errorf("cannot append entry %d of group %d: the log has entries %d to %d", index, l.id, l.Truncated.Index+1, l.last())
 	}
-	l.entries = append(l.entries[:index-l.Begins.Index-1], p)
+	l.entries = append(l.entries[:index-l.Truncated.Index-1], p)
 	return nil
 }

@@ -53,8 +53,8 @@ func (f *Files) load() error {
 		}
 	}
 	for _, l := range f.groups {
-		if i := slices.IndexFunc(l.entries, func(p place) bool { return p.segment == 0 }); i >= 0 {
-			return fmt.Errorf("entry %d of group %d is missing", l.Begins.Index+1+uint64(i), l.id)
+		if i := slices.IndexFunc(l.entries, func(p entryLocation) bool { return p.segment == 0 }); i >= 0 {
+			return fmt.Errorf("entry %d of group %d is missing", l.Truncated.Index+1+uint64(i), l.id)
 		}
 		l.markWritten()
 	}
@@ -97,12 +97,12 @@ func (f *Files) firstNeeded() (int, error) {
 	for i, s := range slices.Backward(f.segments) {
 		from := uint64(0)
 		_, _, err := f.eachRecord(s, func(items []item) error {
-			if len(items) > 0 && items[0].kind == itemFrom {
-				from = items[0].from
+			if len(items) > 0 && items[0].kind == itemOldestNeeded {
+				from = items[0].oldestNeeded
 			}
-			return errEnough
+			return errStopIteration
 		})
-		if err != nil && !errors.Is(err, errEnough) {
+		if err != nil && !errors.Is(err, errStopIteration) {
 			return 0, err
 		}
 		if from > 0 {
@@ -118,8 +118,8 @@ func (f *Files) firstNeeded() (int, error) {
 	return 0, nil
 }
 
-// errEnough stops eachRecord early.
-var errEnough = errors.New("enough")
+// errStopIteration stops eachRecord early.
+var errStopIteration = errors.New("enough")
 
 // replay applies the records of a log file, and returns the start and end offsets of the last record.
 func (f *Files) replay(s *segment, first bool) (last, end int64, err error) {
@@ -134,7 +134,7 @@ func (f *Files) replay(s *segment, first bool) (last, end int64, err error) {
 }
 
 func (f *Files) replayItem(s *segment, it *item, first bool) error {
-	if it.kind == itemFrom {
+	if it.kind == itemOldestNeeded {
 		return nil
 	}
 	l := f.group(it.group)
@@ -146,7 +146,7 @@ func (f *Files) replayItem(s *segment, it *item, first bool) error {
 		// The item summarizes the group's log. In the first replayed file, it initializes the log. In a later file, it
 		// must match the log that has been replayed so far.
 		if first {
-			l.Begins, l.entries = it.position, make([]place, it.last.Index-it.position.Index)
+			l.Truncated, l.entries = it.position, make([]entryLocation, it.last.Index-it.position.Index)
 			if n := len(l.entries); n > 0 {
 				l.entries[n-1].term = it.last.Term
 			}

@@ -51,9 +51,9 @@ func render(t *testing.T, f *Files) string {
 		})
 		require.NoError(t, err)
 		require.True(t, begun)
-		fmt.Fprintf(&out, "%d(%d.%d %s)", g, s.Begins.Index, s.Begins.Term, s.HardState)
+		fmt.Fprintf(&out, "%d(%d.%d %s)", g, s.Truncated.Index, s.Truncated.Term, s.HardState)
 		if last > 0 {
-			require.NoError(t, f.Read(g, s.Begins.Index+1, last+1, func(e *raftpb.Entry) bool {
+			require.NoError(t, f.Read(g, s.Truncated.Index+1, last+1, func(e *raftpb.Entry) bool {
 				fmt.Fprintf(&out, " %d.%d %.10s", e.GetIndex(), e.GetTerm(), e.GetData())
 				return true
 			}))

@@ -14,19 +14,19 @@ import (
 
 // These are the kinds of items in a record. See doc.go for the format.
 const (
-	itemFrom      = 'f'
-	itemState     = 's'
-	itemRestart   = 'r'
-	itemTruncate  = 't'
-	itemEntry     = 'e'
-	itemHardState = 'h'
-	itemEnd       = 'z'
+	itemOldestNeeded = 'f'
+	itemState        = 's'
+	itemRestart      = 'r'
+	itemTruncate     = 't'
+	itemEntry        = 'e'
+	itemHardState    = 'h'
+	itemEnd          = 'z'
 )
 
 const (
 	idBytes = 8
-	// entryBytes is the encoded length of an itemEntry, not counting the entry's data.
-	entryBytes = 3 + 8 + 8 + 1 + 4 + 4
+	// entryHeaderBytes is the encoded length of an itemEntry, not counting the entry's data.
+	entryHeaderBytes = 3 + 8 + 8 + 1 + 4 + 4
 	// bufferBytes is the approximate size of the write buffer. Larger data bypasses it.
 	bufferBytes = 64 << 10
 )
@@ -126,11 +126,11 @@ type item struct {
 	position Position
 	// last is the position of the raft log's last entry. It is set only if kind is itemState.
 	last Position
-	// item.from is the number of the oldest log file that is still needed. It is set only if kind is itemFrom.
-	from      uint64
-	hardState []byte
+	// item.oldestNeeded is the number of the oldest log file that is still needed. It is set only if kind is itemOldestNeeded.
+	oldestNeeded uint64
+	hardState    []byte
 	// entry is the location of the raft entry in the log's files. It is set only if kind is itemEntry.
-	entry place
+	entry entryLocation
 }
 
 // recordReader reads records from a log file. It returns errBadRecord for an incomplete one.
@@ -151,7 +151,7 @@ func (r *recordReader) read() ([]item, error) {
 	r.sum, r.items = 0, r.items[:0]
 	r.require(r.uint64() == r.id)
 	for r.err == nil {
-		it := item{entry: place{offset: r.offset}}
+		it := item{entry: entryLocation{offset: r.offset}}
 		if it.kind = r.take(1)[0]; it.kind == itemEnd {
 			r.require(binary.BigEndian.Uint32(r.bytes(4)) == r.sum)
 			break
@@ -176,8 +176,8 @@ func (r *recordReader) require(ok bool) {
 func (r *recordReader) item(it *item) {
 	it.group = mvcc.GroupID(binary.BigEndian.Uint16(r.take(2)))
 	switch it.kind {
-	case itemFrom:
-		it.from = r.uint64()
+	case itemOldestNeeded:
+		it.oldestNeeded = r.uint64()
 	case itemState:
 		it.position, it.last, it.hardState = r.position(), r.position(), r.hardState()
 	case itemRestart, itemTruncate:
@@ -239,7 +239,7 @@ func (r *recordReader) bytes(n int) []byte {
 
 // decodeEntry decodes an itemEntry. It returns false if row is damaged, or has the wrong group or index.
 func decodeEntry(g mvcc.GroupID, index uint64, row []byte) (*raftpb.Entry, bool) {
-	data := row[entryBytes:]
+	data := row[entryHeaderBytes:]
 	be := binary.BigEndian
 	if row[0] != itemEntry || mvcc.GroupID(be.Uint16(row[1:])) != g || be.Uint64(row[3:]) != index ||
 		be.Uint32(row[20:]) != uint32(len(data)) || be.Uint32(row[24:]) != crc32.Checksum(data, castagnoli) {

@@ -21,8 +21,8 @@ const (
 	maxCopyFraction = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// fillBytes is how much space [Files.fill] preallocates at a time.
-	fillBytes = 1 << 20
+	// preallocateBytes is how much space [Files.preallocate] preallocates at a time.
+	preallocateBytes = 1 << 20
 	// diskWriteCategory labels the writes to the raft log's files in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
 )
@@ -67,7 +67,7 @@ func (f *Files) beginRecord(bytes int64) (*segment, error) {
 		}
 	}
 	s := f.segments[len(f.segments)-1]
-	if err := f.fill(s, bytes); err != nil {
+	if err := f.preallocate(s, bytes); err != nil {
 		return nil, err
 	}
 	f.w.begin(s.id)
@@ -76,9 +76,9 @@ func (f *Files) beginRecord(bytes int64) (*segment, error) {
 		return s, nil
 	}
 	for _, l := range f.groups {
-		if l.truncatedOnDisk != l.Begins.Index {
+		if l.truncatedOnDisk != l.Truncated.Index {
 			f.w.item(itemTruncate, l.id)
-			f.w.position(l.Begins)
+			f.w.position(l.Truncated)
 		}
 	}
 	return s, nil
@@ -90,20 +90,20 @@ func (f *Files) writeStates() {
 	f.mu.Lock()
 	from := f.segments[f.countObsolete()].number
 	f.mu.Unlock()
-	f.w.item(itemFrom, 0)
+	f.w.item(itemOldestNeeded, 0)
 	f.w.uint64(from)
 	for _, l := range f.groups {
 		f.w.item(itemState, l.id)
-		f.w.position(l.Begins)
+		f.w.position(l.Truncated)
 		f.w.position(Position{l.last(), l.lastTerm()})
 		f.w.hardState(l.HardState)
 	}
 }
 
-// fill preallocates space by appending zeros to the file when the next record does not fit. Later records overwrite the
+// preallocate preallocates space by appending zeros to the file when the next record does not fit. Later records overwrite the
 // zeros and leave the file's size unchanged, so syncing these records is twice as fast.
-func (f *Files) fill(s *segment, bytes int64) error {
-	zeros := min(fillBytes, f.cfg.SegmentBytes/4)
+func (f *Files) preallocate(s *segment, bytes int64) error {
+	zeros := min(preallocateBytes, f.cfg.SegmentBytes/4)
 	// Skip preallocation if the record fits, or if the file has reached SegmentBytes. Also skip it for a large record:
 	// the new space would hold only a few such records, so writing the zeros would cost more than it saves.
 	if f.w.offset+bytes < s.size || bytes > zeros/4 || s.size >= f.cfg.SegmentBytes {
@@ -167,7 +167,7 @@ func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 		}
 		bytes := int64(0)
 		for _, p := range l.entries {
-			if bytes += entryBytes + int64(p.length); bytes > left {
+			if bytes += entryHeaderBytes + int64(p.length); bytes > left {
 				break
 			}
 		}
@@ -175,7 +175,7 @@ func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 			continue
 		}
 		c := Change{Group: l.id}
-		err := f.Read(l.id, l.Begins.Index+1, l.last()+1, func(e *raftpb.Entry) bool {
+		err := f.Read(l.id, l.Truncated.Index+1, l.last()+1, func(e *raftpb.Entry) bool {
 			c.Entries = append(c.Entries, e)
 			return true
 		})

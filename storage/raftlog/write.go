@@ -61,7 +61,7 @@ func (f *Files) write(changes []Change, sync bool) error {
 	bytes := 0
 	for i := range changes {
 		for _, e := range changes[i].Entries {
-			bytes += entryBytes + len(e.GetData())
+			bytes += entryHeaderBytes + len(e.GetData())
 		}
 	}
 	at, err := f.beginRecord(int64(bytes))
@@ -72,7 +72,7 @@ func (f *Files) write(changes []Change, sync bool) error {
 	if began == 0 {
 		changes = append(f.entriesToCopy(at), changes...)
 	}
-	f.places = f.places[:0]
+	f.locations = f.locations[:0]
 	for i := range changes {
 		f.writeChange(at, &changes[i])
 	}
@@ -117,7 +117,7 @@ func (f *Files) writeChange(at *segment, c *Change) {
 	}
 	for _, e := range c.Entries {
 		offset := f.w.entry(c.Group, e)
-		f.places = append(f.places, place{
+		f.locations = append(f.locations, entryLocation{
 			term: e.GetTerm(), offset: offset, segment: at.number, length: uint32(len(e.GetData())), entryType: byte(e.GetType()),
 		})
 	}
@@ -135,7 +135,7 @@ func (f *Files) applyRecord(at *segment, changes []Change) error {
 		f.size.Add(f.w.offset - at.size)
 		at.size = f.w.offset
 	}
-	places := f.places
+	places := f.locations
 	for i := range changes {
 		c := &changes[i]
 		l := f.group(c.Group)

@@ -20,7 +20,7 @@
 // # Invariants
 //
 //  1. Within an epoch, each revision is handed out once, and is greater than the previous one.
-//  2. The current revision ([Line.Present]) is the newest that this member may report to clients. It never
+//  2. The current revision ([Line.Current]) is the newest that this member may report to clients. It never
 //     decreases. On the sequencer, it is the greatest revision that any group has applied locally. On other
 //     members, it rises when the member learns of a newer revision, even one that is not yet applied locally.
 //  3. The closed revision ([Line.Closed]) never decreases. This member has applied all changes up to that

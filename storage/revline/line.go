@@ -33,17 +33,17 @@ type Config struct {
 	Closed int64
 	// Sink receives the merged events of all groups. It may be nil.
 	Sink Sink
-	// Advanced, if set, is called each time [Line.Closed] increases, before any waiters are woken.
-	Advanced func()
-	// Tell, if set, is called on the sequencer when it has a new [Promise] for the other members.
-	Tell func()
+	// OnAdvance, if set, is called each time [Line.Closed] increases, before any waiters are woken.
+	OnAdvance func()
+	// OnPromise, if set, is called on the sequencer when it has a new [Promise] for the other members.
+	OnPromise func()
 	// MaxHeldBytes limits the memory used to buffer events until their revision is closed. If the buffer overflows, all
 	// its events are dropped, and the Sink is told about the gap. The default is 64 MiB.
 	//
 	// The revision that takes the most memory is not counted, so one huge write cannot overflow the buffer.
 	MaxHeldBytes int
-	// Forgot, if set, is called when unpublished events are dropped for exceeding MaxHeldBytes.
-	Forgot func()
+	// OnEventsDropped, if set, is called when unpublished events are dropped for exceeding MaxHeldBytes.
+	OnEventsDropped func()
 }
 
 const defaultMaxHeldBytes = 64 << 20
@@ -53,9 +53,9 @@ type Line struct {
 	cfg Config
 	// These three revisions can be read without a lock. They are written under mu. If Config.Sink is set, the published
 	// revision is written under publishMu instead.
-	present, closed, published atomic.Int64
-	// forgotten counts how often unpublished events were dropped because they exceeded Config.MaxHeldBytes.
-	forgotten atomic.Int64
+	current, closed, published atomic.Int64
+	// overflows counts how often unpublished events were dropped because they exceeded Config.MaxHeldBytes.
+	overflows atomic.Int64
 
 	// mu guards the fields below. It is taken before publishMu.
 	mu     sync.Mutex
@@ -113,16 +113,16 @@ func New(cfg Config) *Line {
 		l.groups[i] = groupLine{id: id, index: a.Index, revision: a.Revision, epoch: a.Epoch}
 	}
 	l.merge = merge{queues: make([]eventQueue, len(cfg.Groups)), maxBytes: cfg.MaxHeldBytes}
-	l.merge.missed(l.revisionLocked(), closed)
+	l.merge.recordGap(l.revisionLocked(), closed)
 	l.closed.Store(closed)
-	l.present.Store(closed)
+	l.current.Store(closed)
 	l.published.Store(closed)
 	return l
 }
 
-// Present returns the current revision: the highest revision that this member may report to clients. It is never below
+// Current returns the current revision: the highest revision that this member may report to clients. It is never below
 // the closed revision.
-func (l *Line) Present() int64 { return l.present.Load() }
+func (l *Line) Current() int64 { return l.current.Load() }
 
 // Closed returns the closed revision: this member has applied every change up to that revision, in all groups.
 func (l *Line) Closed() int64 { return l.closed.Load() }
@@ -194,8 +194,8 @@ func (l *Line) endLocked() {
 	if l.epoch == 0 {
 		return
 	}
-	l.epoch, l.ownRevision = 0, l.present.Load()
-	l.raisePresent(l.seenRevision)
+	l.epoch, l.ownRevision = 0, l.current.Load()
+	l.raiseCurrent(l.seenRevision)
 }
 
 func (l *Line) clearLocked() {
@@ -270,7 +270,7 @@ func (l *Line) SettleMultiGroup() {
 func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) {
 	l.mu.Lock()
 	at := l.groupIndex(g)
-	l.appliedLocked(&l.groups[at], applied)
+	l.recordAppliedLocked(&l.groups[at], applied)
 	l.settleAndUnlock(at, out)
 }
 
@@ -278,12 +278,12 @@ func (l *Line) Applied(g mvcc.GroupID, applied mvcc.Applied, out *mvcc.Outcome) 
 // are published for the revisions that it skips.
 func (l *Line) Restored(g mvcc.GroupID, applied mvcc.Applied) {
 	l.update(func() {
-		l.appliedLocked(&l.groups[l.groupIndex(g)], applied)
-		l.merge.missed(applied.Revision, l.closed.Load())
+		l.recordAppliedLocked(&l.groups[l.groupIndex(g)], applied)
+		l.merge.recordGap(applied.Revision, l.closed.Load())
 	})
 }
 
-func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
+func (l *Line) recordAppliedLocked(s *groupLine, applied mvcc.Applied) {
 	fenced := s.epoch != applied.Epoch
 	s.index, s.revision, s.epoch = applied.Index, applied.Revision, applied.Epoch
 	if s.epoch > l.epoch && l.epoch != 0 {
@@ -313,7 +313,7 @@ func (l *Line) appliedLocked(s *groupLine, applied mvcc.Applied) {
 // appliedAfterEpochLocked is called when a former sequencer applies a write from its own epoch. It raises the current
 // revision, so that the client that made the write never sees a lower revision afterwards.
 func (l *Line) appliedAfterEpochLocked(revision int64) {
-	l.raisePresent(revision)
+	l.raiseCurrent(revision)
 	l.ownRevision = max(l.ownRevision, revision)
 }
 
@@ -329,11 +329,11 @@ func (l *Line) update(fn func()) {
 func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 	before := l.closed.Load()
 	if l.epoch != 0 {
-		l.raisePresent(l.revisionLocked())
+		l.raiseCurrent(l.revisionLocked())
 	}
 	closed := max(before, l.findClosedLocked())
 	if closed > before {
-		l.raisePresent(closed) // Raise the current revision first, so that it is never below the closed revision.
+		l.raiseCurrent(closed) // Raise the current revision first, so that it is never below the closed revision.
 		l.closed.Store(closed)
 	}
 	due := l.takeReadyLocked()
@@ -358,19 +358,19 @@ func (l *Line) settleAndUnlock(groupIndex int, outcome *mvcc.Outcome) {
 		l.mu.Unlock()
 	}
 	if dropped {
-		l.forgotten.Add(1)
-		if l.cfg.Forgot != nil {
-			l.cfg.Forgot()
+		l.overflows.Add(1)
+		if l.cfg.OnEventsDropped != nil {
+			l.cfg.OnEventsDropped()
 		}
 	}
-	if closed > before && l.cfg.Advanced != nil {
-		l.cfg.Advanced()
+	if closed > before && l.cfg.OnAdvance != nil {
+		l.cfg.OnAdvance()
 	}
 	for _, w := range due {
 		w.fn(w.err)
 	}
-	if closed > before && sequencer && l.cfg.Tell != nil {
-		l.cfg.Tell()
+	if closed > before && sequencer && l.cfg.OnPromise != nil {
+		l.cfg.OnPromise()
 	}
 }
 
@@ -391,7 +391,7 @@ func (l *Line) publish(p publication) {
 // ObserveRevision records that the sequencer has reached a revision, so that this member never reports a lower
 // current revision to clients.
 func (l *Line) ObserveRevision(revision int64) {
-	if revision <= l.present.Load() {
+	if revision <= l.current.Load() {
 		return
 	}
 	l.mu.Lock()
@@ -403,12 +403,12 @@ func (l *Line) ObserveRevision(revision int64) {
 		// revision that we have not applied, so leave that to endLocked.
 		return
 	}
-	l.raisePresent(revision)
+	l.raiseCurrent(revision)
 }
 
-func (l *Line) raisePresent(rev int64) {
-	if rev > l.present.Load() {
-		l.present.Store(rev)
+func (l *Line) raiseCurrent(rev int64) {
+	if rev > l.current.Load() {
+		l.current.Store(rev)
 	}
 }
 
@@ -418,7 +418,7 @@ func (l *Line) findClosedLocked() int64 {
 	if l.epoch == 0 {
 		return l.closedByPromisesLocked()
 	}
-	closed := l.present.Load()
+	closed := l.current.Load()
 	bound := func(outstanding []int64) {
 		if len(outstanding) > 0 {
 			closed = min(closed, outstanding[0]-1)

@@ -103,7 +103,7 @@ func (r *rig) apply(g int, revisions ...int64) {
 func (r *rig) next(g int) int64 { return r.Next(mvcc.GroupID(g + 1)) }
 
 // at returns the results of Present and Closed.
-func (r *rig) at() [2]int64 { return [2]int64{r.Present(), r.Closed()} }
+func (r *rig) at() [2]int64 { return [2]int64{r.Current(), r.Closed()} }
 
 func TestNew(t *testing.T) {
 	r := newRig(2, nil)
@@ -115,7 +115,7 @@ func TestNew(t *testing.T) {
 		Groups: []mvcc.GroupID{1, 2}, Applied: []mvcc.Applied{{Index: 9, Revision: 20, Epoch: 3}, {Index: 5, Revision: 12, Epoch: 3}},
 		Closed: 10,
 	})
-	require.EqualValues(t, 10, l.Present())
+	require.EqualValues(t, 10, l.Current())
 	require.EqualValues(t, 10, l.Closed())
 	require.Panics(t, func() { l.Next(3) }, "there is no group 3")
 }
@@ -196,7 +196,7 @@ func TestMultiGroup(t *testing.T) {
 func TestPresent(t *testing.T) {
 	r := newRig(2, nil)
 	r.apply(0, 9)
-	require.EqualValues(t, 1, r.Present())
+	require.EqualValues(t, 1, r.Current())
 	r.ObserveRevision(5)
 	r.ObserveRevision(3)
 	require.Equal(t, [2]int64{5, 1}, r.at(), "ObserveRevision raises the present revision")
@@ -460,16 +460,16 @@ func TestOpenedAgain(t *testing.T) {
 	require.Equal(t, []string{"restored 8", "publish 9: b@9"}, r.hear())
 }
 
-// TestWhoIsTold checks the order of notifications: Config.Sink, Config.Advanced, waiting goroutines, Config.Tell. It
+// TestWhoIsTold checks the order of notifications: Config.Sink, Config.OnAdvance, waiting goroutines, Config.OnPromise. It
 // also checks that Advanced and Tell can call the Line without a deadlock.
 func TestWhoIsTold(t *testing.T) {
 	var r *rig
 	r = newRig(1, func(c *Config) {
-		c.Advanced = func() {
-			r.heard = append(r.heard, fmt.Sprintf("advanced %d, present %d", r.Closed(), r.Present()))
+		c.OnAdvance = func() {
+			r.heard = append(r.heard, fmt.Sprintf("advanced %d, present %d", r.Closed(), r.Current()))
 			r.Epoch()
 		}
-		c.Tell = func() {
+		c.OnPromise = func() {
 			p, ok := r.Promise()
 			r.heard = append(r.heard, fmt.Sprintf("tell %+v %t", p, ok))
 		}
@@ -603,7 +603,7 @@ func TestAbandonedWaiters(t *testing.T) {
 	r := newRig(1, nil)
 	waiters := make([]*waiter, 1<<10)
 	for i := range waiters {
-		waiters[i] = r.when(func(*waiter) bool { return false }, nil)
+		waiters[i] = r.addWaiter(func(*waiter) bool { return false }, nil)
 	}
 	scanned := 0
 	for _, w := range waiters {
@@ -620,9 +620,9 @@ func TestAbandonedWaiters(t *testing.T) {
 func TestAbandonReadyWaiter(t *testing.T) {
 	r, ready := newRig(1, nil), false
 	for range 3 {
-		r.when(func(*waiter) bool { return false }, nil)
+		r.addWaiter(func(*waiter) bool { return false }, nil)
 	}
-	w := r.when(func(*waiter) bool { return ready }, nil)
+	w := r.addWaiter(func(*waiter) bool { return ready }, nil)
 	ready = true
 	require.Len(t, r.takeReadyLocked(), 1)
 	r.abandon(w)
@@ -666,7 +666,7 @@ func TestLineConcurrently(t *testing.T) {
 	var stop atomic.Bool
 	readers.Go(func() {
 		for !stop.Load() {
-			rev := l.Present()
+			rev := l.Current()
 			done := make(chan Point, 1)
 			l.WhenSettled(1, 0b11110, rev, func(p Point, err error) {
 				if err != nil {
@@ -690,7 +690,7 @@ func TestLineConcurrently(t *testing.T) {
 		last = max(last, applied[g].Load())
 	}
 	require.Equal(t, last, l.Closed())
-	require.Equal(t, last, l.Present())
+	require.Equal(t, last, l.Current())
 	require.Equal(t, last, sink.revision)
 	require.Positive(t, sink.events)
 }

@@ -45,9 +45,9 @@ const eventOverhead = 200
 
 func eventBytes(e *mvccpb.Event) int { return len(e.Kv.Key) + len(e.Kv.Value) + eventOverhead }
 
-// missed is called when the events up to the given revision are incomplete. It records the gap, and drops the queued
+// recordGap is called when the events up to the given revision are incomplete. It records the gap, and drops the queued
 // events up to that revision. It does nothing if the revision is already closed.
-func (m *merge) missed(revision, closed int64) {
+func (m *merge) recordGap(revision, closed int64) {
 	if revision <= closed {
 		return
 	}
@@ -55,7 +55,7 @@ func (m *merge) missed(revision, closed int64) {
 	m.bulk = slices.DeleteFunc(m.bulk, func(d mvcc.BulkDelete) bool { return d.Rev.Main <= m.missingRev })
 	for i := range m.queues {
 		q := &m.queues[i]
-		q.drop(m, q.upTo(eventPosition{m.missingRev + 1, 0}))
+		q.drop(m, q.countBefore(eventPosition{m.missingRev + 1, 0}))
 	}
 	m.resetLargestUpTo(m.missingRev)
 }
@@ -186,7 +186,7 @@ func (m *merge) take(closedRev int64) (events []*mvccpb.Event, missingRev int64)
 			m.resetLargestUpTo(closedRev)
 			return events, missingRev
 		}
-		n := q.upTo(end)
+		n := q.countBefore(end)
 		if n == 0 {
 			panic(fmt.Sprintf("revline: two groups have an event at revision %d.%d", end.main, end.sub))
 		}
@@ -213,8 +213,8 @@ func (q *eventQueue) at(i int) eventPosition {
 	return eventPosition{q.events[i].Kv.ModRevision, q.subs[i]}
 }
 
-// upTo returns the number of events that sort before end.
-func (q *eventQueue) upTo(end eventPosition) int {
+// countBefore returns the number of events that sort before end.
+func (q *eventQueue) countBefore(end eventPosition) int {
 	n := 0
 	for n < len(q.events) && q.at(n).less(end) {
 		n++

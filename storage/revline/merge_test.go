@@ -347,7 +347,7 @@ func TestOneRevisionIsLargerThanTheBound(t *testing.T) {
 	forgot := 0
 	small := func(c *Config) {
 		c.MaxHeldBytes = 10 * eventOverhead
-		c.Forgot = func() { forgot++ }
+		c.OnEventsDropped = func() { forgot++ }
 	}
 	published := func(heard []string) (events int) {
 		for _, s := range heard {

@@ -20,7 +20,7 @@ func (l *Line) Register(reg prometheus.Registerer) {
 			return int64(value())
 		}
 	}
-	gauge("present_revision", "Greatest revision that this member may return to clients.", l.Present)
+	gauge("present_revision", "Greatest revision that this member may return to clients.", l.Current)
 	gauge("closed_revision", "Revision up to which this member has applied all changes of all raft groups.", l.Closed)
 	gauge("outstanding_revisions", "Number of revisions that this member has assigned but not yet applied.",
 		locked(func() int {
@@ -43,5 +43,5 @@ func (l *Line) Register(reg prometheus.Registerer) {
 		Namespace: "pebbledash", Subsystem: "revline", Name: "forgotten_total",
 		Help: "Times that buffered events were dropped because held_bytes exceeded its limit. Watches then read those " +
 			"events from the store.",
-	}, func() float64 { return float64(l.forgotten.Load()) })
+	}, func() float64 { return float64(l.overflows.Load()) })
 }

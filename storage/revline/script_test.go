@@ -331,7 +331,7 @@ func (m *scriptMember) show() {
 	for _, a := range m.applied {
 		indexes = append(indexes, a.Index)
 	}
-	now := fmt.Sprintf("%s: %s; present %d, closed %d", m.name, m.s.indexes(indexes), m.line.Present(), m.line.Closed())
+	now := fmt.Sprintf("%s: %s; present %d, closed %d", m.name, m.s.indexes(indexes), m.line.Current(), m.line.Closed())
 	if now != m.shown {
 		m.shown = now
 		m.s.printf("%s", now)
@@ -416,7 +416,7 @@ func orError(err error) string {
 }
 
 func (m *scriptMember) ask(groups []string) {
-	what, rev := strings.Join(groups, " and "), m.line.Present()
+	what, rev := strings.Join(groups, " and "), m.line.Current()
 	if m.line.Epoch() == 0 {
 		m.s.printf("%s is not the sequencer", m.name)
 		return

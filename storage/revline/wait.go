@@ -61,8 +61,8 @@ func (l *Line) abandon(w *waiter) {
 	}
 }
 
-// when(isReady, fn) schedules fn to run once isReady returns true. If isReady is already true, fn runs immediately.
-func (l *Line) when(isReady func(w *waiter) bool, fn func(error)) *waiter {
+// addWaiter(isReady, fn) schedules fn to run once isReady returns true. If isReady is already true, fn runs immediately.
+func (l *Line) addWaiter(isReady func(w *waiter) bool, fn func(error)) *waiter {
 	w := &waiter{ready: isReady, fn: fn}
 	l.mu.Lock()
 	done := isReady(w)
@@ -79,7 +79,7 @@ func (l *Line) when(isReady func(w *waiter) bool, fn func(error)) *waiter {
 // wait blocks until isReady returns true, or until ctx ends.
 func (l *Line) wait(ctx context.Context, isReady func(w *waiter) bool) error {
 	done := make(chan error, 1)
-	w := l.when(isReady, func(err error) { done <- err })
+	w := l.addWaiter(isReady, func(err error) { done <- err })
 	select {
 	case err := <-done:
 		return err
@@ -98,12 +98,12 @@ func (l *Line) wait(ctx context.Context, isReady func(w *waiter) bool) error {
 // [Point] at which to serve a read. If the given epoch ends first, fn receives ErrEpochEnded.
 func (l *Line) WhenSettled(epoch uint64, groups mvcc.GroupSet, revision int64, fn func(Point, error)) {
 	p := Point{Revision: revision}
-	l.when(func(w *waiter) bool {
+	l.addWaiter(func(w *waiter) bool {
 		if l.epoch != epoch {
 			w.err = ErrEpochEnded
 			return true
 		}
-		if l.outstandingLocked(groups, revision) {
+		if l.hasOutstandingLocked(groups, revision) {
 			return false
 		}
 		p.Indexes = make([]uint64, len(l.groups))
@@ -119,7 +119,7 @@ func (l *Line) WhenSettled(epoch uint64, groups mvcc.GroupSet, revision int64, f
 func (l *Line) IsSettled(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.epoch != 0 && !l.outstandingLocked(groups, revision)
+	return l.epoch != 0 && !l.hasOutstandingLocked(groups, revision)
 }
 
 // WaitSettled blocks until the given groups have applied all their changes up to the given revision. It returns
@@ -130,7 +130,7 @@ func (l *Line) WaitSettled(ctx context.Context, groups mvcc.GroupSet, revision i
 			w.err = ErrEpochEnded
 			return true
 		}
-		return !l.outstandingLocked(groups, revision)
+		return !l.hasOutstandingLocked(groups, revision)
 	})
 }
 
@@ -141,7 +141,7 @@ func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// A former sequencer knows nothing about its successor's writes, which may use any revision above l.ownRevision.
-	return l.epoch == 0 && revision <= l.ownRevision && !l.outstandingLocked(groups, revision)
+	return l.epoch == 0 && revision <= l.ownRevision && !l.hasOutstandingLocked(groups, revision)
 }
 
 // CompleteRevision is like [Line.Closed], but considers only the given groups: this member has applied all their
@@ -149,7 +149,7 @@ func (l *Line) HasAppliedOwnChanges(groups mvcc.GroupSet, revision int64) bool {
 func (l *Line) CompleteRevision(groups mvcc.GroupSet) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	rev := l.present.Load()
+	rev := l.current.Load()
 	for i := range l.groups {
 		if groups.Has(l.groups[i].id) {
 			// Each group applies its changes in revision order, so it has all of them up to its last applied revision.
@@ -159,7 +159,7 @@ func (l *Line) CompleteRevision(groups mvcc.GroupSet) int64 {
 	return max(rev, l.closed.Load())
 }
 
-func (l *Line) outstandingLocked(groups mvcc.GroupSet, revision int64) bool {
+func (l *Line) hasOutstandingLocked(groups mvcc.GroupSet, revision int64) bool {
 	if l.multiGroups&groups != 0 && len(l.multiOutstanding) > 0 && l.multiOutstanding[0] <= revision {
 		return true
 	}

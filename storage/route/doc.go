@@ -45,7 +45,7 @@
 //	prefix.go     the Prefix (--etcd-prefix), and the resource that a key belongs to
 //	resource.go   the path for a resource's name (PathOf); lists of built-in and ephemeral resources
 //	resources.go  IDs for a Table's resources, used in metrics
-//	numbers.go    per-resource settings, such as --watch-cache-sizes=pods#5000
+//	settings.go   per-resource settings, such as --watch-cache-sizes=pods#5000
 //
 // # Invariants
 //

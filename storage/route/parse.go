@@ -45,11 +45,11 @@ func Parse(resourceGroups, etcdPrefix string) (*Table, error) {
 	if len(byName) == 0 {
 		return CoreOnly(), nil
 	}
-	var groups []routed
+	var groups []groupRoutes
 	for i, name := range slices.Sorted(maps.Keys(byName)) {
 		id := mvcc.CoreGroup + 1 + mvcc.GroupID(i)
 		slices.Sort(byName[name])
-		groups = append(groups, routed{Group{id, name}, byName[name]})
+		groups = append(groups, groupRoutes{Group{id, name}, byName[name]})
 	}
 	t, err := build(prefix, groups)
 	if err != nil {

@@ -53,13 +53,13 @@ func TestResourcePath(t *testing.T) {
 }
 
 func TestParseNumbers(t *testing.T) {
-	got, err := ParseNumbers(" pods#5000, nodes#0,example.com/widgets#7", 0, 5000)
+	got, err := ParseResourceSettings(" pods#5000, nodes#0,example.com/widgets#7", 0, 5000)
 	require.NoError(t, err)
-	require.Equal(t, Numbers{
+	require.Equal(t, ResourceSettings{
 		{"example.com/widgets", "example.com/widgets/", 7}, {"nodes", "minions/", 0}, {"pods", "pods/", 5000},
 	}, got)
 	require.Equal(t, "example.com/widgets#7,nodes#0,pods#5000", got.String())
-	got, err = ParseNumbers(" ", 0, 1)
+	got, err = ParseResourceSettings(" ", 0, 1)
 	require.NoError(t, err)
 	require.Empty(t, got)
 	for text, want := range map[string]string{
@@ -75,7 +75,7 @@ func TestParseNumbers(t *testing.T) {
 		"nodes#5,minions#6":    "both nodes#5 and minions#6 refer to the keys under minions/",
 		"deploy/deployments#5": `unknown API group "deploy"`,
 	} {
-		_, err := ParseNumbers(text, 0, 10)
+		_, err := ParseResourceSettings(text, 0, 10)
 		require.ErrorContains(t, err, want, text)
 	}
 }

@@ -39,8 +39,8 @@ type Table struct {
 	owners  []mvcc.GroupID
 }
 
-// routed is a group, together with the keys that it owns.
-type routed struct {
+// groupRoutes is a group, together with the keys that it owns.
+type groupRoutes struct {
 	Group
 	// names holds the group's keys and key prefixes. A name that ends in a slash is a prefix.
 	names []string
@@ -62,7 +62,7 @@ func CoreOnly() *Table {
 }
 
 // build creates a table. The groups must be sorted by ID.
-func build(prefix string, groups []routed) (*Table, error) {
+func build(prefix string, groups []groupRoutes) (*Table, error) {
 	t := &Table{prefix: prefix, groups: []Group{{mvcc.CoreGroup, CoreName}}}
 	var claims []claim
 	for _, g := range groups {
@@ -152,7 +152,7 @@ func (t *Table) Segments(span mvcc.Span, dst []Segment) []Segment {
 		return dst
 	}
 	for i := t.find(span.Key); ; i++ {
-		end, more := t.cut(i, span)
+		end, more := t.segmentEnd(i, span)
 		dst = append(dst, Segment{t.owners[i], mvcc.Span{Key: span.Key, End: end}})
 		if !more {
 			return dst
@@ -161,23 +161,23 @@ func (t *Table) Segments(span mvcc.Span, dst []Segment) []Segment {
 	}
 }
 
-// Touches returns the groups that own keys in a span. It does not allocate.
-func (t *Table) Touches(span mvcc.Span) mvcc.GroupSet {
+// OwnersOf returns the groups that own keys in a span. It does not allocate.
+func (t *Table) OwnersOf(span mvcc.Span) mvcc.GroupSet {
 	var owners mvcc.GroupSet
 	if span.Empty() {
 		return owners
 	}
 	for i := t.find(span.Key); ; i++ {
 		owners = owners.With(t.owners[i])
-		if _, more := t.cut(i, span); !more {
+		if _, more := t.segmentEnd(i, span); !more {
 			return owners
 		}
 	}
 }
 
-// cut returns the end of the given span or of the table's i-th key range, whichever comes first. It reports whether
+// segmentEnd returns the end of the given span or of the table's i-th key range, whichever comes first. It reports whether
 // the span continues into the next range.
-func (t *Table) cut(i int, span mvcc.Span) (end []byte, spanContinues bool) {
+func (t *Table) segmentEnd(i int, span mvcc.Span) (end []byte, spanContinues bool) {
 	if i+1 < len(t.borders) {
 		if next := t.borders[i+1]; span.End == nil || string(next) < string(span.End) {
 			return next, true

@@ -140,7 +140,7 @@ func TestSegments(t *testing.T) {
 		span := mvcc.SpanOf([]byte(c.key), []byte(c.end))
 		segments := table.Segments(span, nil)
 		require.Equal(t, c.want, show(table, segments), "[%q,%q)", c.key, c.end)
-		require.Equal(t, ownersOf(segments), table.Touches(span), "[%q,%q)", c.key, c.end)
+		require.Equal(t, ownersOf(segments), table.OwnersOf(span), "[%q,%q)", c.key, c.end)
 
 		// Check that Segments appends to dst, and that a table without routes never splits a span.
 		both := CoreOnly().Segments(span, segments[:len(segments):len(segments)])
@@ -149,7 +149,7 @@ func TestSegments(t *testing.T) {
 			continue
 		}
 		require.Equal(t, append(segments, Segment{core, span}), both)
-		require.Equal(t, mvcc.GroupSet(0).With(core), CoreOnly().Touches(span))
+		require.Equal(t, mvcc.GroupSet(0).With(core), CoreOnly().OwnersOf(span))
 	}
 	require.Len(t, table.Segments(mvcc.Span{}, nil), 13, "from the empty key on")
 }
@@ -192,7 +192,7 @@ func TestSegmentsAndOf(t *testing.T) {
 		for range 20_000 {
 			span := mvcc.SpanOf(randomKey(rng), randomKey(rng))
 			segments := table.Segments(span, nil)
-			require.Equal(t, ownersOf(segments), table.Touches(span))
+			require.Equal(t, ownersOf(segments), table.OwnersOf(span))
 			require.Equal(t, span.Empty(), len(segments) == 0)
 			if span.Empty() {
 				continue
@@ -278,7 +278,7 @@ func TestNoAllocations(t *testing.T) {
 	dst := make([]Segment, 0, 16)
 	require.Zero(t, testing.AllocsPerRun(100, func() {
 		table.Of(key)
-		table.Touches(all)
+		table.OwnersOf(all)
 		dst = table.Segments(all, dst[:0])
 	}))
 }

@@ -30,7 +30,7 @@ const (
 // String returns the table as text that [Decode] understands.
 func (t *Table) String() string { return t.text }
 
-func encode(prefix string, groups []routed) string {
+func encode(prefix string, groups []groupRoutes) string {
 	if len(groups) == 0 {
 		return coreField
 	}
@@ -68,7 +68,7 @@ func decode(text string) (*Table, error) {
 	if normal, err := normalizePrefix(prefix); err != nil || normal != prefix {
 		return nil, fmt.Errorf("%q is not a valid key prefix", prefix)
 	}
-	var groups []routed
+	var groups []groupRoutes
 	last := mvcc.CoreGroup
 	names := map[string]bool{CoreName: true}
 	for _, field := range fields[2:] {
@@ -89,25 +89,25 @@ func decode(text string) (*Table, error) {
 	return t, err
 }
 
-func decodeGroup(field string) (routed, error) {
+func decodeGroup(field string) (groupRoutes, error) {
 	name, rest, _ := strings.Cut(field, "=")
 	number, list, ok := strings.Cut(rest, ":")
 	if !ok {
-		return routed{}, errors.New("expected a raft group in the form name=number:keys")
+		return groupRoutes{}, errors.New("expected a raft group in the form name=number:keys")
 	}
 	if err := checkLabel(name); err != nil {
-		return routed{}, err
+		return groupRoutes{}, err
 	}
 	id, err := strconv.ParseUint(number, 10, 16)
 	if err != nil || id > MaxGroups {
-		return routed{}, fmt.Errorf("%q is not a group ID", number)
+		return groupRoutes{}, fmt.Errorf("%q is not a group ID", number)
 	}
 	names := strings.Split(list, ",")
 	for i, n := range names {
 		if !strings.HasPrefix(n, "/") || !isPlain(n) || i > 0 && names[i-1] >= n {
-			return routed{}, fmt.Errorf("invalid key %q: a group's keys must start with a slash, "+
+			return groupRoutes{}, fmt.Errorf("invalid key %q: a group's keys must start with a slash, "+
 				"be in ascending order, and contain only letters, digits and these characters: ._-~:@+/", n)
 		}
 	}
-	return routed{Group{mvcc.GroupID(id), name}, names}, nil
+	return groupRoutes{Group{mvcc.GroupID(id), name}, names}, nil
 }

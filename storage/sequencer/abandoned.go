@@ -41,7 +41,7 @@ type Findings struct {
 // NB: an entry is reported only if there is proof that it was abandoned. Even an entry above the stored commit index
 // might have been committed, because that index can be stale after a crash.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
-	s := survey{
+	s := evidence{
 		replicas: replicas, decidedBy: map[int64]uint64{},
 		coreCommitted: replicas[0].Store.Applied().Index, parts: map[partID]loggedPart{},
 	}
@@ -86,8 +86,8 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 	return s.Findings, nil
 }
 
-// survey holds the evidence that FindAbandoned collects from the logs and states of one member's replicas.
-type survey struct {
+// evidence holds the evidence that FindAbandoned collects from the logs and states of one member's replicas.
+type evidence struct {
 	Findings
 	replicas []StoredReplica
 	// firstWrites holds the first unapplied write for each pair of group and epoch. These writes show which revisions
@@ -125,7 +125,7 @@ type loggedPart struct {
 
 // noteCoreEntry records an unapplied entry of core's log. If the entry is a decision that may be uncommitted, its
 // effects are saved in s.parts, to be compared with the completions in the other groups.
-func (s *survey) noteCoreEntry(e group.Unapplied) error {
+func (s *evidence) noteCoreEntry(e group.Unapplied) error {
 	if e.Committed {
 		s.coreCommitted = e.Index
 		return nil
@@ -139,7 +139,7 @@ func (s *survey) noteCoreEntry(e group.Unapplied) error {
 
 // noteMismatch records that this member lacks the decision at index id of core's log. It ignores indexes in the
 // committed part of the log, which is known to be correct.
-func (s *survey) noteMismatch(id uint64) {
+func (s *evidence) noteMismatch(id uint64) {
 	if id > s.coreCommitted && (s.MissingDecision == 0 || id < s.MissingDecision) {
 		s.MissingDecision = id
 	}
@@ -147,7 +147,7 @@ func (s *survey) noteMismatch(id uint64) {
 
 // checkAppliedCompletion checks that core's log has the decision for the store's last multi-group change. A missing
 // decision is recorded in s.MissingDecision.
-func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
+func (s *evidence) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
 	part, matches := s.parts[partID{applied.Completed, store.Group()}]
 	// Decisions are identified by their log index, and a newer sequencer can reuse an index for a different decision.
@@ -166,7 +166,7 @@ func (s *survey) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) 
 	return nil
 }
 
-func (s *survey) noteDecided(id uint64, revisions []int64) {
+func (s *evidence) noteDecided(id uint64, revisions []int64) {
 	for _, revision := range revisions {
 		s.decidedBy[revision] = id
 	}
@@ -189,7 +189,7 @@ type loggedWrite struct {
 // not known to be committed.
 //
 // REQUIRES: the first call is for core's replica.
-func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
+func (s *evidence) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	applied := r.Store.Applied()
 	completed, lastWriteEpoch := applied.Completed, uint64(0)
 	s.NewestEpoch = max(s.NewestEpoch, applied.Epoch)
@@ -239,7 +239,7 @@ func (s *survey) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 
 // isAbandoned reports whether this member's data proves that the candidate entry was never committed. See "Members" in
 // docs/protocol.md.
-func (s *survey) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
+func (s *evidence) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
 	// A new sequencer first completes all committed changes, and then assigns only higher revisions. So the candidate
 	// is abandoned if a later sequencer:

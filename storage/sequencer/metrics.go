@@ -10,9 +10,9 @@ import (
 
 // counts holds the values of the metrics.
 type counts struct {
-	begun, points atomic.Int64
-	rounds, calls atomic.Int64
-	heldMicros    atomic.Int64
+	begun, readPoints atomic.Int64
+	rounds, calls     atomic.Int64
+	heldMicros        atomic.Int64
 }
 
 // subsystem is the prefix of the metrics' names. In these names, "reign" means the sequencer and "crossing" means
@@ -54,7 +54,7 @@ func (s *Sequencer) Register(reg prometheus.Registerer) {
 		})
 	counter("begun_total", "Epochs that this member has begun as the sequencer.", &s.counts.begun)
 	counter("read_points_total", "Requests for a linearizable read point (the equivalent of etcd's read index) that "+
-		"this member has served as the sequencer.", &s.counts.points)
+		"this member has served as the sequencer.", &s.counts.readPoints)
 	counter("crossing_requests_total", "Requests involving more than one raft group that the sequencer has started to "+
 		"process.", &s.counts.calls)
 	counter("crossing_rounds_total", "Batches of requests that involve more than one raft group.", &s.counts.rounds)

@@ -218,7 +218,7 @@ func newRig(t *testing.T, fs *engine.MemFS) *rig {
 	fatal := func(err error) { t.Errorf("fatal: %v", err) }
 	open := func(dir string) *engine.DB {
 		db, err := engine.Open(engine.Config{
-			Dir: dir, FS: engine.WrapFaulty(fs, r.gate), Log: dir == "log", CacheBytes: 1 << 20, MemTableBytes: 4 << 20,
+			Dir: dir, FS: engine.WrapFaulty(fs, r.gate), EnableWAL: dir == "log", CacheBytes: 1 << 20, MemTableBytes: 4 << 20,
 			Logger: slog.New(slog.DiscardHandler), Fatal: fatal,
 		})
 		require.NoError(t, err)
@@ -255,15 +255,15 @@ func (r *rig) openGroups(fatal func(error)) {
 	r.line = revline.New(cfg)
 	r.leases.load(t, r.stores[0])
 	r.writer = group.NewLogWriter(group.NewRowLogs(r.logs), nil, nil)
-	evaluation := evaluate.Config{Leases: r.leases, MinTTL: 1, Present: r.line.Present}
+	evaluation := evaluate.Config{Leases: r.leases, MinTTL: 1, CurrentRevision: r.line.Current}
 	multiGroup := evaluation
 	multiGroup.Next = r.line.NextMultiGroup
 	r.Sequencer = New(Config{
 		Line: r.line, Core: r.stores[0], MultiGroup: evaluate.NewMultiGroup(r.space, multiGroup), Logger: slog.New(slog.DiscardHandler),
-		Begun:    func(epoch uint64) { r.begun.Store(epoch); r.begins.Add(1) },
-		Ended:    func() { r.begun.Store(0); r.ends.Add(1) },
-		Fatal:    fatal,
-		Evaluate: func(f func()) { go f() },
+		OnEpochBegin: func(epoch uint64) { r.begun.Store(epoch); r.begins.Add(1) },
+		OnEpochEnd:   func() { r.begun.Store(0); r.ends.Add(1) },
+		Fatal:        fatal,
+		GoEvaluate:   func(f func()) { go f() },
 		Go: func(f func()) {
 			if held := r.deferred.Load(); held != nil {
 				more := append(slices.Clone(*held), f)

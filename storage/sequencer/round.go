@@ -15,7 +15,7 @@ import (
 // Limits on multi-group requests: how many may be queued, and how large a batch of them (a [round]) may be.
 const (
 	maxQueued     = 5000
-	maxRound      = 512
+	maxRoundCalls = 512
 	maxRoundBytes = 4 << 20
 	// maxRoundChangeBytes limits the size of the changes that one batch makes. A batch must finish quickly, because all
 	// other writes to its groups wait for it.
@@ -24,10 +24,10 @@ const (
 
 // call is one request that concerns several groups.
 type call struct {
-	ctx     context.Context
-	op      evaluate.Op
-	checked evaluate.TableVersion
-	size    int
+	ctx          context.Context
+	op           evaluate.Op
+	tableVersion evaluate.TableVersion
+	size         int
 	// done is closed when res and err are set.
 	done chan struct{}
 	res  evaluate.Result
@@ -98,7 +98,7 @@ func (s *Sequencer) Do(ctx context.Context, op evaluate.Op, checked evaluate.Tab
 }
 
 func (s *Sequencer) enqueue(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (*call, error) {
-	c := &call{ctx: ctx, op: op, checked: checked, size: evaluate.Size(op), done: make(chan struct{})}
+	c := &call{ctx: ctx, op: op, tableVersion: checked, size: evaluate.Size(op), done: make(chan struct{})}
 	if s.cfg.Traced {
 		c.trace = tracing.From(ctx)
 		c.trace.Mark(tracing.Submitted)
@@ -124,7 +124,7 @@ func (s *Sequencer) maybeStartRoundLocked() {
 	rd := &round{epoch: s.epoch}
 	rd.evalCtx, rd.stop = context.WithCancel(context.Background())
 	size := 0
-	for len(s.queue) > 0 && len(rd.calls) < maxRound && size < maxRoundBytes {
+	for len(s.queue) > 0 && len(rd.calls) < maxRoundCalls && size < maxRoundBytes {
 		c := s.queue[0]
 		if c.isPause && len(rd.calls) > 0 {
 			break
@@ -191,7 +191,7 @@ func (s *Sequencer) evaluateLocked(rd *round) {
 	s.evaluating = true
 	calls := slices.Clone(rd.calls)
 	// Evaluation may take long, so use another goroutine. The caller is a group's loop, which must not block.
-	s.cfg.Evaluate(func() { s.evaluate(rd, calls) })
+	s.cfg.GoEvaluate(func() { s.evaluate(rd, calls) })
 }
 
 // outcome is the result of evaluating one multi-group request.
@@ -259,7 +259,7 @@ func (s *Sequencer) evaluateCall(rd *round, c *call) (o outcome) {
 	defer context.AfterFunc(rd.evalCtx, cancel)()
 	if o.err = ctx.Err(); o.err == nil {
 		c.trace.Mark(tracing.Evaluating)
-		o.res, o.err = s.cfg.MultiGroup.DoIfCurrent(ctx, c.op, c.checked)
+		o.res, o.err = s.cfg.MultiGroup.DoIfCurrent(ctx, c.op, c.tableVersion)
 		c.trace.Mark(tracing.Evaluated)
 	}
 	return o
@@ -290,11 +290,11 @@ func (s *Sequencer) answerUnchangedLocked(rd *round) {
 	// The batch stays in s.round until raft answers. If the epoch ends in the meantime, endLocked fails the requests in
 	// s.round.
 	s.groups[0].ConfirmLeadership(func(err error) {
-		s.cfg.Go(func() { s.confirmed(rd, err) })
+		s.cfg.Go(func() { s.handleConfirmation(rd, err) })
 	})
 }
 
-func (s *Sequencer) confirmed(rd *round, err error) {
+func (s *Sequencer) handleConfirmation(rd *round, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.round != rd {

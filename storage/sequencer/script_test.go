@@ -117,7 +117,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) {
 func (s *script) start(t *testing.T) {
 	t.Helper()
 	s.rig = newRig(t, s.fs)
-	s.rig.cfg.Evaluate = func(f func()) { s.evaluation = f }
+	s.rig.cfg.GoEvaluate = func(f func()) { s.evaluation = f }
 }
 
 func (s *script) put(names []string) {

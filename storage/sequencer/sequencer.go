@@ -22,10 +22,10 @@ type Config struct {
 	// MultiGroup evaluates the requests that concern several groups.
 	MultiGroup *evaluate.MultiGroup
 	Logger     *slog.Logger
-	// Begun is an optional callback for the start of an epoch. It must not block, and must not call the Sequencer.
-	Begun func(epoch uint64)
-	// Ended is an optional callback for the end of an epoch. It must not block, and must not call the Sequencer.
-	Ended func()
+	// OnEpochBegin is an optional callback for the start of an epoch. It must not block, and must not call the Sequencer.
+	OnEpochBegin func(epoch uint64)
+	// OnEpochEnd is an optional callback for the end of an epoch. It must not block, and must not call the Sequencer.
+	OnEpochEnd func()
 	// Fatal is called on an unrecoverable error.
 	Fatal func(error)
 	// Traced is set if the contexts of requests may carry a tracing.Request.
@@ -35,8 +35,8 @@ type Config struct {
 	// Go runs a function on a new goroutine. It defaults to the go statement; simulations replace
 	// it.
 	Go func(func())
-	// Evaluate starts the evaluation of a batch of multi-group requests on a new goroutine. It defaults to Config.Go.
-	Evaluate func(func())
+	// GoEvaluate starts the evaluation of a batch of multi-group requests on a new goroutine. It defaults to Config.Go.
+	GoEvaluate func(func())
 }
 
 // Sequencer performs the sequencer role for this member. Its methods may be called concurrently.
@@ -79,8 +79,8 @@ func New(cfg Config) *Sequencer {
 	if cfg.Go == nil {
 		cfg.Go = func(f func()) { go f() }
 	}
-	if cfg.Evaluate == nil {
-		cfg.Evaluate = cfg.Go
+	if cfg.GoEvaluate == nil {
+		cfg.GoEvaluate = cfg.Go
 	}
 	return &Sequencer{cfg: cfg}
 }
@@ -204,9 +204,9 @@ func (s *Sequencer) maybeBeginLocked() {
 	for _, g := range s.groups {
 		g.Begin(s.epoch)
 	}
-	s.cfg.Logger.Info("this member is the sequencer", "epoch", s.epoch, "revision", s.cfg.Line.Present())
-	if s.cfg.Begun != nil {
-		s.cfg.Begun(s.epoch)
+	s.cfg.Logger.Info("this member is the sequencer", "epoch", s.epoch, "revision", s.cfg.Line.Current())
+	if s.cfg.OnEpochBegin != nil {
+		s.cfg.OnEpochBegin(s.epoch)
 	}
 	s.maybeStartRoundLocked()
 }
@@ -226,8 +226,8 @@ func (s *Sequencer) endLocked() {
 		g.End()
 	}
 	s.cfg.Line.End()
-	if s.begun && s.cfg.Ended != nil {
-		s.cfg.Ended()
+	if s.begun && s.cfg.OnEpochEnd != nil {
+		s.cfg.OnEpochEnd()
 	}
 	s.epoch, s.begun, s.fenced, s.pendingCompletions, s.completionsProposed = 0, false, 0, 0, false
 	for _, c := range s.queue {
@@ -250,10 +250,10 @@ func (s *Sequencer) ReadPoint(groups mvcc.GroupSet, fn func(revline.Point, error
 		fn(revline.Point{}, group.ErrNotSequencer)
 		return
 	}
-	s.counts.points.Add(1)
+	s.counts.readPoints.Add(1)
 	// The current revision covers every write that was acknowledged before this call, unless another sequencer has
 	// taken over. To rule out a takeover, read the revision first, and then confirm that this member still leads core.
-	revision := s.cfg.Line.Present()
+	revision := s.cfg.Line.Current()
 	s.groups[0].ConfirmLeadership(func(err error) {
 		if err != nil {
 			fn(revline.Point{}, err)

@@ -136,7 +136,7 @@ func TestMultiGroupTransactions(t *testing.T) {
 	others.Wait()
 	require.Positive(t, moved.Load())
 	closed := r.line.Closed()
-	require.Equal(t, r.line.Present(), closed)
+	require.Equal(t, r.line.Current(), closed)
 	for rev := int64(accounts + 1); rev <= closed; rev++ {
 		require.Equal(t, sum, sumAt(t, r, account, accounts, rev), "revision %d", rev)
 	}
@@ -431,7 +431,7 @@ func TestRoundIsBounded(t *testing.T) {
 			answers = append(answers, c)
 		}
 	}
-	add(maxRound+1, 1)
+	add(maxRoundCalls+1, 1)
 	add(5, maxRoundBytes/2)
 	r.gate.open()
 	require.NoError(t, (<-first).err)
@@ -440,8 +440,8 @@ func TestRoundIsBounded(t *testing.T) {
 		require.NoError(t, c.err)
 		require.EqualValues(t, i+3, c.res.Revision)
 	}
-	require.EqualValues(t, len(answers)+2, r.line.Present())
-	// The batches are: maxRound small requests; one small and two large; two large; one large.
+	require.EqualValues(t, len(answers)+2, r.line.Current())
+	// The batches are: maxRoundCalls small requests; one small and two large; two large; one large.
 	require.EqualValues(t, 4, r.counts.rounds.Load()-before)
 }
 
@@ -519,8 +519,8 @@ func TestEndInEachState(t *testing.T) {
 			} else {
 				require.Equal(t, []string{"none", "none", "none"}, got[:3])
 			}
-			require.Equal(t, r.line.Present(), r.line.Closed())
-			rev := r.line.Present()
+			require.Equal(t, r.line.Current(), r.line.Closed())
+			rev := r.line.Current()
 			require.Equal(t, rev+1, r.must(everywhere("next")).Revision)
 			require.Equal(t, same(fmt.Sprintf("next@%d", rev+1)), r.all())
 		})
@@ -633,8 +633,8 @@ func TestPowerLostBetweenDecisionAndCompletion(t *testing.T) {
 		if ok {
 			require.Equal(t, fmt.Sprint(n+1), rev)
 		}
-		require.Equal(t, max(n+1, 1), r.line.Present())
-		require.Equal(t, r.line.Present(), r.line.Closed())
+		require.Equal(t, max(n+1, 1), r.line.Current())
+		require.Equal(t, r.line.Current(), r.line.Closed())
 		if n > 8 {
 			attached, err := r.space.LeaseKeys(7)
 			require.NoError(t, err)
@@ -713,7 +713,7 @@ func TestAnsweredBehindTheEpoch(t *testing.T) {
 		r.onApplied.Store(nil)
 		require.True(t, ended.Load())
 		require.Zero(t, r.line.Epoch())
-		require.Equal(t, res.Revision, r.line.Present())
+		require.Equal(t, res.Revision, r.line.Current())
 		require.True(t, r.line.HasAppliedOwnChanges(r.Sequencer.all, res.Revision),
 			"it can be read without the next sequencer")
 		r.End()

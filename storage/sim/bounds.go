@@ -17,8 +17,8 @@ type bounds struct {
 }
 
 type bound struct {
-	moment, revision int64
-	call             *Call
+	logicalTime, revision int64
+	call                  *Call
 }
 
 func newBounds(calls []*Call) bounds {
@@ -35,7 +35,7 @@ func newBounds(calls []*Call) bounds {
 		b.byBegin = append(b.byBegin, bound{c.Begin, revision, c})
 	}
 	for _, bs := range [][]bound{b.byEnd, b.byBegin} {
-		slices.SortFunc(bs, func(x, y bound) int { return cmp.Compare(x.moment, y.moment) })
+		slices.SortFunc(bs, func(x, y bound) int { return cmp.Compare(x.logicalTime, y.logicalTime) })
 		for i := 1; i < len(bs); i++ {
 			if last := bs[i-1]; last.revision > bs[i].revision {
 				bs[i].revision, bs[i].call = last.revision, last.call
@@ -47,14 +47,14 @@ func newBounds(calls []*Call) bounds {
 
 // revisionRange returns the lowest and the highest revision at which c could have run.
 func (b bounds) revisionRange(c *Call) (low, high int64) {
-	return before(b.byEnd, c.Begin).revision, before(b.byBegin, c.End).revision
+	return lastBoundBefore(b.byEnd, c.Begin).revision, lastBoundBefore(b.byBegin, c.End).revision
 }
 
 // newestBefore returns the call with the highest revision among those that ended before c began.
-func (b bounds) newestBefore(c *Call) *Call { return before(b.byEnd, c.Begin).call }
+func (b bounds) newestBefore(c *Call) *Call { return lastBoundBefore(b.byEnd, c.Begin).call }
 
-func before(bs []bound, moment int64) bound {
-	i, _ := slices.BinarySearchFunc(bs, moment, func(b bound, m int64) int { return cmp.Compare(b.moment, m) })
+func lastBoundBefore(bs []bound, moment int64) bound {
+	i, _ := slices.BinarySearchFunc(bs, moment, func(b bound, m int64) int { return cmp.Compare(b.logicalTime, m) })
 	if i == 0 {
 		return bound{}
 	}

@@ -34,7 +34,7 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 	// because their announced size may include the values.
 	n := int64(len(kvs))
 	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
-		said.Bytes > size+evaluate.MaxExcess*n && !r.KeysOnly {
+		said.Bytes > size+evaluate.MaxOverestimatePerKey*n && !r.KeysOnly {
 		return res, fmt.Errorf("sim: a streamed range does not match its announced totals: "+
 			"got keys=%d count=%d bytes=%d revision=%d, announced %+v", n, res.Count, size, res.Revision, *said)
 	}

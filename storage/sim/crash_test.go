@@ -110,7 +110,7 @@ func (l *lineage) crash() {
 	}
 	target, err := newMember(l.disk, power, l.routes)
 	require.NoError(l.tb, err)
-	require.NoError(l.tb, sim.Same(target, l.model))
+	require.NoError(l.tb, sim.CheckEqual(target, l.model))
 
 	crew := newCrew(l.rng.Uint64(), recorder, target, l.model)
 	crew.start(150)
@@ -126,7 +126,7 @@ func (l *lineage) crash() {
 	// calls.
 	whole := l.model.Clone()
 	require.NoError(l.tb, (&sim.Replay{Model: whole, Calls: calls}).Run())
-	require.NoError(l.tb, sim.Same(target, whole))
+	require.NoError(l.tb, sim.CheckEqual(target, whole))
 	require.NoError(l.tb, target.failed())
 	require.NoError(l.tb, target.sink.check(whole.History()))
 	require.NoError(l.tb, target.Close())
@@ -160,7 +160,7 @@ func (l *lineage) recover(calls []*sim.Call, crashBegin, crashEnd int64) {
 			return (c.End > crashBegin || c.Unknown) && leaseOf(c.Op) == lease
 		})
 	}
-	again := &sim.Replay{Model: l.model, Calls: calls, UpTo: head, Compacted: target.Compacted(), Witness: witness(target)}
+	again := &sim.Replay{Model: l.model, Calls: calls, UpTo: head, Compacted: target.Compacted(), EventsAt: witness(target)}
 	if l.routes != nil {
 		again.Crash = crashBegin
 	}
@@ -171,13 +171,13 @@ func (l *lineage) recover(calls []*sim.Call, crashBegin, crashEnd int64) {
 	require.NoError(l.tb, err)
 	require.Equal(l.tb, head, l.model.Revision())
 	require.NoError(l.tb, l.model.Adopt(target, unsure))
-	require.NoError(l.tb, sim.Same(target, l.model))
+	require.NoError(l.tb, sim.CheckEqual(target, l.model))
 	l.checkHash(target)
 	require.NoError(l.tb, target.failed())
 	require.NoError(l.tb, target.sink.check(l.model.History()))
 }
 
-// witness returns a function that reads the store's events at a revision. Use it as Replay.Witness.
+// witness returns a function that reads the store's events at a revision. Use it as Replay.EventsAt.
 func witness(target *memberTarget) func(int64) ([]*mvccpb.Event, error) {
 	return func(revision int64) ([]*mvccpb.Event, error) {
 		return target.Changes([]byte{0}, []byte{0}, revision, revision)

@@ -102,7 +102,7 @@ func (h *etcdHistory) run(ops int) {
 func (h *etcdHistory) step(i int, op evaluate.Op) {
 	want, wantErr := h.model.Do(op)
 	got, gotErr := h.do(op)
-	if gotErr != nil && sim.Semantic(gotErr) == nil {
+	if gotErr != nil && sim.APIError(gotErr) == nil {
 		h.tb.Fatalf("op %d: %s\netcd: %v", i, sim.FormatOp(op), gotErr)
 	}
 	if w, g := sim.FormatResult(op, want, wantErr), sim.FormatResult(op, got, gotErr); w != g {

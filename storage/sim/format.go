@@ -132,9 +132,9 @@ func formatResult(b *strings.Builder, op evaluate.Op, r evaluate.Result) {
 	b.WriteString("}")
 }
 
-// FormatError formats an error. If err wraps an error of etcd's API (see [Semantic]), only the wrapped error is shown.
+// FormatError formats an error. If err wraps an error of etcd's API (see [APIError]), only the wrapped error is shown.
 func FormatError(err error) string {
-	if e := Semantic(err); e != nil {
+	if e := APIError(err); e != nil {
 		err = e
 	}
 	return fmt.Sprintf("error: %v", err)

@@ -45,12 +45,12 @@ type State interface {
 type Generator struct {
 	Weights Weights
 	Keys    [][]byte
-	// BigValue is the maximum length of the occasional large value.
-	BigValue int
+	// MaxBigValueBytes is the maximum length of the occasional large value.
+	MaxBigValueBytes int
 	// LeaseBase is added to the generated lease IDs, which are 1 to 8.
 	LeaseBase int64
-	// Rewrites, if set, lets a txn write the same key twice. etcd refuses such txns.
-	Rewrites bool
+	// AllowDuplicateKeys, if set, lets a txn write the same key twice. etcd refuses such txns.
+	AllowDuplicateKeys bool
 
 	rng    *rand.Rand
 	values int
@@ -61,10 +61,10 @@ func NewGenerator(seed uint64) *Generator { return newGenerator(rand.NewPCG(seed
 
 func newGenerator(src rand.Source) *Generator {
 	return &Generator{
-		Weights:  DefaultWeights(),
-		Keys:     Keys(),
-		BigValue: 4 << 10,
-		rng:      rand.New(src),
+		Weights:          DefaultWeights(),
+		Keys:             Keys(),
+		MaxBigValueBytes: 4 << 10,
+		rng:              rand.New(src),
 	}
 }
 
@@ -160,7 +160,7 @@ func (g *Generator) value() []byte {
 	case 3:
 		if g.oneIn(4) {
 			g.values++
-			return bytes.Repeat(fmt.Appendf(nil, "%09d.", g.values), g.rng.IntN(1+g.BigValue/10))
+			return bytes.Repeat(fmt.Appendf(nil, "%09d.", g.values), g.rng.IntN(1+g.MaxBigValueBytes/10))
 		}
 	}
 	g.values++
@@ -284,7 +284,7 @@ func (g *Generator) branch(s State, depth int) []evaluate.Op {
 		default:
 			op = g.txn(s, depth-1)
 		}
-		if _, _, ok := writes(append(ops, op)); ok || g.Rewrites {
+		if _, _, ok := writes(append(ops, op)); ok || g.AllowDuplicateKeys {
 			ops = append(ops, op)
 		}
 	}

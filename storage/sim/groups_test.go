@@ -32,7 +32,7 @@ func TestGroups(t *testing.T) {
 			replay(t, seed)
 			target := newGroupsTarget(t, seed)
 			h := sim.NewHistory(seed, target)
-			h.Generator.Rewrites = seed%2 == 1
+			h.Generator.AllowDuplicateKeys = seed%2 == 1
 			for range 100 {
 				h.Generator.Keys = target.someKeys()
 				require.NoError(t, h.Run(10))
@@ -177,8 +177,8 @@ func (s *groupsTarget) open() error {
 	s.lastRevision = s.space.Revision()
 	cfg := evaluate.Config{
 		Leases: s, MinTTL: 2,
-		Next: s.next, Present: s.Present, Compacted: s.decided, Panicked: reportPanic(s.tb),
-		Limits: func() evaluate.Limits { return evaluate.Limits{Bytes: 1 << 30, Listed: s.maxListed} },
+		Next: s.next, CurrentRevision: s.Present, Compacted: s.decided, Panicked: reportPanic(s.tb),
+		Limits: func() evaluate.Limits { return evaluate.Limits{Bytes: 1 << 30, MaxListedKeys: s.maxListed} },
 	}
 	for id, g := range s.groups {
 		g.eval = evaluate.New(g.store, id, cfg)

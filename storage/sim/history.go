@@ -34,15 +34,15 @@ type Target interface {
 	Crash(rng *rand.Rand) error
 }
 
-// Chances sets how often a random test performs each action between requests: a check, a restart or a crash. For
+// ActionIntervals sets how often a random test performs each action between requests: a check, a restart or a crash. For
 // example, if Crash is 120, there is one crash per 120 requests on average. 0 means never.
-type Chances struct {
+type ActionIntervals struct {
 	Stream, Pages, Changes, Hash, Leases, Restart, Crash int
 }
 
-// DefaultChances returns the default Chances. Restarts are rare, because they are slow.
-func DefaultChances() Chances {
-	return Chances{Stream: 15, Pages: 40, Changes: 15, Hash: 30, Leases: 50, Restart: 250, Crash: 120}
+// DefaultActionIntervals returns the default Chances. Restarts are rare, because they are slow.
+func DefaultActionIntervals() ActionIntervals {
+	return ActionIntervals{Stream: 15, Pages: 40, Changes: 15, Hash: 30, Leases: 50, Restart: 250, Crash: 120}
 }
 
 // Tally counts the operations of a test run, to show that the run exercised the store.
@@ -80,11 +80,11 @@ func (t *Tally) Count(op evaluate.Op, err error) {
 
 // A History runs random requests, one after another, against both a store and the model. It compares every answer.
 type History struct {
-	Target    Target
-	Model     *Model
-	Generator *Generator
-	Chances   Chances
-	Tally     Tally
+	Target          Target
+	Model           *Model
+	Generator       *Generator
+	ActionIntervals ActionIntervals
+	Tally           Tally
 
 	rng *rand.Rand
 	// trace describes the most recent steps of the test. It is printed on failure.
@@ -98,11 +98,11 @@ const traceLines = 40
 // model, and compares their answers.
 func NewHistory(seed uint64, target Target) *History {
 	return &History{
-		Target:    target,
-		Model:     NewModel(),
-		Generator: NewGenerator(seed),
-		Chances:   DefaultChances(),
-		rng:       rand.New(rand.NewPCG(seed, 1)),
+		Target:          target,
+		Model:           NewModel(),
+		Generator:       NewGenerator(seed),
+		ActionIntervals: DefaultActionIntervals(),
+		rng:             rand.New(rand.NewPCG(seed, 1)),
 	}
 }
 
@@ -127,7 +127,7 @@ func (h *History) Run(n int) error {
 }
 
 func (h *History) step() error {
-	c := h.Chances
+	c := h.ActionIntervals
 	for _, beside := range []struct {
 		chance int
 		do     func() error
@@ -146,19 +146,19 @@ func (h *History) step() error {
 			}
 		}
 	}
-	return h.stepTo(h.Generator.Next(h.Model))
+	return h.runAndCompare(h.Generator.Next(h.Model))
 }
 
-// stepTo runs one request on the target and the model, and compares the results.
-func (h *History) stepTo(op evaluate.Op) error {
+// runAndCompare runs one request on the target and the model, and compares the results.
+func (h *History) runAndCompare(op evaluate.Op) error {
 	h.note("%s", FormatOp(op))
 	want, wantErr := h.Model.Do(op)
 	h.Tally.Count(op, wantErr)
 	got, gotErr := h.Target.Do(op)
-	if err := differ(FormatResult(op, got, gotErr), FormatResult(op, want, wantErr)); err != nil {
+	if err := checkSameAnswer(FormatResult(op, got, gotErr), FormatResult(op, want, wantErr)); err != nil {
 		return err
 	}
-	return sameMarks(h.Target, h.Model)
+	return sameRevisions(h.Target, h.Model)
 }
 
 func (h *History) note(format string, args ...any) {
@@ -177,7 +177,7 @@ func (h *History) stream() error {
 	h.Tally.Streams++
 	want, wantErr := h.Model.Do(r)
 	got, gotErr := h.Target.RangeStream(r)
-	return differ(FormatResult(r, got, gotErr), FormatResult(r, want, wantErr))
+	return checkSameAnswer(FormatResult(r, got, gotErr), FormatResult(r, want, wantErr))
 }
 
 // pages reads a key range page by page at one revision, and compares each page with the model.
@@ -188,7 +188,7 @@ func (h *History) pages() error {
 		h.note("page: %s", FormatOp(r))
 		want, wantErr := h.Model.Do(r)
 		got, gotErr := h.Target.Do(r)
-		if err := differ(FormatResult(r, got, gotErr), FormatResult(r, want, wantErr)); err != nil {
+		if err := checkSameAnswer(FormatResult(r, got, gotErr), FormatResult(r, want, wantErr)); err != nil {
 			return err
 		}
 		if !want.More {
@@ -203,13 +203,13 @@ func (h *History) pages() error {
 		switch h.rng.IntN(20) {
 		case 0:
 			// Run a compaction between two pages. It may remove the revision at which the pages are read.
-			if err := h.stepTo(h.Generator.Compact(h.Model)); err != nil {
+			if err := h.runAndCompare(h.Generator.Compact(h.Model)); err != nil {
 				return err
 			}
 			fallthrough
 		case 1:
 			next.CountOnly = true
-			return h.stepTo(&next)
+			return h.runAndCompare(&next)
 		}
 	}
 }
@@ -240,7 +240,7 @@ func (h *History) hash() error {
 	if gotErr == nil && h.Model.IsHashKV(revision, got) {
 		return nil
 	}
-	return differ(
+	return checkSameAnswer(
 		fmt.Sprintf("hash %08x, %s", got, FormatError(gotErr)),
 		fmt.Sprintf("hash %08x, %s", want, FormatError(wantErr)))
 }
@@ -256,7 +256,7 @@ func (h *History) restart() error {
 	if err := h.Target.Restart(); err != nil {
 		return fmt.Errorf("sim: cannot restart the store under test: %w", err)
 	}
-	return Same(h.Target, h.Model)
+	return CheckEqual(h.Target, h.Model)
 }
 
 func (h *History) crash() error {
@@ -265,5 +265,5 @@ func (h *History) crash() error {
 	if err := h.Target.Crash(h.rng); err != nil {
 		return fmt.Errorf("sim: cannot simulate a crash and restart of the store under test: %w", err)
 	}
-	return Same(h.Target, h.Model)
+	return CheckEqual(h.Target, h.Model)
 }

@@ -28,7 +28,7 @@ func TestHistories(t *testing.T) {
 			require.NoError(t, err)
 			defer func() { require.NoError(t, target.Close()) }()
 			h := sim.NewHistory(seed, target)
-			h.Generator.Rewrites = seed%2 == 1
+			h.Generator.AllowDuplicateKeys = seed%2 == 1
 			if routes != nil {
 				h.Generator.Keys = nil
 				for _, k := range groupsKeys {
@@ -71,7 +71,7 @@ func TestConcurrentHistories(t *testing.T) {
 
 			model := sim.NewModel()
 			require.NoError(t, (&sim.Replay{Model: model, Calls: crew.recorder.Calls()}).Run())
-			require.NoError(t, sim.Same(target, model))
+			require.NoError(t, sim.CheckEqual(target, model))
 			require.NoError(t, target.failed())
 			require.NoError(t, target.sink.check(model.History()))
 			require.NoError(t, follow.check(model.History()))

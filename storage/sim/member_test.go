@@ -67,7 +67,7 @@ func (t *memberTarget) open(inj engine.Injector) error {
 		m, err := member.Open(ctx, member.Config{
 			Name: "sim", PeerURLs: []string{"http://127.0.0.1:2380"}, InitialCluster: "sim=http://127.0.0.1:2380",
 			Dir: "data", FS: fs, Logger: slog.New(slog.DiscardHandler), Events: t.sink, Routes: t.routes,
-			CacheBytes: 1 << 20, MemTableBytes: 64 << 10, MaxListed: t.maxListed,
+			CacheBytes: 1 << 20, MemTableBytes: 64 << 10, MaxListedKeys: t.maxListed,
 			Formats: group.NewestFormats,
 			Fatal:   func(err error) { failure <- err },
 		})

@@ -15,8 +15,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Semantic returns the etcd API error that err wraps, such as mvcc.ErrCompacted, or nil if there is none.
-func Semantic(err error) error {
+// APIError returns the etcd API error that err wraps, such as mvcc.ErrCompacted, or nil if there is none.
+func APIError(err error) error {
 	for _, e := range []error{
 		mvcc.ErrCompacted, mvcc.ErrFutureRevision, evaluate.ErrKeyNotFound,
 		lease.ErrNotFound, lease.ErrExists, lease.ErrTTLTooLarge,
@@ -162,9 +162,9 @@ func (m *Model) live(key, end []byte, revision int64) []*mvccpb.KeyValue {
 	return kvs
 }
 
-// now returns the revision at which the running transaction reads. This is m.revision at first. After the transaction's
+// readRevision returns the revision at which the running transaction reads. This is m.revision at first. After the transaction's
 // first write it is m.revision+1, so that the transaction sees its own writes.
-func (m *Model) now() int64 {
+func (m *Model) readRevision() int64 {
 	if n := len(m.history); n > 0 {
 		return max(m.revision, m.history[n-1].kv.ModRevision)
 	}
@@ -180,7 +180,7 @@ type step struct {
 
 func (m *Model) run(t *evaluate.Txn) (evaluate.Result, error) {
 	// Before any write, evaluate the conditions and validate the operations, including those of nested txns.
-	s := m.decide(t)
+	s := m.chooseBranches(t)
 	if err := m.check(s); err != nil {
 		return evaluate.Result{}, err
 	}
@@ -190,7 +190,7 @@ func (m *Model) run(t *evaluate.Txn) (evaluate.Result, error) {
 		m.undo(before)
 		return evaluate.Result{}, err
 	}
-	m.revision = m.now()
+	m.revision = m.readRevision()
 	return res, nil
 }
 
@@ -203,7 +203,7 @@ func (m *Model) undo(n int) {
 	m.history = m.history[:n]
 }
 
-func (m *Model) decide(op evaluate.Op) step {
+func (m *Model) chooseBranches(op evaluate.Op) step {
 	t, ok := op.(*evaluate.Txn)
 	if !ok {
 		return step{op: op}
@@ -217,7 +217,7 @@ func (m *Model) decide(op evaluate.Op) step {
 		branch = t.Failure
 	}
 	for _, o := range branch {
-		s.steps = append(s.steps, m.decide(o))
+		s.steps = append(s.steps, m.chooseBranches(o))
 	}
 	return s
 }
@@ -317,7 +317,7 @@ func (m *Model) execute(s step) (evaluate.Result, error) {
 			}
 			res.Responses = append(res.Responses, r)
 		}
-		res.Revision = m.now()
+		res.Revision = m.readRevision()
 		return res, nil
 	default:
 		panic(fmt.Sprintf("sim: %T in a txn", op))
@@ -341,7 +341,7 @@ func (m *Model) put(op *evaluate.Put) (evaluate.Result, error) {
 		CreateRevision: m.revision + 1, Version: 1,
 	}
 	var res evaluate.Result
-	switch old := m.at(string(op.Key), m.now()); {
+	switch old := m.at(string(op.Key), m.readRevision()); {
 	case old != nil:
 		kv.CreateRevision, kv.Version = old.CreateRevision, old.Version+1
 		if op.IgnoreValue {
@@ -358,20 +358,20 @@ func (m *Model) put(op *evaluate.Put) (evaluate.Result, error) {
 		return evaluate.Result{}, evaluate.ErrKeyNotFound
 	}
 	m.write(change{kv: kv})
-	res.Revision = m.now()
+	res.Revision = m.readRevision()
 	return res, nil
 }
 
 func (m *Model) deleteRange(op *evaluate.DeleteRange) evaluate.Result {
 	var res evaluate.Result
-	for _, kv := range m.live(op.Key, op.End, m.now()) {
+	for _, kv := range m.live(op.Key, op.End, m.readRevision()) {
 		m.write(change{kv: &mvccpb.KeyValue{Key: kv.Key}, deleted: true})
 		res.Deleted++
 		if op.PrevKV {
 			res.PrevKVs = append(res.PrevKVs, kv)
 		}
 	}
-	res.Revision = m.now()
+	res.Revision = m.readRevision()
 	return res
 }
 
@@ -379,11 +379,11 @@ func (m *Model) deleteRange(op *evaluate.DeleteRange) evaluate.Result {
 func (m *Model) read(r *evaluate.Range) evaluate.Result {
 	revision := r.Revision
 	if revision <= 0 {
-		revision = m.now()
+		revision = m.readRevision()
 	}
 	kvs := m.live(r.Key, r.End, revision)
 	// Count includes all keys of the span, regardless of filters and limit.
-	res := evaluate.Result{Revision: m.now(), Count: int64(len(kvs))}
+	res := evaluate.Result{Revision: m.readRevision(), Count: int64(len(kvs))}
 	if r.CountOnly {
 		return res
 	}
@@ -472,7 +472,7 @@ func (m *Model) revoke(op *evaluate.LeaseRevoke) (evaluate.Result, error) {
 	for _, key := range m.attached(op.ID) {
 		m.write(change{kv: &mvccpb.KeyValue{Key: key}, deleted: true})
 	}
-	m.revision = m.now()
+	m.revision = m.readRevision()
 	return evaluate.Result{Revision: m.revision}, nil
 }
 
@@ -533,9 +533,9 @@ func (m *Model) History() []*mvccpb.Event {
 	return events
 }
 
-// Kept returns the number of versions that survive the last compaction. These are the versions that were current at the
+// NumRetainedVersions returns the number of versions that survive the last compaction. These are the versions that were current at the
 // compacted revision, and all later ones.
-func (m *Model) Kept() int {
+func (m *Model) NumRetainedVersions() int {
 	n := 0
 	for _, changes := range m.keys {
 		last := -1
@@ -576,8 +576,8 @@ func (m *Model) Previous(key []byte, revision int64) *mvccpb.KeyValue {
 	return m.at(string(key), revision-1)
 }
 
-// mark returns a function that rolls the model back to the state that it had when mark was called.
-func (m *Model) mark() (back func()) {
+// savepoint returns a function that rolls the model back to the state that it had when mark was called.
+func (m *Model) savepoint() (back func()) {
 	n, revision, compacted, leases := len(m.history), m.revision, m.compacted, maps.Clone(m.leases)
 	compactions := m.compactions
 	return func() {

@@ -47,7 +47,7 @@ func (r *Recorder) Do(worker int, op evaluate.Op, fn func(evaluate.Op) (evaluate
 	c := &Call{Worker: worker, Op: op, Begin: r.Now()}
 	c.Result, c.Err = fn(op)
 	if c.Err != nil {
-		if e := Semantic(c.Err); e != nil {
+		if e := APIError(c.Err); e != nil {
 			c.Err = e
 		} else {
 			c.Unknown = true

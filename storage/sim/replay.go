@@ -21,9 +21,9 @@ type Replay struct {
 	Calls []*Call
 	// UpTo is the last revision to replay, or 0 for no limit.
 	UpTo int64
-	// Witness returns the store's events at a revision. The replay uses them to find out which unanswered call created
+	// EventsAt returns the store's events at a revision. The replay uses them to find out which unanswered call created
 	// that revision. Witness may be nil if every write was answered and Crash is 0.
-	Witness func(revision int64) ([]*mvccpb.Event, error)
+	EventsAt func(revision int64) ([]*mvccpb.Event, error)
 	// Crash is the logical time at which the store crashed, or 0 if it did not.
 	//
 	// A crash can leave a gap in the revisions: one group loses the unacknowledged revision 8, while another keeps
@@ -36,9 +36,9 @@ type Replay struct {
 
 	// queues holds, for each worker, the calls that have not been run through the model yet.
 	queues [][]*Call
-	// changed maps a revision to the acknowledged call that created it.
-	changed map[int64]*Call
-	bounds  bounds
+	// callByRevision maps a revision to the acknowledged call that created it.
+	callByRevision map[int64]*Call
+	bounds         bounds
 	// gap is set once the replay has skipped a revision that the store lost when it crashed.
 	gap bool
 	// compacted lists the compactions so far, oldest first.
@@ -58,11 +58,11 @@ type compaction struct {
 // Run replays the recorded calls on the model. Afterwards the model has the state that the store should have.
 func (r *Replay) Run() error {
 	r.bounds = newBounds(r.Calls)
-	if err := r.sort(); err != nil {
+	if err := r.enqueueCalls(); err != nil {
 		return err
 	}
 	r.compacted = []compaction{{r.Model.compacted, math.MaxInt64}}
-	if err := r.place(); err != nil {
+	if err := r.replayReadOnly(); err != nil {
 		return err
 	}
 	last := r.UpTo
@@ -77,16 +77,16 @@ func (r *Replay) Run() error {
 		if done {
 			break
 		}
-		if err := r.place(); err != nil {
+		if err := r.replayReadOnly(); err != nil {
 			return err
 		}
 	}
-	return r.rest()
+	return r.checkAllReplayed()
 }
 
-// sort appends each call to its worker's queue in r.queues. It records in r.changed which call created each revision.
-func (r *Replay) sort() error {
-	r.changed = map[int64]*Call{}
+// enqueueCalls appends each call to its worker's queue in r.queues. It records in r.changed which call created each revision.
+func (r *Replay) enqueueCalls() error {
+	r.callByRevision = map[int64]*Call{}
 	for _, c := range r.Calls {
 		for len(r.queues) <= c.Worker {
 			r.queues = append(r.queues, nil)
@@ -103,24 +103,24 @@ func (r *Replay) sort() error {
 			return fmt.Errorf("sim: a call returned a lower revision than an earlier call\nlater call:\n%s\nearlier call:\n%s",
 				c, r.bounds.newestBefore(c))
 		}
-		if !changes(c.Op, c.Result) {
+		if !didModifyKey(c.Op, c.Result) {
 			continue
 		}
 		if c.Result.Revision == low {
 			return fmt.Errorf("sim: the revision did not advance: a write returned the same revision as an earlier call\nwrite: %s\nearlier call: %s",
 				c, r.bounds.newestBefore(c))
 		}
-		if other := r.changed[c.Result.Revision]; other != nil {
+		if other := r.callByRevision[c.Result.Revision]; other != nil {
 			return fmt.Errorf("sim: two changes have the same revision:\n%s\n%s", other, c)
 		}
-		r.changed[c.Result.Revision] = c
+		r.callByRevision[c.Result.Revision] = c
 	}
 	return nil
 }
 
-// changes reports whether an operation modified a key, judging by the operation's result. It returns false for a
+// didModifyKey reports whether an operation modified a key, judging by the operation's result. It returns false for a
 // LeaseRevoke, whose result does not tell whether keys were deleted.
-func changes(op evaluate.Op, res evaluate.Result) bool {
+func didModifyKey(op evaluate.Op, res evaluate.Result) bool {
 	switch op := op.(type) {
 	case *evaluate.Put:
 		return true
@@ -132,7 +132,7 @@ func changes(op evaluate.Op, res evaluate.Result) bool {
 			branch = op.Success
 		}
 		for i, o := range branch {
-			if i < len(res.Responses) && changes(o, res.Responses[i]) {
+			if i < len(res.Responses) && didModifyKey(o, res.Responses[i]) {
 				return true
 			}
 		}
@@ -144,10 +144,10 @@ func changes(op evaluate.Op, res evaluate.Result) bool {
 // are left, done is true.
 func (r *Replay) advance() (done bool, err error) {
 	revision := r.Model.revision + 1
-	if lost, err := r.lost(revision); lost || err != nil {
+	if lost, err := r.skipIfLost(revision); lost || err != nil {
 		return false, err
 	}
-	if c := r.changed[revision]; c != nil {
+	if c := r.callByRevision[revision]; c != nil {
 		if r.queues[c.Worker][0] != c {
 			return false, fmt.Errorf("sim: the revisions of these two calls contradict the order in which their worker made them\n%s\n%s",
 				r.queues[c.Worker][0], c)
@@ -168,15 +168,15 @@ func (r *Replay) advance() (done bool, err error) {
 			return false, r.confirmRevision(q[0], revision)
 		}
 	}
-	if r.Witness == nil {
+	if r.EventsAt == nil {
 		return true, nil
 	}
-	return r.witnessed(revision)
+	return r.replayUnanswered(revision)
 }
 
-// lost reports whether the store lost the given revision in a crash (see Replay.Crash). If so, it advances the model
+// skipIfLost reports whether the store lost the given revision in a crash (see Replay.Crash). If so, it advances the model
 // past that revision.
-func (r *Replay) lost(revision int64) (bool, error) {
+func (r *Replay) skipIfLost(revision int64) (bool, error) {
 	if r.Crash == 0 || revision >= r.UpTo {
 		return false, nil
 	}
@@ -188,7 +188,7 @@ func (r *Replay) lost(revision int64) (bool, error) {
 			return false, nil // A call returned this revision before the crash, so the revision is required to survive.
 		}
 	}
-	if events, err := r.Witness(revision); err != nil || len(events) > 0 {
+	if events, err := r.EventsAt(revision); err != nil || len(events) > 0 {
 		return false, err
 	}
 	// The revision was lost. The store keeps running for a moment after a simulated crash, so some calls may still have
@@ -196,7 +196,7 @@ func (r *Replay) lost(revision int64) (bool, error) {
 	for w := range sawRevision {
 		if sawRevision[w] {
 			r.queues[w] = nil
-			maps.DeleteFunc(r.changed, func(_ int64, c *Call) bool { return c.Worker == w })
+			maps.DeleteFunc(r.callByRevision, func(_ int64, c *Call) bool { return c.Worker == w })
 		}
 	}
 	r.Model.revision, r.gap = revision, true
@@ -212,10 +212,10 @@ func (r *Replay) confirmRevision(c *Call, revision int64) error {
 	return nil
 }
 
-// witnessed finds the unanswered call that created the given revision, and runs that call on the model. If the store
+// replayUnanswered finds the unanswered call that created the given revision, and runs that call on the model. If the store
 // has no such revision, the replay is over, and done is true.
-func (r *Replay) witnessed(revision int64) (done bool, err error) {
-	events, err := r.Witness(revision)
+func (r *Replay) replayUnanswered(revision int64) (done bool, err error) {
+	events, err := r.EventsAt(revision)
 	if err != nil || len(events) == 0 {
 		return true, err
 	}
@@ -225,7 +225,7 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 		if len(q) == 0 || !q[0].Unknown {
 			continue
 		}
-		back := r.Model.mark()
+		back := r.Model.savepoint()
 		if _, err := r.Model.Do(q[0].Op); err == nil && r.Model.revision == revision {
 			got, err := r.Model.Changes([]byte{0}, []byte{0}, revision, revision)
 			if err == nil && FormatEvents(got, false) == want {
@@ -237,12 +237,12 @@ func (r *Replay) witnessed(revision int64) (done bool, err error) {
 	return false, fmt.Errorf("sim: no recorded call produces these events of revision %d:\n%s", revision, want)
 }
 
-// place replays the calls that ran at the model's current revision and created no new revision, such as reads. It
+// replayReadOnly replays the calls that ran at the model's current revision and created no new revision, such as reads. It
 // removes these calls from the front of each queue.
-func (r *Replay) place() error {
+func (r *Replay) replayReadOnly() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
-			placed, err := r.placeOne(r.queues[w][0])
+			placed, err := r.replayReadOnlyCall(r.queues[w][0])
 			if err != nil {
 				return err
 			}
@@ -255,12 +255,12 @@ func (r *Replay) place() error {
 	return nil
 }
 
-func (r *Replay) placeOne(c *Call) (bool, error) {
+func (r *Replay) replayReadOnlyCall(c *Call) (bool, error) {
 	now := r.Model.revision
 	switch low, high := r.bounds.revisionRange(c); {
 	case c.Unknown:
 		return !Writes(c.Op), nil
-	case r.gap && c.End > r.Crash && r.changed[c.Result.Revision] != c && (c.Err != nil || c.Result.Revision <= now):
+	case r.gap && c.End > r.Crash && r.callByRevision[c.Result.Revision] != c && (c.Err != nil || c.Result.Revision <= now):
 		// Run the call, but accept any result. The call may have read a write that was lost in the crash, and the model
 		// does not have that write.
 		_ = r.try(c)
@@ -274,7 +274,7 @@ func (r *Replay) placeOne(c *Call) (bool, error) {
 			return false, diff
 		}
 		return diff == nil, nil
-	case c.Result.Revision > now || r.changed[c.Result.Revision] == c:
+	case c.Result.Revision > now || r.callByRevision[c.Result.Revision] == c:
 		return false, nil
 	case c.Result.Revision < now:
 		return false, fmt.Errorf("sim: cannot replay a call whose result has a revision below %d:\n%s", now, c)
@@ -298,10 +298,10 @@ func (r *Replay) try(c *Call) error {
 		if last.supersededAt < c.Begin || compacts && last.revision != latest {
 			break
 		}
-		back := r.Model.mark()
+		back := r.Model.savepoint()
 		r.Model.compacted = last.revision
 		res, err := r.Model.Do(c.Op)
-		if d := differ(FormatResult(c.Op, c.Result, c.Err), FormatResult(c.Op, res, err)); d != nil {
+		if d := checkSameAnswer(FormatResult(c.Op, c.Result, c.Err), FormatResult(c.Op, res, err)); d != nil {
 			diff = fmt.Errorf("%w\n%s", d, c)
 			back()
 			continue
@@ -316,8 +316,8 @@ func (r *Replay) try(c *Call) error {
 	return diff
 }
 
-// rest returns an error if a call with a known outcome has not been replayed.
-func (r *Replay) rest() error {
+// checkAllReplayed returns an error if a call with a known outcome has not been replayed.
+func (r *Replay) checkAllReplayed() error {
 	for _, q := range r.queues {
 		if len(q) == 0 || q[0].Unknown {
 			continue

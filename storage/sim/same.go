@@ -10,11 +10,11 @@ import (
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 )
 
-// Same compares a store's whole content with the model, and returns an error if they differ.
-func Same(t Target, m *Model) error {
+// CheckEqual compares a store's whole content with the model, and returns an error if they differ.
+func CheckEqual(t Target, m *Model) error {
 	all := []byte{0}
 	first := max(1, m.Compacted())
-	if err := sameMarks(t, m); err != nil {
+	if err := sameRevisions(t, m); err != nil {
 		return err
 	}
 	if _, err := sameChanges(t, m, all, all, first, m.Revision()); err != nil {
@@ -24,24 +24,24 @@ func Same(t Target, m *Model) error {
 		r := &evaluate.Range{Key: all, End: all, Revision: revision}
 		want, wantErr := m.Do(r)
 		got, gotErr := t.Do(r)
-		if err := differ(FormatResult(r, got, gotErr), FormatResult(r, want, wantErr)); err != nil {
+		if err := checkSameAnswer(FormatResult(r, got, gotErr), FormatResult(r, want, wantErr)); err != nil {
 			return err
 		}
 	}
 	return sameLeases(t, m)
 }
 
-// differ returns an error if two answers are not the same.
-func differ(got, want string) error {
+// checkSameAnswer returns an error if two answers are not the same.
+func checkSameAnswer(got, want string) error {
 	if got == want {
 		return nil
 	}
 	return fmt.Errorf("sim: the answers differ\nstore: %s\nmodel: %s", got, want)
 }
 
-// sameMarks compares the current and the compacted revision of the store with the model's.
-func sameMarks(t Target, m *Model) error {
-	return differ(
+// sameRevisions compares the current and the compacted revision of the store with the model's.
+func sameRevisions(t Target, m *Model) error {
+	return checkSameAnswer(
 		fmt.Sprintf("revision %d, compacted %d", t.Revision(), t.Compacted()),
 		fmt.Sprintf("revision %d, compacted %d", m.Revision(), max(0, m.Compacted())))
 }
@@ -52,10 +52,10 @@ func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, erro
 	want, wantErr := m.Changes(key, end, from, to)
 	got, gotErr := t.Changes(key, end, from, to)
 	if wantErr != nil || gotErr != nil {
-		return 0, differ(FormatError(gotErr), FormatError(wantErr))
+		return 0, checkSameAnswer(FormatError(gotErr), FormatError(wantErr))
 	}
 	got = dropSuperseded(got, m.Compacted())
-	if err := differ(FormatEvents(got, false), FormatEvents(want, false)); err != nil {
+	if err := checkSameAnswer(FormatEvents(got, false), FormatEvents(want, false)); err != nil {
 		return 0, err
 	}
 	for _, e := range want {
@@ -63,7 +63,7 @@ func sameChanges(t Target, m *Model, key, end []byte, from, to int64) (int, erro
 		if err != nil {
 			return 0, fmt.Errorf("sim: cannot read the previous value for event %s: %w", FormatEvent(e, false), err)
 		}
-		if err := differ(FormatKV(kv), FormatKV(e.PrevKv)); err != nil {
+		if err := checkSameAnswer(FormatKV(kv), FormatKV(e.PrevKv)); err != nil {
 			return 0, fmt.Errorf("wrong previous value for event %s: %w", FormatEvent(e, false), err)
 		}
 	}
@@ -92,13 +92,13 @@ func sameLeases(t Target, m *Model) error {
 		return err
 	}
 	slices.Sort(ids)
-	if err := differ(fmt.Sprint("leases ", ids), fmt.Sprint("leases ", m.Leases())); err != nil {
+	if err := checkSameAnswer(fmt.Sprint("leases ", ids), fmt.Sprint("leases ", m.Leases())); err != nil {
 		return err
 	}
 	for _, id := range ids {
 		ttl, keys, err := t.Lease(id)
 		wantTTL, wantKeys, wantErr := m.Lease(id)
-		err = differ(
+		err = checkSameAnswer(
 			fmt.Sprintf("lease %d: ttl %d, keys %q, %s", id, ttl, keys, FormatError(err)),
 			fmt.Sprintf("lease %d: ttl %d, keys %q, %s", id, wantTTL, wantKeys, FormatError(wantErr)))
 		if err != nil {

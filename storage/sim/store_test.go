@@ -29,7 +29,7 @@ func TestStore(t *testing.T) {
 			replay(t, seed)
 			target := newStoreTarget(t, seed)
 			h := sim.NewHistory(seed, target)
-			h.Generator.Rewrites = seed%2 == 1
+			h.Generator.AllowDuplicateKeys = seed%2 == 1
 			require.NoError(t, h.Run(1000))
 			target.checkRows(h.Model)
 			require.NoError(t, target.db.Close())
@@ -93,7 +93,7 @@ func (s *storeTarget) open() error {
 			s.proposed++
 			return s.proposed
 		},
-		Limits:   func() evaluate.Limits { return evaluate.Limits{Bytes: 1 << 30, Listed: s.maxListed} },
+		Limits:   func() evaluate.Limits { return evaluate.Limits{Bytes: 1 << 30, MaxListedKeys: s.maxListed} },
 		Panicked: reportPanic(s.tb),
 	})
 	return nil
@@ -325,7 +325,7 @@ func checkRows(tb testing.TB, db *engine.DB, m *sim.Model, leases evaluate.Lease
 	require.NoError(tb, it.Close())
 	// Each version has two rows. A lease has one row, plus one for each attached key and each group that uses the
 	// lease.
-	want := 2*m.Kept() + len(m.Leases())
+	want := 2*m.NumRetainedVersions() + len(m.Leases())
 	for _, id := range m.Leases() {
 		_, keys, err := m.Lease(id)
 		require.NoError(tb, err)

@@ -33,8 +33,8 @@ type Source struct {
 	Tables Tables
 }
 
-// pageBuffer is the size of the write buffer.
-const pageBuffer = 64 << 10
+// writeBufferBytes is the size of the write buffer.
+const writeBufferBytes = 64 << 10
 
 // Writer writes a snapshot. It is not safe for concurrent use.
 type Writer struct {
@@ -75,7 +75,7 @@ func (wr *Writer) Size() int64 { return wr.layout.Size() + sha256.Size }
 // Write writes the snapshot file to out. It may be called more than once.
 func (wr *Writer) Write(ctx context.Context, out io.Writer) error {
 	sum := sha256.New()
-	buf := bufio.NewWriterSize(io.MultiWriter(out, sum), pageBuffer)
+	buf := bufio.NewWriterSize(io.MultiWriter(out, sum), writeBufferBytes)
 	err := bolt.Write(buf, wr.layout, func(w *bolt.Writer) error {
 		return wr.fill(w, func() error { return wr.fillKeys(ctx, w) })
 	})

@@ -27,7 +27,7 @@ backup, the next backup is a full backup.`
 	full := cmd.Flags().Bool("full", false, "Take a full backup. Files that are already in the repository are not transferred again.")
 	var f clientFlags
 	f.add(cmd.Flags())
-	writeOut(cmd, []string{formatSimple, formatJSON}, func(cmd *cobra.Command, _ []string, format string) (err error) {
+	addWriteOutFlag(cmd, []string{formatSimple, formatJSON}, func(cmd *cobra.Command, _ []string, format string) (err error) {
 		cfg, err := f.config(cmd, environ)
 		if err != nil {
 			return err

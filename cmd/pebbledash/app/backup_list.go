@@ -68,7 +68,7 @@ A new line begins when the cluster is restored or replaced.`
 	where := addRepositoryFlags(cmd, environ)
 	onlyCoverage := cmd.Flags().Bool("coverage", false, "List only the periods that can be restored and the gaps "+
 		"between them. Without this flag, the \"simple\" and \"json\" formats list only the backups.")
-	writeOut(cmd, []string{formatTable, formatSimple, formatJSON}, func(cmd *cobra.Command, _ []string, format string) error {
+	addWriteOutFlag(cmd, []string{formatTable, formatSimple, formatJSON}, func(cmd *cobra.Command, _ []string, format string) error {
 		return where.read(cmd.Context(), func(_ *backup.Repository, c *backup.Catalog) error {
 			out := cmd.OutOrStdout()
 			if !*onlyCoverage {

@@ -82,7 +82,7 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 			return err
 		} else if err != nil {
 			bad = append(bad, id)
-			writeVerified(out, backup.Verified{ID: id, Damage: []string{err.Error()}})
+			writeVerifyResult(out, backup.VerifyResult{ID: id, Damage: []string{err.Error()}})
 			continue
 		}
 		p, err := c.Find(id)
@@ -96,9 +96,9 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 		total += check.Plan.Bytes()
 	}
 	err := withScratch(cmd, scratch, total, func(s backup.Scratch, bar *progress) error {
-		return r.Verify(cmd.Context(), checks, s, func(v backup.Verified) {
+		return r.Verify(cmd.Context(), checks, s, func(v backup.VerifyResult) {
 			bar.line.erase()
-			if writeVerified(out, v); len(v.Damage) > 0 {
+			if writeVerifyResult(out, v); len(v.Damage) > 0 {
 				bad = append(bad, v.ID)
 			} else if v.Err != nil {
 				unchecked++
@@ -121,7 +121,7 @@ func verifyBackups(cmd *cobra.Command, r *backup.Repository, c *backup.Catalog, 
 		len(bad), len(ids), strings.Join(bad, ", "), advice)
 }
 
-func writeVerified(out io.Writer, v backup.Verified) {
+func writeVerifyResult(out io.Writer, v backup.VerifyResult) {
 	for _, d := range v.Damage {
 		fmt.Fprintf(out, "damaged: backup %s: %s\n", v.ID, d)
 	}
@@ -132,14 +132,14 @@ func writeVerified(out io.Writer, v backup.Verified) {
 		return
 	}
 	text := fmt.Sprintf("backup %s at revision %d: %d keys, %d versions, %d leases, hash %d", v.ID, v.Revision, v.Rows.Keys, v.Rows.Versions, v.Rows.Leases, v.Hash)
-	if v.EqualsMember {
+	if v.MatchesMemberHash {
 		text += ", matches the member's hash"
 	}
-	if v.EqualsChanges {
+	if v.MatchesSegments {
 		text += ", matches the previous backup plus the changes since then"
 	}
 	if v.Segments > 0 {
-		text += fmt.Sprintf("; %d segments up to revision %d", v.Segments, v.Reached)
+		text += fmt.Sprintf("; %d segments up to revision %d", v.Segments, v.ReachedRevision)
 	}
 	fmt.Fprintln(out, text+": ok")
 }

@@ -121,12 +121,12 @@ func (f *clientFlags) tls() (*tls.Config, error) {
 	cfg := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: f.serverName, InsecureSkipVerify: f.insecureSkipTLSVerify}
 	if f.caCert != "" {
 		var err error
-		if cfg.RootCAs, err = pemfile.Authorities(f.caCert); err != nil {
+		if cfg.RootCAs, err = pemfile.LoadCertPool(f.caCert); err != nil {
 			return nil, fmt.Errorf("--cacert: %w", err)
 		}
 	}
 	if f.cert != "" {
-		pair, err := pemfile.Pair(f.cert, f.key)
+		pair, err := pemfile.LoadKeyPair(f.cert, f.key)
 		if err != nil {
 			return nil, fmt.Errorf("cannot load --cert and --key: %w", err)
 		}

@@ -2,8 +2,8 @@ package app
 
 import "time"
 
-// codeInterval is how often code pages are dropped from memory. Reloading the needed ones takes under a millisecond.
-const codeInterval = time.Minute
+// codePageReleaseInterval is how often code pages are dropped from memory. Reloading the needed ones takes under a millisecond.
+const codePageReleaseInterval = time.Minute
 
 // startCodePageRelease periodically drops the program's code pages from memory. Startup alone loads 30 MiB of code that
 // is seldom used again.
@@ -14,7 +14,7 @@ func (s *memberServer) startCodePageRelease() {
 		return
 	}
 	s.background.Go(func() {
-		ticker := s.env.Clock.NewTicker(codeInterval)
+		ticker := s.env.Clock.NewTicker(codePageReleaseInterval)
 		defer ticker.Stop()
 		for ready := s.ready; ; {
 			select {

@@ -46,29 +46,29 @@ type daemonError struct{ error }
 // Unwrap returns the underlying error.
 func (e daemonError) Unwrap() error { return e.error }
 
-// stopLimit is how long the command may take to stop. The limit is shorter than the 30 seconds that Kubernetes waits
+// stopTimeout is how long the command may take to stop. The limit is shorter than the 30 seconds that Kubernetes waits
 // before it kills a pod. The command reaches the limit only if the disk stalls.
-const stopLimit = 25 * time.Second
+const stopTimeout = 25 * time.Second
 
-// printLimit is how long a stopping process waits for stderr to accept its error message.
-const printLimit = 2 * time.Second
+// printTimeout is how long a stopping process waits for stderr to accept its error message.
+const printTimeout = 2 * time.Second
 
-// Main runs the command and returns the process's exit code. Once ctx is done, Main returns within stopLimit
-// plus printLimit.
+// Main runs the command and returns the process's exit code. Once ctx is done, Main returns within stopTimeout
+// plus printTimeout.
 func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer) int {
 	// Escape all output for the terminal, because even an error message may quote stored text.
 	stdout, stderr = &terminal.Writer{To: stdout}, &terminal.Writer{To: stderr}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	err := withStopLimit(ctx, clock.Real{}, stopLimit, func() error { return execute(ctx, Run, args, environ, stdout, stderr) })
+	err := withStopTimeout(ctx, clock.Real{}, stopTimeout, func() error { return execute(ctx, Run, args, environ, stdout, stderr) })
 	if err == nil {
 		return 0
 	}
 	if errors.As(err, &daemonError{}) {
-		// A daemon must exit even if stderr is blocked. Cancel ctx to start the printLimit timeout below.
+		// A daemon must exit even if stderr is blocked. Cancel ctx to start the printTimeout timeout below.
 		stop()
 	}
-	_ = withStopLimit(ctx, clock.Real{}, printLimit, func() error {
+	_ = withStopTimeout(ctx, clock.Real{}, printTimeout, func() error {
 		printError(stderr, err)
 		return nil
 	})
@@ -92,8 +92,8 @@ func printError(stderr io.Writer, err error) {
 	}
 }
 
-// withStopLimit runs fn and returns its result. Once ctx is done, it gives up on fn after the given limit.
-func withStopLimit(ctx context.Context, c clock.Clock, limit time.Duration, fn func() error) error {
+// withStopTimeout runs fn and returns its result. Once ctx is done, it gives up on fn after the given limit.
+func withStopTimeout(ctx context.Context, c clock.Clock, limit time.Duration, fn func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- fn() }()
 	select {

@@ -211,21 +211,21 @@ func TestCommandEnds(t *testing.T) {
 	stuck, ended := make(chan struct{}), make(chan error, 1)
 	defer close(stuck)
 	go func() {
-		ended <- withStopLimit(ctx, c, stopLimit, func() error {
+		ended <- withStopTimeout(ctx, c, stopTimeout, func() error {
 			<-stuck
 			return nil
 		})
 	}()
 	cancel()
 	c.WaitForTimers(1)
-	c.Advance(stopLimit - 1)
+	c.Advance(stopTimeout - 1)
 	require.Empty(t, ended)
 	c.Advance(1)
 	require.ErrorContains(t, <-ended, "gave up after waiting 25s")
 
 	failure := errors.New("no luck")
-	require.ErrorIs(t, withStopLimit(ctx, c, stopLimit, func() error { return failure }), failure)
-	require.ErrorIs(t, withStopLimit(t.Context(), c, stopLimit, func() error { return failure }), failure)
+	require.ErrorIs(t, withStopTimeout(ctx, c, stopTimeout, func() error { return failure }), failure)
+	require.ErrorIs(t, withStopTimeout(t.Context(), c, stopTimeout, func() error { return failure }), failure)
 }
 
 // A configuration file overrides all flags and variables.

@@ -46,7 +46,7 @@ Secrets are never searched. It fails if nothing matches.`
 	kinds := flags.String("kind", "", "Resource types to search, comma-separated and named as in kubectl, such as deploy,sts.")
 	selector := selectorFlag(cmd)
 	limit := flags.Int64("limit", search.DefaultLimit, fmt.Sprintf("Number of objects to list, at most %d.", search.MaxLimit))
-	writeOut(cmd, []string{formatTable, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
+	addWriteOutFlag(cmd, []string{formatTable, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
 		q, err := search.Parse(search.Query{Kinds: *kinds, Namespace: f.namespace, Labels: *selector}.String() + " " + strings.Join(args, " "))
 		switch {
 		case err != nil:

@@ -14,22 +14,22 @@ import (
 const (
 	// minHeadroom is the smallest headroom. It is kept low, so that a member with little data uses little memory.
 	minHeadroom = 24 << 20
-	// The headroom is also at least 1/minShare of the live heap.
-	minShare = 8
+	// The headroom is also at least 1/minHeadroomDivisor of the live heap.
+	minHeadroomDivisor = 8
 	// The maximum headroom is the size of the live heap plus extraHeadroom.
 	extraHeadroom = 128 << 20
 	// The GC percentage is computed as if the live heap held at least minLiveBytes.
 	minLiveBytes = 8 << 20
 
 	paceInterval = 250 * time.Millisecond
-	// calmTime is how long the garbage collector must stay mostly idle before the heap's headroom is halved.
-	calmTime = 5 * time.Second
-	// The garbage collector is busy if it runs more than busyRate times per second. It is mostly idle only if it runs
-	// less than calmRate times per second.
-	busyRate, calmRate = 4.0, 1.0
-	// The collector is also busy if it marks more than busyMarking bytes of live heap per second. It is mostly idle
-	// only if it marks less than calmMarking bytes per second.
-	busyMarking, calmMarking = 64 << 20, 16 << 20
+	// shrinkDelay is how long the garbage collector must stay mostly idle before the heap's headroom is halved.
+	shrinkDelay = 5 * time.Second
+	// The garbage collector is busy if it runs more than highGCRate times per second. It is mostly idle only if it runs
+	// less than lowGCRate times per second.
+	highGCRate, lowGCRate = 4.0, 1.0
+	// The collector is also busy if it marks more than highMarkRate bytes of live heap per second. It is mostly idle
+	// only if it marks less than lowMarkRate bytes per second.
+	highMarkRate, lowMarkRate = 64 << 20, 16 << 20
 )
 
 // pacer chooses the headroom: how far the heap may grow between two garbage collections. It is not safe for concurrent
@@ -57,11 +57,11 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	rate := float64(p.collections) / seconds
 	most := float64(p.collections+1) / seconds
 	switch {
-	case p.collections > 1 && (rate > busyRate || rate*float64(live) > busyMarking):
+	case p.collections > 1 && (rate > highGCRate || rate*float64(live) > highMarkRate):
 		p.set(p.headroom * 2)
-	case p.elapsed >= calmTime && most < calmRate && most*float64(live) < calmMarking:
+	case p.elapsed >= shrinkDelay && most < lowGCRate && most*float64(live) < lowMarkRate:
 		p.set(p.headroom / 2)
-	case p.collections > 1 && p.elapsed >= calmTime:
+	case p.collections > 1 && p.elapsed >= shrinkDelay:
 		p.set(p.headroom)
 	}
 	// Convert the headroom to a percentage of the live heap. A tiny heap would give a huge percentage, which wastes
@@ -69,7 +69,7 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	return int(max(p.headroom, p.headroomFloor()) * 100 / max(live, minLiveBytes))
 }
 
-func (p *pacer) headroomFloor() uint64 { return max(minHeadroom, p.live/minShare) }
+func (p *pacer) headroomFloor() uint64 { return max(minHeadroom, p.live/minHeadroomDivisor) }
 
 func (p *pacer) set(headroom uint64) {
 	p.headroom = max(min(headroom, p.live+extraHeadroom), p.headroomFloor())

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// The process counts as idle if no garbage collection has run for restInterval.
-	restInterval = 10 * time.Second
+	// The process counts as idle if no garbage collection has run for idleInterval.
+	idleInterval = 10 * time.Second
 	// A collection is forced only if it could return at least minReturnBytes to the operating system.
 	minReturnBytes = 64 << 20
 )
@@ -38,7 +38,7 @@ func readHeap() heapUse {
 
 // scavengeWhenIdle returns unused heap to the operating system when the process is idle.
 func scavengeWhenIdle(ctx context.Context, c clock.Clock, read func() heapUse, free func()) {
-	ticker := c.NewTicker(restInterval)
+	ticker := c.NewTicker(idleInterval)
 	defer ticker.Stop()
 	before := read()
 	for {

@@ -34,7 +34,7 @@ func TestScavengeWhenIdle(t *testing.T) {
 		{heapUse{4, minReturnBytes}, false},
 		{heapUse{4, minReturnBytes}, true},
 	} {
-		clk.Advance(restInterval)
+		clk.Advance(idleInterval)
 		uses <- c.use
 		if c.want {
 			<-freed

@@ -22,7 +22,7 @@ func formatSummary(r *historyclient.Record, coloured bool) string {
 	if !coloured {
 		return text
 	}
-	return colour(text, map[string]string{historyclient.Created: green, historyclient.Deleted: red}[r.What])
+	return colour(text, map[string]string{historyclient.Created: green, historyclient.Deleted: red}[r.ChangeType])
 }
 
 // wideTable is the value of --wide, which adds columns to a table of changes. Its methods build the table's rows.
@@ -67,7 +67,7 @@ name them.`
 	wide := wideFlag(cmd)
 	withStatus := cmd.Flags().Bool("status", false, "Include status-only changes, and writes that changed nothing.")
 	labelled := selectorFlag(cmd)
-	writeOut(cmd, []string{formatTable, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
+	addWriteOutFlag(cmd, []string{formatTable, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
 		targets, selector, err := f.selection(args, *labelled)
 		if err != nil {
 			return err
@@ -84,7 +84,7 @@ name them.`
 		hr.onlyChanged = true
 		var all []*historyclient.Record
 		left, unreadable := 0, 0
-		before := historyclient.Describer{Plain: shortValue}
+		before := historyclient.Describer{DescribeRaw: shortValue}
 		_, err = hr.distinctVersions(targets, func(t target, v *historypb.Version) error {
 			if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
 				return nil

@@ -237,7 +237,7 @@ func (hr *historyReader) objectsAtMoment(targets []target, selector labels.Selec
 		}
 		obj, err := objects.Decode(v.Value)
 		switch {
-		case err != nil && !t.explicit && errors.Is(err, objects.ErrNoObject):
+		case err != nil && !t.explicit && errors.Is(err, objects.ErrNotObject):
 			// Skip values that are not Kubernetes objects, such as those that kube-apiservers use to coordinate
 			// with each other.
 		case err != nil:

@@ -30,8 +30,8 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 		return nil, err
 	}
 	u.config.Volumes = func(fn func(*undo.Change)) error {
-		t := prefixTarget(prefix.Join(volumes) + "/")
-		t.resource = volumes
+		t := prefixTarget(prefix.Join(persistentVolumesResource) + "/")
+		t.resource = persistentVolumesResource
 		ask := *u.history
 		ask.to = nil
 		return ask.changes(prefix, t, fn)
@@ -57,7 +57,7 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 	return u.planOnce(prefix)
 }
 
-const volumes = "persistentvolumes"
+const persistentVolumesResource = "persistentvolumes"
 
 func (u *undoRun) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 	bar := newObjectBar(u.cmd.ErrOrStderr())
@@ -158,14 +158,14 @@ func (hr *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Ch
 			key = string(v.Key)
 			c = &undo.Change{Ref: refOf(prefix, key), Existed: v.CreateRevision <= hr.head.From}
 			if v.Revision <= hr.head.From {
-				c.Was = append([]byte{}, v.Value...) // Never nil, because nil means that the value is unknown.
+				c.Old = append([]byte{}, v.Value...) // Never nil, because nil means that the value is unknown.
 			}
 		}
 		if c.Deleted = v.Deleted; v.Deleted {
 			return nil
 		}
-		if c.Last != nil && t.resource == volumes {
-			c.Between = append(c.Between, c.Last)
+		if c.Last != nil && t.resource == persistentVolumesResource {
+			c.Intermediate = append(c.Intermediate, c.Last)
 		}
 		c.Last = v.Value
 		return nil

@@ -25,7 +25,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 	from := cmd.Flags().String("from", "", "Start of the time range: "+historyclient.MomentHelp+". Defaults to the beginning of the history.")
 	to := cmd.Flags().String("to", "", "End of the time range, in the same format as --from. Defaults to the current time.")
 	wide := wideFlag(cmd)
-	writeOut(cmd, []string{formatTable, formatJSON, formatYAML}, func(cmd *cobra.Command, args []string, format string) error {
+	addWriteOutFlag(cmd, []string{formatTable, formatJSON, formatYAML}, func(cmd *cobra.Command, args []string, format string) error {
 		targets, err := f.targets(args)
 		if err != nil {
 			return err
@@ -43,7 +43,7 @@ func newHistoryVersions(environ []string) *cobra.Command {
 		return output(cmd, environ, func(out io.Writer) error {
 			found, coloured := false, isColoured(cmd.OutOrStdout(), environ)
 			tabs := newTableWriter(out)
-			before := historyclient.Describer{Plain: shortValue}
+			before := historyclient.Describer{DescribeRaw: shortValue}
 			err := hr.versions(targets[0], func(v *historypb.Version) error {
 				if !found && format == formatTable {
 					tabs.row(wide.header("TIME", "REVISION")...)

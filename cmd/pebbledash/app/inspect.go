@@ -33,7 +33,7 @@ func newDataDirCommand(
 		if err != nil {
 			return err
 		}
-		err = buffered(cmd.OutOrStdout(), func(out *terminal.Writer) error {
+		err = writeBuffered(cmd.OutOrStdout(), func(out *terminal.Writer) error {
 			if format == formatSimple && !isTerminal(cmd.OutOrStdout()) {
 				// With --write-out=simple, do not escape output that goes to a pipe or a file.
 				return fn(cmd, dir, out.To, format, args)
@@ -43,7 +43,7 @@ func newDataDirCommand(
 		return errors.Join(err, dir.Close())
 	}
 	if len(formats) > 0 {
-		writeOut(cmd, formats, run)
+		addWriteOutFlag(cmd, formats, run)
 	} else {
 		cmd.RunE = func(cmd *cobra.Command, args []string) error { return run(cmd, args, "") }
 	}
@@ -53,7 +53,7 @@ func newDataDirCommand(
 // noteUnapplied prints a note if the state might lag behind the raft log, or if a change to several groups is
 // incomplete.
 func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
-	incomplete, stateErr := dir.Incomplete()
+	incomplete, stateErr := dir.IncompleteGroups()
 	if len(incomplete) > 0 {
 		if _, err := fmt.Fprintf(w, "note: a change to several raft groups is only partly applied (missing in: %s); "+
 			"to complete it, start the member while its cluster has a quorum, and stop it again\n",

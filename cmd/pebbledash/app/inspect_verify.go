@@ -43,11 +43,11 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 			return
 		}
 		if d.Group != "" {
-			line("damaged: group %s: %s", d.Group, d.What)
+			line("damaged: group %s: %s", d.Group, d.Description)
 		} else {
-			line("damaged: %s", d.What)
+			line("damaged: %s", d.Description)
 		}
-	}, func(v inspect.Verified) {
+	}, func(v inspect.VerifyResult) {
 		if more := of[v.Name] - maxDamage; more > 0 {
 			line("damaged: group %s: %d more problems are not shown", v.Name, more)
 		}
@@ -67,7 +67,7 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 		return fmt.Errorf("data directory %s is damaged (see above): %s", path, inspect.Advice())
 	}
 	if unfinished {
-		return fmt.Errorf("no damage was found, but some groups could not be checked: %w", mvcc.ErrUnfinished)
+		return fmt.Errorf("no damage was found, but some groups could not be checked: %w", mvcc.ErrPartlyApplied)
 	}
 	history, err := verifyHistory(ctx, dir, line)
 	if err != nil {

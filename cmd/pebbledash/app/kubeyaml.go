@@ -36,7 +36,7 @@ func writeYAML(out io.Writer, kv *mvccpb.KeyValue, keysOnly bool) error {
 func valueYAML(value []byte) []byte {
 	obj, err := objects.Decode(value)
 	note := ""
-	if err != nil && !errors.Is(err, objects.ErrNoObject) {
+	if err != nil && !errors.Is(err, objects.ErrNotObject) {
 		note = "# " + terminal.EscapeLine(err.Error()) + "\n"
 	}
 	if obj != nil {

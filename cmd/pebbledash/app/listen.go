@@ -27,7 +27,7 @@ type Listener struct {
 	Group string
 	// The field Either is the TLS configuration of a socket that accepts both TLS and plain connections. It is nil for
 	// other sockets.
-	Either *tls.Config
+	OptionalTLS *tls.Config
 }
 
 // listen opens a socket for each address in urls. On error it leaves no socket open.
@@ -50,7 +50,7 @@ func listen(urls []url.URL, tlsConfig *tls.Config) ([]Listener, error) {
 		listener := Listener{Listener: l, URL: u}
 		switch {
 		case slices.ContainsFunc(urls[i+1:], at):
-			listener.Either = tlsConfig
+			listener.OptionalTLS = tlsConfig
 		case options.Secure(u):
 			listener.Listener = tls.NewListener(l, connmux.ServerTLS(tlsConfig))
 		}

@@ -42,7 +42,7 @@ func newLogger(cfg options.LogConfig, queue *logQueue, stdout, stderr io.Writer)
 			if cfg.Rotation != nil {
 				// The rotating writer opens the file on its first write. f was opened only to detect a bad path at
 				// startup.
-				r := rotated(output, cfg.Rotation)
+				r := newRotatingLog(output, cfg.Rotation)
 				files, writers = append(files, f, r), append(writers, r)
 				break
 			}
@@ -77,8 +77,8 @@ func newHandler(cfg options.LogConfig, w io.Writer) slog.Handler {
 	return newTextLogHandler(w, cfg.Level)
 }
 
-// rotated returns a log file that is rotated as in etcd.
-func rotated(path string, r *options.LogRotation) *lumberjack.Logger {
+// newRotatingLog returns a log file that is rotated as in etcd.
+func newRotatingLog(path string, r *options.LogRotation) *lumberjack.Logger {
 	return &lumberjack.Logger{
 		Filename: path, MaxSize: r.MaxMegabytes, MaxAge: r.MaxDays, MaxBackups: r.MaxBackups,
 		LocalTime: r.LocalTime, Compress: r.Compress,

@@ -43,7 +43,7 @@ type memberServer struct {
 	// operators is nil if the operators' API has no listeners.
 	operators *operators.Server
 	audit     audit
-	traces    *traces
+	traces    *traceExporter
 	// atomicGateway mirrors the gateway field, for callbacks that may run before the gateway exists.
 	atomicGateway atomic.Pointer[gateway.Server]
 	search        *search.Searcher
@@ -55,7 +55,7 @@ type memberServer struct {
 	failed chan error
 	// lifetime is canceled by Stop.
 	lifetime context.Context
-	end      context.CancelFunc
+	cancel   context.CancelFunc
 	// background tracks the background goroutines. They exit when Stop cancels the lifetime context.
 	background sync.WaitGroup
 }
@@ -72,7 +72,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 		c.History.Prefix = prefix
 	}
 	s := &memberServer{env: env, ready: make(chan struct{}), failed: make(chan error, 1)}
-	s.lifetime, s.end = context.WithCancel(context.Background())
+	s.lifetime, s.cancel = context.WithCancel(context.Background())
 	limits, err := admission.New(admission.Config{
 		MaxInflight:         c.MaxRequestsInflight,
 		MaxMutatingInflight: c.MaxMutatingRequestsInflight,
@@ -94,7 +94,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--auth-token: %w", err)
 	}
-	if s.traces, err = newTraces(c, env.Logger); err != nil {
+	if s.traces, err = newTraceExporter(c, env.Logger); err != nil {
 		return nil, err
 	}
 	s.startGCPacer()
@@ -106,7 +106,7 @@ func open(ctx context.Context, env *Env) (server, error) {
 	s.member, err = member.Open(ctx, s.memberConfig(ver))
 	if err != nil {
 		s.hub.Close()
-		s.end()
+		s.cancel()
 		s.traces.stop(context.Background())
 		return nil, err
 	}
@@ -174,43 +174,43 @@ func (s *memberServer) openOperators(prefix route.Prefix) (err error) {
 func (s *memberServer) memberConfig(ver string) member.Config {
 	env, c := s.env, s.env.Config
 	return member.Config{
-		Dir:             c.DataDir,
-		Name:            c.Name,
-		PeerURLs:        options.Strings(c.AdvertisePeerURLs),
-		ClientURLs:      options.Strings(c.AdvertiseClientURLs),
-		InitialCluster:  c.InitialCluster,
-		PresumedCluster: c.PresumedCluster,
-		InitialName:     c.InitialName,
-		ClusterToken:    c.InitialClusterToken,
-		Join:            !c.NewCluster,
-		ForceNewCluster: c.ForceNewCluster,
-		HoldLeases:      c.InitialCorruptCheck, // Clients cannot renew leases during the check, so pause expiry.
-		Routes:          c.Routes,
-		PeerListeners:   netListeners(env.PeerListeners),
-		PeerTLS:         env.PeerDialTLS,
-		PeerTLSOnly:     !slices.ContainsFunc(env.PeerListeners, func(l Listener) bool { return !options.Secure(l.URL) }),
-		PeerLocalAddr:   c.PeerLocalAddr,
-		SpreadLeaders:   c.SpreadLeaders,
-		LaxReconfig:     !c.StrictReconfigCheck,
-		MaxLearners:     c.MaxLearners,
-		SnapshotCount:   c.SnapshotCount,
-		CatchUpEntries:  c.CatchUpEntries,
-		CacheBytes:      c.CacheBytes,
-		MemTableBytes:   c.MemTableBytes,
-		Version:         ver,
-		TickInterval:    c.HeartbeatInterval,
-		ElectionTicks:   c.ElectionTicks(),
-		Clock:           env.Clock,
-		Logger:          env.Logger,
-		Registerer:      env.Registry,
-		Traced:          s.traces != nil,
-		Events:          s.hub,
-		History:         c.History,
-		Through:         s.hub.CachingReader,
-		RecordsChanged:  s.recordsChanged,
-		ProgressWanted:  s.progressWanted,
-		Report:          s.checkupReport,
-		Fatal:           func(err error) { s.failed <- err },
+		Dir:                     c.DataDir,
+		Name:                    c.Name,
+		PeerURLs:                options.Strings(c.AdvertisePeerURLs),
+		ClientURLs:              options.Strings(c.AdvertiseClientURLs),
+		InitialCluster:          c.InitialCluster,
+		InitialClusterIsDefault: c.InitialClusterIsDefault,
+		InitialName:             c.InitialName,
+		ClusterToken:            c.InitialClusterToken,
+		Join:                    !c.NewCluster,
+		ForceNewCluster:         c.ForceNewCluster,
+		HoldLeases:              c.InitialCorruptCheck, // Clients cannot renew leases during the check, so pause expiry.
+		Routes:                  c.Routes,
+		PeerListeners:           netListeners(env.PeerListeners),
+		PeerTLS:                 env.PeerDialTLS,
+		PeerTLSOnly:             !slices.ContainsFunc(env.PeerListeners, func(l Listener) bool { return !options.Secure(l.URL) }),
+		PeerLocalAddr:           c.PeerLocalAddr,
+		SpreadLeaders:           c.SpreadLeaders,
+		LaxReconfig:             !c.StrictReconfigCheck,
+		MaxLearners:             c.MaxLearners,
+		SnapshotCount:           c.SnapshotCount,
+		CatchUpEntries:          c.CatchUpEntries,
+		CacheBytes:              c.CacheBytes,
+		MemTableBytes:           c.MemTableBytes,
+		Version:                 ver,
+		TickInterval:            c.HeartbeatInterval,
+		ElectionTicks:           c.ElectionTicks(),
+		Clock:                   env.Clock,
+		Logger:                  env.Logger,
+		Registerer:              env.Registry,
+		Traced:                  s.traces != nil,
+		Events:                  s.hub,
+		History:                 c.History,
+		WrapReader:              s.hub.CachingReader,
+		RecordsChanged:          s.recordsChanged,
+		ProgressWanted:          s.progressWanted,
+		Report:                  s.checkupReport,
+		Fatal:                   func(err error) { s.failed <- err },
 	}
 }
 
@@ -243,7 +243,7 @@ func (s *memberServer) gatewayConfig(ver string, prefix route.Prefix, limits *ad
 		Admission:             limits,
 		Tokens:                tokens,
 		BcryptCost:            c.BcryptCost,
-		CommonNames:           c.ClientCertAuth,
+		ClientCertAuth:        c.ClientCertAuth,
 		DisableJSON:           !c.EnableGRPCGateway,
 		CORSOrigins:           c.CORS,
 		HostWhitelist:         c.HostWhitelist,
@@ -301,7 +301,7 @@ func newHub(env *Env, prefix route.Prefix) *watchcache.Hub {
 		cfg.BufferEvents = cmp.Or(c.WatchCacheSize, -1) // To disable the buffer, the flag uses 0 but watchcache expects -1.
 		cfg.BufferSizes = map[string]int{}
 		for _, n := range c.WatchCacheSizes {
-			cfg.BufferSizes[prefix.Join(n.Path)+"/"] = n.N
+			cfg.BufferSizes[prefix.Join(n.Path)+"/"] = n.Value
 		}
 	}
 	return watchcache.NewHub(cfg)
@@ -340,8 +340,8 @@ func (s *memberServer) Serve() error {
 			close(s.ready)
 			for _, l := range slices.Concat(env.ClientListeners, env.GroupListeners) {
 				go func() {
-					if l.Either != nil {
-						served <- s.gateway.ServeOptionalTLS(l, l.Either)
+					if l.OptionalTLS != nil {
+						served <- s.gateway.ServeOptionalTLS(l, l.OptionalTLS)
 						return
 					}
 					served <- s.gateway.Serve(l)
@@ -380,7 +380,7 @@ func (s *memberServer) logMissingMembers() {
 
 // Stop implements the server interface.
 func (s *memberServer) Stop(ctx context.Context) error {
-	s.end()
+	s.cancel()
 	// gateway.Stop waits for watch streams to end, and hub.Close ends them. So run the two concurrently.
 	var wg sync.WaitGroup
 	wg.Go(func() { s.gateway.Stop(ctx) })

@@ -171,7 +171,7 @@ func TestInitialCorruptCheck(t *testing.T) {
 				require.NoError(t, err)
 				j := s.(*memberServer)
 				<-j.member.Ready()
-				j.end()
+				j.cancel()
 				require.NoError(t, j.checkInitialCorruption())
 				return nil, errors.Join(stopped, j.Stop(ctx))
 			}}

@@ -50,12 +50,12 @@ func (f *sideFlags) endpoint() (migrate.Endpoint, error) {
 	}
 	if f.caFile != "" {
 		var err error
-		if e.TLS.RootCAs, err = pemfile.Authorities(f.caFile); err != nil {
+		if e.TLS.RootCAs, err = pemfile.LoadCertPool(f.caFile); err != nil {
 			return e, fmt.Errorf("cannot load --%s-cacert: %w", f.side, err)
 		}
 	}
 	if f.certFile != "" || f.keyFile != "" {
-		pair, err := pemfile.Pair(f.certFile, f.keyFile)
+		pair, err := pemfile.LoadKeyPair(f.certFile, f.keyFile)
 		if err != nil {
 			return e, fmt.Errorf("--%s-cert: %w", f.side, err)
 		}
@@ -80,7 +80,7 @@ func (f *migrateFlags) add(fs *pflag.FlagSet) {
 
 func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *migrateProgress, err error) {
 	show = &migrateProgress{line: newLiveLine(cmd.ErrOrStderr()), clock: clock.Real{}}
-	cfg = migrate.Config{WorkDir: f.workDir, Clock: clock.Real{}, Report: show.report, Retrying: show.retrying}
+	cfg = migrate.Config{WorkDir: f.workDir, Clock: clock.Real{}, Report: show.report, OnRetry: show.retrying}
 	if cfg.From, err = f.from.endpoint(); err != nil {
 		return cfg, show, err
 	}
@@ -146,17 +146,17 @@ It also fails if the data uses more than 90% of any quota in the new cluster.`
 			return err
 		}
 		users := "there are no users"
-		if done.Users {
+		if done.UsersCopied {
 			users = "users and roles were copied"
 		}
 		_, err = fmt.Fprintf(cmd.OutOrStdout(),
 			"finished: both clusters are at revision %d (compacted at %d), have hash %x at revision %d, and hold %d "+
 				"leases; %s\npoint the clients to %s now (kube-apiserver: --etcd-servers), and do not switch them "+
 				"back\n",
-			done.Revision, done.Compacted, done.Hash, done.Compared, done.Leases, users, strings.Join(f.to.urls, ","))
-		if done.Lost > 0 {
+			done.Revision, done.Compacted, done.Hash, done.HashRevision, done.Leases, users, strings.Join(f.to.urls, ","))
+		if done.LostRevisions > 0 {
 			err = errors.Join(err, fmt.Errorf("the old cluster received writes after the final comparison; "+
-				"these writes are missing from the new cluster (revisions lost: %d)", done.Lost))
+				"these writes are missing from the new cluster (revisions lost: %d)", done.LostRevisions))
 		}
 		if done.UsersChanged {
 			err = errors.Join(err, errors.New("users or roles changed in the old cluster after they were copied; repeat that change in the new cluster"))
@@ -240,25 +240,25 @@ func (p *migrateProgress) report(now migrate.Progress) {
 	}
 	var rate float64
 	if now.Phase == p.phase {
-		rate = float64(now.Revision-p.revision) / at.Sub(p.line.shown).Seconds()
+		rate = float64(now.Revision-p.revision) / at.Sub(p.line.shownAt).Seconds()
 	}
 	p.phase, p.revision = now.Phase, now.Revision
 	text := string(now.Phase)
-	done, of := now.Revision, now.Source
+	done, of := now.Revision, now.SourceRevision
 	switch now.Phase {
 	case migrate.Fetching:
-		done, of = now.Bytes, now.Of
-		text += fmt.Sprintf(": %s of %s", humanBytes(now.Bytes), humanBytes(now.Of))
+		done, of = now.Bytes, now.TotalBytes
+		text += fmt.Sprintf(": %s of %s", humanBytes(now.Bytes), humanBytes(now.TotalBytes))
 	case migrate.InStep:
 		of = 0
 		text += fmt.Sprintf(" at revision %d, lag 0 revisions / %d ms", now.Revision, now.Lag.Milliseconds())
-		if now.NoRoom != "" {
-			text = fmt.Sprintf("cannot finish the migration (now at revision %d): %s", now.Revision, now.NoRoom)
+		if now.SpaceWarning != "" {
+			text = fmt.Sprintf("cannot finish the migration (now at revision %d): %s", now.Revision, now.SpaceWarning)
 		} else if p.hint != "" {
 			text += "; " + p.hint
 		}
 	case migrate.Replaying, migrate.CatchUp:
-		text += fmt.Sprintf(": revision %d of %d, %d behind, %.0f/s", now.Revision, now.Source, now.Source-now.Revision, rate)
+		text += fmt.Sprintf(": revision %d of %d, %d behind, %.0f/s", now.Revision, now.SourceRevision, now.SourceRevision-now.Revision, rate)
 	}
 	share := -1.0
 	if of > 0 {

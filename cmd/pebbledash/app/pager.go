@@ -67,10 +67,10 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 	if pager := pagerOf(environ); isTerminal(to) && pager != "" && pager != "cat" {
 		return page(cmd, pager, environ, withColours)
 	}
-	return buffered(to, withColours)
+	return writeBuffered(to, withColours)
 }
 
-func buffered(to io.Writer, write func(*terminal.Writer) error) error {
+func writeBuffered(to io.Writer, write func(*terminal.Writer) error) error {
 	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
 	err := write(&terminal.Writer{To: out})
 	// Ignore a broken output pipe, as in "pebbledash ... | head". Detect it with Flush, which fails if any write to the
@@ -99,7 +99,7 @@ func page(cmd *cobra.Command, shellCommand string, environ []string, write func(
 	if err != nil {
 		return fmt.Errorf("pager: %w", err)
 	}
-	err = buffered(in, write)
+	err = writeBuffered(in, write)
 	_ = in.Close()
 	return cmp.Or(err, pagerError(shellCommand, pager.Wait()))
 }

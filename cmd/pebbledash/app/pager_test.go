@@ -74,13 +74,13 @@ func TestPager(t *testing.T) {
 
 // A broken pipe is harmless only if it comes from writing the output.
 func TestBrokenPipe(t *testing.T) {
-	require.ErrorIs(t, buffered(io.Discard, func(*terminal.Writer) error { return syscall.EPIPE }), syscall.EPIPE)
+	require.ErrorIs(t, writeBuffered(io.Discard, func(*terminal.Writer) error { return syscall.EPIPE }), syscall.EPIPE)
 
 	r, w, err := os.Pipe()
 	require.NoError(t, err)
 	require.NoError(t, r.Close())
 	for _, size := range []int{1, 1 << 20} {
-		require.NoError(t, buffered(w, func(out *terminal.Writer) error {
+		require.NoError(t, writeBuffered(w, func(out *terminal.Writer) error {
 			_, err := out.Write(bytes.Repeat([]byte("x"), size))
 			return err
 		}))

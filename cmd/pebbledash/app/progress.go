@@ -18,7 +18,7 @@ import (
 type liveLine struct {
 	out      io.Writer
 	terminal bool
-	shown    time.Time
+	shownAt  time.Time
 	drawn    bool
 	// extraRows is the number of additional rows that the line has wrapped onto.
 	extraRows int
@@ -44,14 +44,14 @@ func newLiveLine(out io.Writer) *liveLine {
 // due reports whether it is time to update the progress line.
 func (l *liveLine) due(now time.Time) bool {
 	if l.terminal {
-		return now.Sub(l.shown) >= barInterval
+		return now.Sub(l.shownAt) >= barInterval
 	}
-	return now.Sub(l.shown) >= lineInterval
+	return now.Sub(l.shownAt) >= lineInterval
 }
 
 // show prints text. On a terminal it also draws a bar filled to the given fraction, unless the fraction is negative.
 func (l *liveLine) show(now time.Time, fraction float64, text string) {
-	l.shown = now
+	l.shownAt = now
 	if !l.terminal {
 		_, _ = fmt.Fprintln(l.out, text)
 		return
@@ -120,15 +120,15 @@ func (l *liveLine) end() {
 // progress displays how many bytes have been processed out of a total.
 type progress struct {
 	line        *liveLine
-	what, note  string
+	label, note string
 	began       time.Time
 	done, total int64
 }
 
 // newProgress returns a progress display for the given total number of bytes. Pass 0 if the total is not known yet.
 func newProgress(out io.Writer, what string, total int64) *progress {
-	p := &progress{line: newLiveLine(out), what: what, total: total, began: time.Now()}
-	p.line.shown = p.began
+	p := &progress{line: newLiveLine(out), label: what, total: total, began: time.Now()}
+	p.line.shownAt = p.began
 	return p
 }
 
@@ -146,10 +146,10 @@ func (p *progress) add(n int64) { p.set(p.done+n, p.total, p.note) }
 func (p *progress) show(now time.Time) {
 	seconds := max(now.Sub(p.began).Seconds(), 0.001)
 	rate := humanBytes(int64(float64(p.done) / seconds))
-	share, text := -1.0, fmt.Sprintf("%s: %s/s", p.what, rate)
+	share, text := -1.0, fmt.Sprintf("%s: %s/s", p.label, rate)
 	if p.total > 0 {
 		share = min(1, float64(p.done)/float64(p.total))
-		text = fmt.Sprintf("%s: %3.0f%% %s of %s, %s/s", p.what, 100*share, humanBytes(p.done), humanBytes(p.total), rate)
+		text = fmt.Sprintf("%s: %3.0f%% %s of %s, %s/s", p.label, 100*share, humanBytes(p.done), humanBytes(p.total), rate)
 	}
 	if p.note != "" {
 		text += ", " + p.note
@@ -170,7 +170,7 @@ type objectBar struct{ *liveLine }
 
 func newObjectBar(out io.Writer) objectBar {
 	b := objectBar{newLiveLine(out)}
-	b.shown = time.Now()
+	b.shownAt = time.Now()
 	return b
 }
 

@@ -20,10 +20,10 @@ import (
 
 // repositoryFlags are the flags that locate a backup repository and give access to it.
 type repositoryFlags struct {
-	environ                           []string
-	location, keyFile                 string
-	s3Endpoint, s3Region, s3Authority string
-	s3PathStyle                       bool
+	environ                        []string
+	location, keyFile              string
+	s3Endpoint, s3Region, s3CAFile string
+	s3PathStyle                    bool
 }
 
 func addRepositoryFlags(cmd *cobra.Command, environ []string) *repositoryFlags {
@@ -33,7 +33,7 @@ func addRepositoryFlags(cmd *cobra.Command, environ []string) *repositoryFlags {
 		"the age tool; see \"backup keygen\". [$PEBBLEDASH_ENCRYPTION_KEY_FILE]")
 	fs.StringVar(&f.s3Endpoint, "s3-endpoint", "", "URL of the S3 service, if it is not Amazon's. [$AWS_ENDPOINT_URL]")
 	fs.StringVar(&f.s3Region, "s3-region", "", "Region of the bucket. If empty, the region is detected automatically. [$AWS_REGION]")
-	fs.StringVar(&f.s3Authority, "s3-cacert", "", "File with the CA certificates used to verify the S3 service's "+
+	fs.StringVar(&f.s3CAFile, "s3-cacert", "", "File with the CA certificates used to verify the S3 service's "+
 		"certificate. [$AWS_CA_BUNDLE]")
 	fs.BoolVar(&f.s3PathStyle, "s3-path-style", false, "Always use path-style URLs, which have the bucket name in the "+
 		"path instead of the host name.")
@@ -70,7 +70,7 @@ func (f *repositoryFlags) config() (cfg backup.Config, err error) {
 		return cfg, err
 	case strings.Contains(location, "://"), strings.HasPrefix(location, "s3:"):
 		return cfg, usageError{errors.New("--repository must be a directory or s3://bucket/prefix")}
-	case f.s3Endpoint+f.s3Region+f.s3Authority != "" || f.s3PathStyle:
+	case f.s3Endpoint+f.s3Region+f.s3CAFile != "" || f.s3PathStyle:
 		return cfg, usageError{errors.New("the --s3 flags need --repository=s3://bucket/prefix")}
 	}
 	cfg.Dir = location
@@ -83,12 +83,12 @@ func (f *repositoryFlags) bucket(location string) (_ *s3.Bucket, err error) {
 		Endpoint: cmp.Or(f.s3Endpoint, f.getenv("AWS_ENDPOINT_URL_S3"), f.getenv("AWS_ENDPOINT_URL")),
 		Region:   cmp.Or(f.s3Region, f.getenv("AWS_REGION"), f.getenv("AWS_DEFAULT_REGION")),
 	}
-	path := f.s3Authority
+	path := f.s3CAFile
 	if !strings.HasPrefix(cfg.Endpoint, "http://") {
 		path = cmp.Or(path, f.getenv("AWS_CA_BUNDLE"))
 	}
 	if path != "" {
-		if cfg.RootCAs, err = pemfile.Authorities(path); err != nil {
+		if cfg.RootCAs, err = pemfile.LoadCertPool(path); err != nil {
 			return nil, configError{fmt.Errorf("--s3-cacert: %w", err)}
 		}
 	}

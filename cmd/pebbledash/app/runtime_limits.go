@@ -16,8 +16,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// manyProcessors is the threshold for tuning: GOMAXPROCS is doubled only on machines with fewer processors than this.
-const manyProcessors = 8
+// procsTuningThreshold is the threshold for tuning: GOMAXPROCS is doubled only on machines with fewer processors than this.
+const procsTuningThreshold = 8
 
 // tuneGOMAXPROCS doubles GOMAXPROCS on a machine with few processors. An explicit GOMAXPROCS variable takes
 // precedence.
@@ -51,7 +51,7 @@ func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string)
 		// Keep Go's default. More threads would exhaust the CPU quota early. The kernel would then pause the whole
 		// process, which would delay raft heartbeats.
 		return goDefault, "the control group has a CPU quota"
-	case goDefault < manyProcessors:
+	case goDefault < procsTuningThreshold:
 		// Use more threads than processors, so that short requests do not wait behind long work such as a large list.
 		// If all threads are busy, a goroutine can wait 10 ms for Go's scheduler. With a spare thread, it waits only
 		// for the kernel's scheduler, which is much quicker.
@@ -69,12 +69,12 @@ const (
 	// By default, each cache gets at most 1/cacheShare of the memory limit.
 	cacheShare = 8
 	// By default, a memtable gets at most 1/memTableShare of the memory limit.
-	memTableShare = 64
-	minCacheMiB   = 8
-	minTableMiB   = 4
-	// memTables is the number of Pebble memtables to reserve memory for: two for the state, and four for the raft log.
+	memTableShare  = 64
+	minCacheMiB    = 8
+	minMemTableMiB = 4
+	// numMemTables is the number of Pebble memtables to reserve memory for: two for the state, and four for the raft log.
 	// (Older data directories keep the raft log in Pebble.) Further memtables take their memory from the block cache.
-	memTables = 6
+	numMemTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10
 	// The heap always gets at least 1/minHeapShare of the memory limit, or the collector would run all the time.
@@ -120,13 +120,13 @@ func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 		return bytes
 	}
 	c.CacheBytes = fit("block-cache-mib", c.CacheBytes, cacheShare, minCacheMiB)
-	c.MemTableBytes = uint64(fit("memtable-mib", int64(c.MemTableBytes), memTableShare, minTableMiB))
+	c.MemTableBytes = uint64(fit("memtable-mib", int64(c.MemTableBytes), memTableShare, minMemTableMiB))
 	c.WatchCacheBytes = fit("watch-cache-max-mib", c.WatchCacheBytes, cacheShare, minCacheMiB)
 	heap = limitMiB << 20
 	least := heap / minHeapShare
 	heap -= heap / spareShare
 	if engine.OutsideHeap {
-		heap -= c.CacheBytes + memTables*int64(c.MemTableBytes)
+		heap -= c.CacheBytes + numMemTables*int64(c.MemTableBytes)
 	}
 	return max(heap, least)
 }

@@ -110,10 +110,10 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	}
 
 	if err := r.discover(ctx, cfg, logger); err != nil {
-		return unlessStopped(ctx, logger, err)
+		return ignoreIfCanceled(ctx, logger, err)
 	}
 	if err := prepareDataDir(ctx, cfg, logger); err != nil {
-		return unlessStopped(ctx, logger, withRemedy(err, cfg.DataDir))
+		return ignoreIfCanceled(ctx, logger, withRemedy(err, cfg.DataDir))
 	}
 	certs, err := newCertificates(cfg, logger, r.clock)
 	if err != nil {
@@ -134,13 +134,13 @@ func (r *runner) run(ctx context.Context, cfg *options.CompletedConfig) (err err
 	}
 	srv, err := r.open(ctx, env)
 	if err != nil {
-		return unlessStopped(ctx, logger, fmt.Errorf("cannot start: %w", withRemedy(err, cfg.DataDir)))
+		return ignoreIfCanceled(ctx, logger, fmt.Errorf("cannot start: %w", withRemedy(err, cfg.DataDir)))
 	}
 	return withRemedy(r.serve(ctx, env, srv), cfg.DataDir)
 }
 
-// unlessStopped returns err, or nil if ctx was canceled during startup.
-func unlessStopped(ctx context.Context, logger *slog.Logger, err error) error {
+// ignoreIfCanceled returns err, or nil if ctx was canceled during startup.
+func ignoreIfCanceled(ctx context.Context, logger *slog.Logger, err error) error {
 	if ctx.Err() == nil {
 		return err
 	}
@@ -194,7 +194,7 @@ func (r *runner) serve(ctx context.Context, env *Env, srv server) error {
 	defer cancel()
 	// Put a time limit on the shutdown, so that it cannot hang. [Main] has such a limit for shutdowns caused by a
 	// signal, but this shutdown may be caused by a failure.
-	err := withStopLimit(stopCtx, r.clock, stopLimit, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
+	err := withStopTimeout(stopCtx, r.clock, stopTimeout, func() error { return errors.Join(srv.Stop(stopCtx), <-served) })
 	env.Logger.Info("stopped")
 	if errors.Is(err, failure) {
 		failure = nil // err already wraps failure.

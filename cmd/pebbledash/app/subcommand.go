@@ -65,9 +65,9 @@ const (
 	formatYAML   = "yaml"
 )
 
-// writeOut adds the --write-out flag to cmd, with formats[0] as the default. It also installs the given function as the
+// addWriteOutFlag adds the --write-out flag to cmd, with formats[0] as the default. It also installs the given function as the
 // command's action. That function receives the chosen format.
-func writeOut(cmd *cobra.Command, formats []string, run func(cmd *cobra.Command, args []string, format string) error) {
+func addWriteOutFlag(cmd *cobra.Command, formats []string, run func(cmd *cobra.Command, args []string, format string) error) {
 	format := cmd.Flags().StringP("write-out", "w", formats[0], "Format of the output: "+strings.Join(formats, ", ")+".")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !slices.Contains(formats, *format) {

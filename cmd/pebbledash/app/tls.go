@@ -82,7 +82,7 @@ func startCertReload(loops ...func(context.Context)) (stop func()) {
 		cancel()
 		// Limit the wait, because a reload may be stuck on a hanging disk.
 		const limit = 2 * time.Second
-		_ = withStopLimit(ctx, clock.Real{}, limit, func() error {
+		_ = withStopTimeout(ctx, clock.Real{}, limit, func() error {
 			all.Wait()
 			return nil
 		})

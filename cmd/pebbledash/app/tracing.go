@@ -21,21 +21,21 @@ import (
 // serviceName is the default name of the service in traces.
 const serviceName = "pebbledash"
 
-// traces exports the traces of requests. A nil *traces means that tracing is disabled.
-type traces struct {
+// traceExporter exports the traces of requests. A nil *traces means that tracing is disabled.
+type traceExporter struct {
 	tracing.TracerProvider
 	// perMillion is how many requests in a million are traced by default. Clients can ask for additional traces.
 	perMillion int32
 }
 
-func (t *traces) provider() trace.TracerProvider {
+func (t *traceExporter) provider() trace.TracerProvider {
 	if t == nil {
 		return nil
 	}
 	return t
 }
 
-func (t *traces) samplingRate() int32 {
+func (t *traceExporter) samplingRate() int32 {
 	if t == nil {
 		return 0
 	}
@@ -43,14 +43,14 @@ func (t *traces) samplingRate() int32 {
 }
 
 // stop flushes the remaining spans, waiting at most until ctx is done.
-func (t *traces) stop(ctx context.Context) {
+func (t *traceExporter) stop(ctx context.Context) {
 	if t != nil {
 		_ = t.Shutdown(ctx)
 	}
 }
 
-// newTraces returns the configured exporter. It does not wait for a connection.
-func newTraces(c *options.CompletedConfig, logger *slog.Logger) (*traces, error) {
+// newTraceExporter returns the configured exporter. It does not wait for a connection.
+func newTraceExporter(c *options.CompletedConfig, logger *slog.Logger) (*traceExporter, error) {
 	t := c.Tracing
 	config := &tracingapi.TracingConfiguration{Endpoint: &t.Address, SamplingRatePerMillion: &t.TracesPerMillion}
 	switch {
@@ -81,7 +81,7 @@ func newTraces(c *options.CompletedConfig, logger *slog.Logger) (*traces, error)
 	if err != nil {
 		return nil, fmt.Errorf("cannot set up tracing: %w", err)
 	}
-	return &traces{provider, perMillion}, nil
+	return &traceExporter{provider, perMillion}, nil
 }
 
 // tracingConfigFile is the format of kube-apiserver's tracing configuration file. It is the same in all API versions.

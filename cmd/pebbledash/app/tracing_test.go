@@ -43,14 +43,14 @@ func TestReadTracingConfig(t *testing.T) {
 
 func TestNewTraces(t *testing.T) {
 	logger := slog.New(slog.DiscardHandler)
-	none, err := newTraces(&options.CompletedConfig{}, logger)
+	none, err := newTraceExporter(&options.CompletedConfig{}, logger)
 	require.NoError(t, err)
 	require.Nil(t, none)
 	require.Nil(t, none.provider(), "a nil provider, not one that holds nil")
 	require.Zero(t, none.samplingRate())
 	none.stop(t.Context())
 
-	to, err := newTraces(&options.CompletedConfig{
+	to, err := newTraceExporter(&options.CompletedConfig{
 		Tracing: options.TracingConfig{Address: "127.0.0.1:1", ServiceName: "etcd", TracesPerMillion: 7},
 	}, logger)
 	require.NoError(t, err)

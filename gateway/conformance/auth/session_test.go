@@ -78,6 +78,6 @@ var masks = []struct {
 }{
 	{regexp.MustCompile(`(?m)^\{"level":"warn".*\n`), ""}, // etcdctl's own warnings
 	{regexp.MustCompile(`"(raft_term|cluster_id|member_id)":\d+`), `"$1":<number>`},
-	{server.ID, "<id>"},
+	{server.IDPattern, "<id>"},
 	{regexp.MustCompile(`(?m) +$`), ""},
 }

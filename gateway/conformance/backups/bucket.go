@@ -28,9 +28,9 @@ const (
 	SecretKey  = "test-secret-key"
 )
 
-// patience is how long a test waits before it assumes a hang. A killed command leaves its lock in the repository, so
+// hangTimeout is how long a test waits before it assumes a hang. A killed command leaves its lock in the repository, so
 // the wait must be long enough for that lock to expire.
-const patience = 5 * time.Minute
+const hangTimeout = 5 * time.Minute
 
 // Bucket is a running S3 server with an empty bucket.
 type Bucket struct {
@@ -114,7 +114,7 @@ func RunBucket(tb testing.TB) *Bucket {
 // way to observe another process's state.
 func Eventually(tb testing.TB, what string, try func(context.Context) error) {
 	tb.Helper()
-	ctx, cancel := context.WithTimeout(tb.Context(), patience)
+	ctx, cancel := context.WithTimeout(tb.Context(), hangTimeout)
 	defer cancel()
 	ticker := clock.Real{}.NewTicker(50 * time.Millisecond)
 	defer ticker.Stop()

@@ -152,7 +152,7 @@ func testFollow(t *testing.T, b *Bucket) {
 	for i, m := range members {
 		r.Run(t, "restore", fmt.Sprint("--at=", last), "--data-dir="+m.DataDir(), "--name="+server.MemberName(i),
 			"--initial-cluster="+server.InitialCluster(peers), "--initial-advertise-peer-urls="+peers[i])
-		require.NoError(t, m.Begin())
+		require.NoError(t, m.StartAsync())
 	}
 	hashes := map[uint32]bool{}
 	for _, m := range members {
@@ -279,7 +279,7 @@ func TestFullDisk(t *testing.T) {
 	}))
 	follower := backupclient.NewFollower(backupclient.FollowConfig{
 		Dial: func() (dial.Config, error) {
-			return dial.Config{Endpoints: []string{member.Endpoint()}, DialTimeout: patience}, nil
+			return dial.Config{Endpoints: []string{member.Endpoint()}, DialTimeout: hangTimeout}, nil
 		},
 		Repository: backup.Config{Dir: dir, FS: disk}, Retention: backup.Retention{Within: time.Hour},
 		Interval: 50 * time.Millisecond, IncrementalEvery: 500 * time.Millisecond, FullEvery: time.Hour,

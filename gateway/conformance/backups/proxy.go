@@ -21,15 +21,15 @@ type Proxy struct {
 	*httptest.Server
 	bucket http.Handler
 
-	mu     sync.Mutex // guards the fields below
-	random *rand.Rand
-	share  float64
-	failed int
+	mu          sync.Mutex // guards the fields below
+	random      *rand.Rand
+	failureRate float64
+	failed      int
 }
 
 // The proxy either passes a request on, or makes it fail in one of four ways.
 const (
-	passes = iota
+	noFault = iota
 	slowDown
 	requestLost
 	answerLost
@@ -57,7 +57,7 @@ func (b *Bucket) NewProxy(tb testing.TB) *Proxy {
 func (p *Proxy) Fail(share float64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.share = share
+	p.failureRate = share
 }
 
 // Failed returns how many requests have failed.
@@ -67,14 +67,14 @@ func (p *Proxy) Failed() int {
 	return p.failed
 }
 
-func (p *Proxy) fate() int {
+func (p *Proxy) pickFault() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.random.Float64() >= p.share {
-		return passes
+	if p.random.Float64() >= p.failureRate {
+		return noFault
 	}
 	p.failed++
-	if p.share == 1 {
+	if p.failureRate == 1 {
 		return slowDown
 	}
 	return slowDown + p.random.IntN(answerCut)
@@ -82,8 +82,8 @@ func (p *Proxy) fate() int {
 
 // ServeHTTP implements http.Handler.
 func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	switch fate := p.fate(); fate {
-	case passes:
+	switch fate := p.pickFault(); fate {
+	case noFault:
 		p.bucket.ServeHTTP(w, r)
 		return
 	case slowDown:

@@ -55,7 +55,7 @@ func (r Repository) Command(ctx context.Context, args ...string) *exec.Cmd {
 
 // Try runs a subcommand, and returns its stdout. If the command fails, the error includes its stdout and stderr.
 func (r Repository) Try(ctx context.Context, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, hangTimeout)
 	defer cancel()
 	out, err := r.Command(ctx, args...).Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {

@@ -81,7 +81,7 @@ var masks = []struct {
 	{regexp.MustCompile(`(?m)^\{"level":"warn".*\n`), ""}, // the client's own log
 	{regexp.MustCompile(`took = [^ \n]*`), "took = <time>"},
 	{regexp.MustCompile(`memberID:\d+`), "memberID:<number>"},
-	{regexp.MustCompile(" {1,5}" + server.ID.String()), " <id>"},
+	{regexp.MustCompile(" {1,5}" + server.IDPattern.String()), " <id>"},
 }
 
 // mask replaces output that differs from run to run. It also sorts lists of members, which etcdctl orders by ID.
@@ -89,7 +89,7 @@ func (s *session) mask(out string) string {
 	known := func(id string) bool {
 		return slices.ContainsFunc(s.members, func(m *member) bool { return fmt.Sprintf("%x", m.id) == id })
 	}
-	for _, id := range server.ID.FindAllString(out, -1) {
+	for _, id := range server.IDPattern.FindAllString(out, -1) {
 		if !known(id) && len(s.running()) > 0 {
 			s.learnIDs()
 			break

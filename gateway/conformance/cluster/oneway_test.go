@@ -23,7 +23,7 @@ func begin(t *testing.T, binary *server.Binary, peerURLs []string, i int, args .
 		PeerURL: peerURLs[i], InitialCluster: server.InitialCluster(peerURLs), Args: args,
 	})
 	require.NoError(t, err)
-	require.NoError(t, s.Begin())
+	require.NoError(t, s.StartAsync())
 	t.Cleanup(func() { server.End(t, s) })
 	return s
 }

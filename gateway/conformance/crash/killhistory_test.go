@@ -118,7 +118,7 @@ func newPast(t *testing.T, p phase, seed uint64) *past {
 			Args: append(server.LogArgs(target.Target, p.shortLogs), "--log-level=debug"),
 		}
 		if i == 0 {
-			cfg.Line = s.line
+			cfg.OnLine = s.line
 			s.cfg = cfg
 		}
 		all[i], err = server.New(cfg)

@@ -102,7 +102,7 @@ var masks = []struct {
 	{regexp.MustCompile(`took = [^ \n]*`), "took = <time>"},
 	{regexp.MustCompile(`"(raft_term|cluster_id|member_id)":\d+`), `"$1":<number>`},
 	{regexp.MustCompile(`"(ClusterID|MemberID|Leader|DBSize|DBSizeInUse|RaftTerm|RaftIndex|RaftAppliedIndex)" : \d+`), `"$1" : <number>`},
-	{server.ID, "<id>"},
+	{server.IDPattern, "<id>"},
 	{regexp.MustCompile(`took \d\S*`), "took <time>"},
 }
 

@@ -179,9 +179,9 @@ func (c *cluster) settle(m *member, initial, state string) (err error) {
 		Binary: c.wrapper(m), Name: m.name, DataDir: filepath.Join(folder, m.name),
 		LogPath:   filepath.Join(c.logs, m.name+".log"),
 		ClientURL: c.clientURL(m), PeerURL: c.peerURL(m), InitialCluster: initial,
-		Args: append(c.argsOf(m), "--initial-cluster-state="+state),
-		Env:  []string{"PEBBLEDASH_WRONG_CLOCK=" + clocks[(m.node-1)%len(clocks)]},
-		Line: m.witness.line,
+		Args:   append(c.argsOf(m), "--initial-cluster-state="+state),
+		Env:    []string{"PEBBLEDASH_WRONG_CLOCK=" + clocks[(m.node-1)%len(clocks)]},
+		OnLine: m.witness.line,
 	})
 	m.up.Store(false)
 	m.leaving.Store(false)

@@ -45,7 +45,7 @@ func (p *pod) start(more ...string) {
 		Args: slices.Concat(p.flags(), []string{"--initial-cluster=" + strings.Join(initial, ",")}, more),
 	})
 	require.NoError(s.t, err)
-	require.NoError(s.t, p.srv.Begin())
+	require.NoError(s.t, p.srv.StartAsync())
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var kubelet sync.WaitGroup
 	kubelet.Go(func() {
@@ -53,7 +53,7 @@ func (p *pod) start(more ...string) {
 			s.restarts.Add(1)
 			p.terminate()
 			<-s.clk.After(time.Second)
-			assert.NoError(s.t, p.srv.Begin())
+			assert.NoError(s.t, p.srv.StartAsync())
 		}
 	})
 	p.release = func() {

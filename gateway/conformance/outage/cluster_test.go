@@ -112,7 +112,7 @@ func (c *cluster) begin(m *member, initial []*member, state string) {
 		},
 	})
 	require.NoError(c.t, err)
-	require.NoError(c.t, srv.Begin())
+	require.NoError(c.t, srv.StartAsync())
 	m.srv, m.isDead = srv, false
 }
 

@@ -93,7 +93,7 @@ func (c *cluster) begin(args ...string) *member {
 		}, args...),
 	})
 	require.NoError(t, err)
-	require.NoError(t, m.Begin())
+	require.NoError(t, m.StartAsync())
 	t.Cleanup(func() { server.End(t, m.Server) })
 	m.client, err = clientv3.New(clientv3.Config{Endpoints: []string{m.Endpoint()}, Logger: zap.NewNop()})
 	require.NoError(t, err)

@@ -34,7 +34,7 @@ func TestStartWhileLagging(t *testing.T) {
 		c.put(leader, 1)
 	}
 	m.link.throttled.Store(true)
-	require.NoError(t, m.Begin())
+	require.NoError(t, m.StartAsync())
 	for range 8 {
 		c.until(m, m.link.passChunk)
 	}
@@ -97,7 +97,7 @@ func TestReadyMeansServed(t *testing.T) {
 	}
 	require.NoError(t, m.Kill())
 	require.NoError(t, os.Remove(m.ownLog))
-	require.NoError(t, m.Begin())
+	require.NoError(t, m.StartAsync())
 	c.until(m, func() bool { return m.probe(c.ctx, "/readyz") == ok })
 	readyAt := clock.Real{}.Now()
 	var line []byte
@@ -124,10 +124,10 @@ func TestStartWithoutQuorum(t *testing.T) {
 		require.NoError(t, m.Kill())
 	}
 	m := c.members[0]
-	require.NoError(t, m.Begin())
+	require.NoError(t, m.StartAsync())
 	c.expect(m, ok, fails, fails)
 	require.Equal(t, ok, m.probe(c.ctx, "/health?serializable=true"))
-	require.NoError(t, c.members[1].Begin())
+	require.NoError(t, c.members[1].StartAsync())
 	c.until(m, func() bool { return m.probe(c.ctx, "/readyz") == ok })
 }
 
@@ -139,7 +139,7 @@ func TestStartWhileCatchingUp(t *testing.T) {
 		c.put(leader, 2)
 	}
 	m.link.throttled.Store(true)
-	require.NoError(t, m.Begin())
+	require.NoError(t, m.StartAsync())
 	c.until(m, m.link.passChunk)
 	c.expect(m, ok, fails, fails)
 	m.link.throttled.Store(false)

@@ -64,7 +64,7 @@ func newPlanner(seed uint64) *planner {
 		model: sim.NewModel(),
 	}
 	p.gen.Weights.Compact = 1
-	p.gen.BigValue = bigValue
+	p.gen.MaxBigValueBytes = bigValue
 	return p
 }
 

@@ -37,15 +37,15 @@ type Binary struct {
 	Path   string
 	Target Target
 
-	built string // temporary build directory; empty for a prebuilt program
+	buildDir string // temporary build directory; empty for a prebuilt program
 }
 
 // Close deletes the executable if it is a temporary build that was made for this Binary.
 func (b *Binary) Close() error {
-	if b.built == "" {
+	if b.buildDir == "" {
 		return nil
 	}
-	return os.RemoveAll(b.built)
+	return os.RemoveAll(b.buildDir)
 }
 
 // Resolve finds the program under test. The caller must close the Binary. Resolve tries these programs in order:
@@ -105,7 +105,7 @@ func build(ctx context.Context, root string) (*Binary, error) {
 	if _, err := output(cmd); err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
-	return &Binary{Path: path, Target: Pebbledash, built: dir}, nil
+	return &Binary{Path: path, Target: Pebbledash, buildDir: dir}, nil
 }
 
 // output runs cmd and returns its stdout. On failure, the error includes the command's stderr.

@@ -40,12 +40,12 @@ func (l *logFile) Write(p []byte) (int, error) {
 		if i < 0 {
 			return n, err
 		}
-		l.take(l.rest[:i])
+		l.handleLine(l.rest[:i])
 		l.rest = l.rest[i+1:]
 	}
 }
 
-func (l *logFile) take(line []byte) {
+func (l *logFile) handleLine(line []byte) {
 	if !l.seen && bytes.Contains(line, []byte(readyLine)) {
 		l.seen = true
 		close(l.ready)

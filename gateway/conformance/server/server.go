@@ -42,8 +42,8 @@ type Config struct {
 	// Env lists additional environment variables. The member also inherits the variables in [os.Environ], except those
 	// that begin with ETCD_.
 	Env []string
-	// Line is an optional callback for each line of output. If the callback blocks, the process may block too.
-	Line func(line []byte)
+	// OnLine is an optional callback for each line of output. If the callback blocks, the process may block too.
+	OnLine func(line []byte)
 }
 
 func (c *Config) complete() error {
@@ -111,7 +111,7 @@ type Server struct {
 	startup time.Duration
 }
 
-// New returns a member that is not running. Start it with [Server.Restart] or [Server.Begin] before calling any method
+// New returns a member that is not running. Start it with [Server.Restart] or [Server.StartAsync] before calling any method
 // that uses its process. [Server.Kill], however, may be called at any time.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
@@ -156,9 +156,9 @@ func (s *Server) Restart(ctx context.Context) error {
 		s.cfg.Binary, err, logTail(s.cfg.LogPath))
 }
 
-// Begin starts the process like Restart, but does not wait. Use it if the member cannot serve until others have
+// StartAsync starts the process like Restart, but does not wait. Use it if the member cannot serve until others have
 // started.
-func (s *Server) Begin() error {
+func (s *Server) StartAsync() error {
 	if _, err := s.launch(); err != nil {
 		return fmt.Errorf("server: cannot start %s: %w", s.cfg.Binary, err)
 	}
@@ -181,7 +181,7 @@ func (s *Server) launch() (*process, error) {
 	if err := os.MkdirAll(s.cfg.DataDir, 0o700); err != nil {
 		return nil, err
 	}
-	p, err := startProcess(s.cfg.Binary, s.cfg.args(), s.cfg.environ(), s.cfg.LogPath, s.cfg.Line)
+	p, err := startProcess(s.cfg.Binary, s.cfg.args(), s.cfg.environ(), s.cfg.LogPath, s.cfg.OnLine)
 	if err != nil {
 		return nil, err
 	}

@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// ID matches the ID of a member, a cluster or a lease in etcdctl's output. The length varies because etcdctl omits
+// IDPattern matches the ID of a member, a cluster or a lease in etcdctl's output. The length varies because etcdctl omits
 // leading zeros.
-var ID = regexp.MustCompile(`\b[0-9a-f]{11,16}\b`)
+var IDPattern = regexp.MustCompile(`\b[0-9a-f]{11,16}\b`)
 
 // RunTests is the body of a TestMain. It sets *target to the program under test, and returns the tests' exit code.
 func RunTests(m *testing.M, target **Binary) int {
@@ -34,7 +34,7 @@ func RunTests(m *testing.M, target **Binary) int {
 // A failed test prints the end of the member's log. `go test -artifacts` keeps the whole log.
 func Run(tb testing.TB, cfg Config) *Server {
 	tb.Helper()
-	place(tb, &cfg)
+	setTempPaths(tb, &cfg)
 	s, err := Start(tb.Context(), cfg)
 	if err != nil {
 		tb.Fatal(err)
@@ -46,7 +46,7 @@ func Run(tb testing.TB, cfg Config) *Server {
 // RunCluster is like Run, but starts a cluster of n members.
 func RunCluster(tb testing.TB, cfg Config, n int) []*Server {
 	tb.Helper()
-	place(tb, &cfg)
+	setTempPaths(tb, &cfg)
 	members, err := StartCluster(tb.Context(), cfg, n)
 	if err != nil {
 		tb.Fatal(err)
@@ -57,8 +57,8 @@ func RunCluster(tb testing.TB, cfg Config, n int) []*Server {
 	return members
 }
 
-// place sets cfg.DataDir and cfg.LogPath to paths in the test's temporary folders, unless they are already set.
-func place(tb testing.TB, cfg *Config) {
+// setTempPaths sets cfg.DataDir and cfg.LogPath to paths in the test's temporary folders, unless they are already set.
+func setTempPaths(tb testing.TB, cfg *Config) {
 	tb.Helper()
 	if cfg.DataDir == "" {
 		cfg.DataDir = filepath.Join(tb.TempDir(), "data")

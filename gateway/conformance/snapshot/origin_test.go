@@ -80,7 +80,7 @@ func begin(t *testing.T, binary, dir string, ps []place, i int, args ...string) 
 		ClientURL: ps[i].client, PeerURL: ps[i].peer, InitialCluster: initialCluster(ps), Args: args,
 	})
 	require.NoError(t, err)
-	require.NoError(t, s.Begin())
+	require.NoError(t, s.StartAsync())
 	t.Cleanup(func() { server.End(t, s) })
 	return s
 }

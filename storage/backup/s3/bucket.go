@@ -25,14 +25,14 @@ const (
 	// maxAttempts limits the number of attempts for one request. Even if half of all attempts fail, only one request
 	// in a million runs out of attempts.
 	maxAttempts = 20
-	// silenceLimit is how long the bucket may take to begin or to continue a response.
-	silenceLimit = 30 * time.Second
-	// requestLimit is the time limit for a request, including all its attempts. It does not apply to downloads.
-	requestLimit = 5 * time.Minute
+	// idleTimeout is how long the bucket may take to begin or to continue a response.
+	idleTimeout = 30 * time.Second
+	// requestTimeout is the time limit for a request, including all its attempts. It does not apply to downloads.
+	requestTimeout = 5 * time.Minute
 	// maxRemovals limits the number of concurrent requests in Remove.
 	maxRemovals = 8
-	// uploadLife is the age at which Clean aborts a multipart upload.
-	uploadLife = 24 * time.Hour
+	// uploadTTL is the age at which Clean aborts a multipart upload.
+	uploadTTL = 24 * time.Hour
 )
 
 // Config describes the location of a bucket and how to reach it.
@@ -80,14 +80,14 @@ func New(cfg Config) (*Bucket, error) {
 	if err != nil {
 		return nil, err
 	}
-	transport.ResponseHeaderTimeout = silenceLimit
+	transport.ResponseHeaderTimeout = idleTimeout
 	if cfg.RootCAs != nil {
 		if !secure {
 			return nil, errors.New("--s3-cacert needs an --s3-endpoint with https")
 		}
 		transport.TLSClientConfig.RootCAs = cfg.RootCAs
 	}
-	options := &minio.Options{Creds: newCredentials(cfg.Getenv, cfg.Clock), Secure: secure, Transport: wholeAnswers{transport}, Region: cfg.Region, MaxRetries: maxAttempts}
+	options := &minio.Options{Creds: newCredentials(cfg.Getenv, cfg.Clock), Secure: secure, Transport: xmlCheckTransport{transport}, Region: cfg.Region, MaxRetries: maxAttempts}
 	if cfg.PathStyle {
 		options.BucketLookup = minio.BucketLookupPath
 	}
@@ -109,7 +109,7 @@ func (b *Bucket) List(ctx context.Context, dir string, fn func(name string, size
 func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.ObjectInfo) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	alive := b.cancelWhenSilent(ctx, cancel, requestLimit)
+	alive := b.cancelWhenIdle(ctx, cancel, requestTimeout)
 	prefix := b.prefix
 	if dir != "" {
 		prefix += dir + "/"
@@ -118,7 +118,7 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 		if o.Err != nil {
 			return cmp.Or(context.Cause(ctx), o.Err)
 		}
-		alive.Reset(requestLimit)
+		alive.Reset(requestTimeout)
 		// Skip the empty objects that web consoles create to represent folders.
 		if !strings.HasSuffix(o.Key, "/") {
 			if err := fn(strings.TrimPrefix(o.Key, b.prefix), o); err != nil {
@@ -129,17 +129,17 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 	return context.Cause(ctx) // Report a cancellation here, because minio-go just ends the listing silently.
 }
 
-var errSilent = errors.New("the bucket has stopped responding")
+var errIdleTimeout = errors.New("the bucket has stopped responding")
 
-// cancelWhenSilent returns a timer that cancels ctx after limit. The caller must reset the timer whenever the bucket
+// cancelWhenIdle returns a timer that cancels ctx after limit. The caller must reset the timer whenever the bucket
 // responds.
-func (b *Bucket) cancelWhenSilent(ctx context.Context, cancel context.CancelCauseFunc, limit time.Duration) clock.Timer {
+func (b *Bucket) cancelWhenIdle(ctx context.Context, cancel context.CancelCauseFunc, limit time.Duration) clock.Timer {
 	timer := b.clock.NewTimer(limit)
 	go func() {
 		defer timer.Stop()
 		select {
 		case <-timer.C():
-			cancel(errSilent)
+			cancel(errIdleTimeout)
 		case <-ctx.Done():
 		}
 	}()
@@ -148,7 +148,7 @@ func (b *Bucket) cancelWhenSilent(ctx context.Context, cancel context.CancelCaus
 
 // Remove implements backup.Store.
 func (b *Bucket) Remove(ctx context.Context, names []string) error {
-	ctx, cancel := context.WithTimeout(ctx, removeLimit)
+	ctx, cancel := context.WithTimeout(ctx, removeTimeout)
 	defer cancel()
 	var removals errgroup.Group
 	removals.SetLimit(maxRemovals)
@@ -168,7 +168,7 @@ func isMissing(err error) bool { return minio.ToErrorResponse(err).Code == minio
 // Clean implements backup.Store. It aborts old multipart uploads, because their parts are billed as storage.
 // A lack of permission to list or abort uploads is not an error.
 func (b *Bucket) Clean(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	// List only the first page of uploads, and leave the rest for later calls.
 	page, err := b.client.ListMultipartUploads(ctx, b.name, b.prefix, "", "", "", 1000)
@@ -176,7 +176,7 @@ func (b *Bucket) Clean(ctx context.Context) error {
 		return nil
 	}
 	for _, u := range page.Uploads {
-		if strings.HasPrefix(u.Key, b.prefix) && !u.Initiated.IsZero() && b.clock.Since(u.Initiated) > uploadLife {
+		if strings.HasPrefix(u.Key, b.prefix) && !u.Initiated.IsZero() && b.clock.Since(u.Initiated) > uploadTTL {
 			_ = b.client.AbortMultipartUpload(ctx, b.name, u.Key, u.UploadID) // The next Clean tries again.
 		}
 	}

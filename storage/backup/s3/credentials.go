@@ -14,8 +14,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// roleLimit is the timeout of an HTTP request for the credentials of an AWS IAM role.
-const roleLimit = 10 * time.Second
+// iamTimeout is the timeout of an HTTP request for the credentials of an AWS IAM role.
+const iamTimeout = 10 * time.Second
 
 // A chain looks for credentials in the same order as Amazon's SDKs. It replaces minio-go's chain, which drops all
 // errors and continues without credentials.
@@ -54,7 +54,7 @@ func (c *chain) find(cc *credentials.CredContext) (credentials.Value, error) {
 			AccessKeyID: id, SecretAccessKey: secret, SessionToken: c.getenv("AWS_SESSION_TOKEN"), SignerType: credentials.SignatureV4,
 		}})
 	}
-	role := &credentials.IAM{Client: &http.Client{Timeout: roleLimit}}
+	role := &credentials.IAM{Client: &http.Client{Timeout: iamTimeout}}
 	if c.getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "" {
 		role.Endpoint = c.getenv("AWS_ENDPOINT_URL_STS")
 		return c.use(cc, role)

@@ -12,7 +12,7 @@
 //	upload.go       Put, in one request or in parts
 //	lock.go         locks, which are objects that expire unless they are renewed
 //	credentials.go  the search for credentials in the environment, files and IAM roles
-//	answers.go      an HTTP transport that detects failures in responses with status 200
+//	xmlcheck.go     an HTTP transport that detects failures in responses with status 200
 //
 // # Invariants
 //

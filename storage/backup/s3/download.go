@@ -24,9 +24,9 @@ type download struct {
 
 	// body is the body of the current response, or nil.
 	body io.ReadCloser
-	// silence is a timer that cancels the request if the bucket stops sending.
-	silence clock.Timer
-	cancel  context.CancelCauseFunc
+	// idleTimer is a timer that cancels the request if the bucket stops sending.
+	idleTimer clock.Timer
+	cancel    context.CancelCauseFunc
 }
 
 // Get implements backup.Store.
@@ -46,7 +46,7 @@ func (d *download) request() error {
 		}
 	}
 	ctx, cancel := context.WithCancelCause(d.ctx)
-	silence := d.b.cancelWhenSilent(ctx, cancel, requestLimit)
+	silence := d.b.cancelWhenIdle(ctx, cancel, requestTimeout)
 	body, info, header, err := d.b.client.GetObject(ctx, d.b.name, d.key, options)
 	if err != nil {
 		cancel(nil)
@@ -60,7 +60,7 @@ func (d *download) request() error {
 		return err
 	}
 	silence.Stop()
-	d.body, d.silence, d.cancel = body, silence, cancel
+	d.body, d.idleTimer, d.cancel = body, silence, cancel
 	switch {
 	case d.offset == 0:
 		d.size, d.etag = info.Size, info.ETag
@@ -84,9 +84,9 @@ func (d *download) Read(p []byte) (int, error) {
 				return 0, err
 			}
 		}
-		d.silence.Reset(silenceLimit)
+		d.idleTimer.Reset(idleTimeout)
 		n, err := d.body.Read(p)
-		d.silence.Stop()
+		d.idleTimer.Stop()
 		d.offset += int64(n)
 		if err == nil || errors.Is(err, io.EOF) && (d.size < 0 || d.offset == d.size) {
 			return n, err

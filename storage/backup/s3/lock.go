@@ -18,19 +18,19 @@ import (
 // To lock a bucket, a process writes an object named "locks/<purpose>-<random>". It then lists all lock objects to look
 // for conflicts. Writing comes first, so at least one of two racing processes sees the other's lock.
 //
-// The holder renews its lock by rewriting the object. Without renewal, the lock expires after lockLife, measured by the
+// The holder renews its lock by rewriting the object. Without renewal, the lock expires after lockTTL, measured by the
 // bucket's clock. So a suspended process can lose its lock without noticing. [backup.Repository.Prune] is designed to
 // tolerate this.
 const (
 	locksName = backup.LocksName
-	// lockRefresh is how often the holder renews its lock.
-	lockRefresh = 15 * time.Second
-	// lockTrust is how long the holder considers its lock valid after writing it.
-	lockTrust = time.Minute
-	// removeLimit is the timeout of [Bucket.Remove].
-	removeLimit = time.Minute
-	// lockLife is how long other processes consider a lock valid after it was written.
-	lockLife = 3 * time.Minute
+	// lockRenewInterval is how often the holder renews its lock.
+	lockRenewInterval = 15 * time.Second
+	// lockRenewDeadline is how long the holder considers its lock valid after writing it.
+	lockRenewDeadline = time.Minute
+	// removeTimeout is the timeout of [Bucket.Remove].
+	removeTimeout = time.Minute
+	// lockTTL is how long other processes consider a lock valid after it was written.
+	lockTTL = 3 * time.Minute
 )
 
 type lock struct {
@@ -69,7 +69,7 @@ func (b *Bucket) Lock(ctx context.Context, use backup.LockPurpose) (backup.Lock,
 	if err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
-	ticker := b.clock.NewTicker(lockRefresh)
+	ticker := b.clock.NewTicker(lockRenewInterval)
 	l.done.Go(func() {
 		defer ticker.Stop()
 		for {
@@ -129,15 +129,15 @@ func (l *lock) checkOthers(ctx context.Context, use backup.LockPurpose, firstLis
 	delete(written, l.name)
 	var expired []string
 	for name, at := range written {
-		// A lock has expired if it was written more than lockLife before our own lock. A lock dated more than
-		// lockLife after ours also counts as expired, because the bucket's clock might have been set back.
+		// A lock has expired if it was written more than lockTTL before our own lock. A lock dated more than
+		// lockTTL after ours also counts as expired, because the bucket's clock might have been set back.
 		//
 		// But a live lock can have such a late date too, if this process was suspended after it wrote its own lock. So
 		// a lock that changed between our two listings never counts as expired.
-		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockLife {
+		if at.Equal(firstListing[name]) && now.Sub(at).Abs() > lockTTL {
 			expired = append(expired, name)
 		} else if use == backup.ToPrune || strings.HasPrefix(path.Base(name), string(backup.ToPrune)) {
-			return fmt.Errorf("%w: another process holds %s; the lock of a killed process expires after %v", backup.ErrInUse, name, lockLife)
+			return fmt.Errorf("%w: another process holds %s; the lock of a killed process expires after %v", backup.ErrInUse, name, lockTTL)
 		}
 	}
 	_ = l.b.Remove(ctx, expired) // Ignore the error: a leftover expired lock blocks no process.
@@ -150,7 +150,7 @@ func (l *lock) Err() error {
 	// Check both clocks. The monotonic clock stops while the machine is suspended, and the wall clock may be
 	// set back.
 	now := l.b.clock.Now()
-	if l.lost = l.lost || max(now.Sub(l.written), now.Round(0).Sub(l.written.Round(0))) > lockTrust; l.lost {
+	if l.lost = l.lost || max(now.Sub(l.written), now.Round(0).Sub(l.written.Round(0))) > lockRenewDeadline; l.lost {
 		return fmt.Errorf("the lock on repository %s could not be renewed in time", l.b)
 	}
 	return nil
@@ -160,7 +160,7 @@ func (l *lock) Err() error {
 func (l *lock) Close() error {
 	l.stop()
 	l.done.Wait()
-	ctx, cancel := context.WithTimeout(context.Background(), lockRefresh)
+	ctx, cancel := context.WithTimeout(context.Background(), lockRenewInterval)
 	defer cancel()
 	_ = l.b.Remove(ctx, []string{l.name})
 	return nil

@@ -15,8 +15,8 @@ import (
 const (
 	// partBytes is the part size of a multipart upload. S3 allows 10,000 parts, so this limits an object to 156 GiB.
 	partBytes = 16 << 20
-	// abortLimit is the time limit for the request that aborts an upload.
-	abortLimit = 5 * time.Second
+	// abortTimeout is the time limit for the request that aborts an upload.
+	abortTimeout = 5 * time.Second
 )
 
 // upload implements backup.Upload. It buffers each part in memory, so that a failed request can be repeated.
@@ -58,7 +58,7 @@ func contentMD5(p []byte) string {
 }
 
 func (u *upload) sendPart() (err error) {
-	ctx, cancel := context.WithTimeout(u.ctx, requestLimit)
+	ctx, cancel := context.WithTimeout(u.ctx, requestTimeout)
 	defer cancel()
 	if u.id == "" {
 		if u.id, err = u.b.client.NewMultipartUpload(ctx, u.b.name, u.key, minio.PutObjectOptions{}); err != nil {
@@ -82,7 +82,7 @@ func (u *upload) Commit() error {
 	if err := u.sendPart(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(u.ctx, requestLimit)
+	ctx, cancel := context.WithTimeout(u.ctx, requestTimeout)
 	defer cancel()
 	_, err := u.b.client.CompleteMultipartUpload(ctx, u.b.name, u.key, u.id, u.parts, minio.PutObjectOptions{})
 	if err == nil {
@@ -92,7 +92,7 @@ func (u *upload) Commit() error {
 }
 
 func (b *Bucket) putSmall(ctx context.Context, key string, content []byte) error {
-	ctx, cancel := context.WithTimeout(ctx, requestLimit)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	_, err := b.client.PutObject(ctx, b.name, key, bytes.NewReader(content), int64(len(content)), contentMD5(content), "",
 		minio.PutObjectOptions{DisableContentSha256: true})
@@ -103,7 +103,7 @@ func (u *upload) Abort() {
 	if u.id == "" {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(u.ctx), abortLimit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(u.ctx), abortTimeout)
 	defer cancel()
 	_ = u.b.client.AbortMultipartUpload(ctx, u.b.name, u.key, u.id) // If this fails, Clean aborts the upload later.
 	u.id = ""

@@ -25,8 +25,8 @@ const (
 )
 
 const (
-	// maxAhead limits the capacity that is allocated for a list before its elements are read.
-	maxAhead = 1024
+	// maxPrealloc limits the capacity that is allocated for a list before its elements are read.
+	maxPrealloc = 1024
 	// kvBlock is how many KeyValues are allocated together.
 	kvBlock = 64
 )
@@ -47,7 +47,7 @@ func appendBytes(b, s []byte) []byte {
 // grow preallocates room for n elements if list is nil. It caps n, because n may be corrupt.
 func grow[T any](list []T, n int) []T {
 	if list == nil {
-		return slices.Grow(list, min(n, maxAhead))
+		return slices.Grow(list, min(n, maxPrealloc))
 	}
 	return list
 }

@@ -120,7 +120,7 @@ func (d *decoder) kvs() []*mvccpb.KeyValue {
 	if d.err != nil || n == 0 {
 		return nil
 	}
-	list := make([]*mvccpb.KeyValue, 0, min(n, maxAhead))
+	list := make([]*mvccpb.KeyValue, 0, min(n, maxPrealloc))
 	// Allocate the KeyValues in blocks. This saves allocations, and a corrupt n cannot cause a huge allocation.
 	var block []mvccpb.KeyValue
 	for left := n; left > 0 && d.err == nil; left-- {

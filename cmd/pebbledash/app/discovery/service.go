@@ -28,9 +28,9 @@ const registry = "/_etcd/registry/"
 // maxBackoff is the longest wait between two failed requests.
 const maxBackoff = 30 * time.Second
 
-// maxWatch is the longest wait between two reads of the member list. The list must be polled, because a watch on a
+// pollInterval is the longest wait between two reads of the member list. The list must be polled, because a watch on a
 // partitioned server receives neither events nor an error.
-const maxWatch = 30 * time.Second
+const pollInterval = 30 * time.Second
 
 // service is one member's client of a discovery service.
 type service struct {
@@ -162,11 +162,11 @@ func (s *service) members(ctx context.Context, clusterSize int) ([]string, int64
 }
 
 // wait watches the member list until a member registers after the given revision. It returns earlier if the watch
-// fails, or if maxWatch has elapsed.
+// fails, or if pollInterval has elapsed.
 func (s *service) wait(ctx context.Context, revision int64) error {
 	watching, cancel := context.WithCancel(ctx)
 	defer cancel()
-	timer := s.cfg.Clock.NewTimer(maxWatch)
+	timer := s.cfg.Clock.NewTimer(pollInterval)
 	defer timer.Stop()
 	// The call to Watch hangs if the server does not answer, so run it in a goroutine.
 	go func() {
@@ -225,12 +225,12 @@ func tlsOf(cfg options.DiscoveryConfig) (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: cfg.ServerName, InsecureSkipVerify: cfg.SkipVerify}
 	if cfg.TrustedCAFile != "" {
 		var err error
-		if config.RootCAs, err = pemfile.Authorities(cfg.TrustedCAFile); err != nil {
+		if config.RootCAs, err = pemfile.LoadCertPool(cfg.TrustedCAFile); err != nil {
 			return nil, fmt.Errorf("--discovery-cacert: %w", err)
 		}
 	}
 	if cfg.CertFile != "" {
-		pair, err := pemfile.Pair(cfg.CertFile, cfg.KeyFile)
+		pair, err := pemfile.LoadKeyPair(cfg.CertFile, cfg.KeyFile)
 		if err != nil {
 			return nil, fmt.Errorf("cannot load --discovery-cert and --discovery-key: %w", err)
 		}

@@ -27,7 +27,7 @@ func TestSilentWatch(t *testing.T) {
 	s := &service{cfg: Config{Clock: now}, client: &clientv3.Client{Watcher: silentWatcher{}}}
 	go func() {
 		now.WaitForTimers(1)
-		now.Advance(maxWatch)
+		now.Advance(pollInterval)
 	}()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -31,8 +31,8 @@ type ClusterOptions struct {
 	StrictReconfigCheck bool
 	MaxLearners         int
 
-	// presumed is set if InitialCluster was derived from other flags.
-	presumed bool
+	// defaulted is set if InitialCluster was derived from other flags.
+	defaulted bool
 }
 
 func newClusterOptions() *ClusterOptions {
@@ -66,7 +66,7 @@ func (o *ClusterOptions) AddFlags(fs *pflag.FlagSet) {
 // Complete fills in the values that depend on other flags.
 func (o *ClusterOptions) Complete(name string) {
 	if o.InitialCluster == "" {
-		o.InitialCluster, o.presumed = initialClusterOf(name, o.AdvertisePeerURLs), true
+		o.InitialCluster, o.defaulted = initialClusterOf(name, o.AdvertisePeerURLs), true
 	}
 }
 
@@ -97,7 +97,7 @@ func (o *ClusterOptions) validateInitialCluster(name string) []error {
 		return []error{fmt.Errorf("--name %q must not contain a comma or an equals sign", name)}
 	}
 	initial, err := member.ParseInitialCluster(o.InitialCluster, o.ClusterToken)
-	if err != nil && o.presumed {
+	if err != nil && o.defaulted {
 		return []error{fmt.Errorf("--initial-advertise-peer-urls: %w", err)}
 	}
 	if err != nil {
@@ -116,9 +116,9 @@ func (o *ClusterOptions) validateInitialCluster(name string) []error {
 
 func (o *ClusterOptions) applyTo(c *CompletedConfig) {
 	c.AdvertisePeerURLs = o.AdvertisePeerURLs.list()
-	c.InitialCluster, c.PresumedCluster = o.InitialCluster, o.presumed
+	c.InitialCluster, c.InitialClusterIsDefault = o.InitialCluster, o.defaulted
 	if initial, err := member.ParseInitialCluster(o.InitialCluster, o.ClusterToken); err == nil {
-		c.InitialCluster = writeInitialCluster(initial)
+		c.InitialCluster = formatInitialCluster(initial)
 	}
 	c.InitialClusterToken = o.ClusterToken
 	c.NewCluster = o.ClusterState == clusterStateNew
@@ -135,8 +135,8 @@ func initialClusterOf(name string, urls URLs) string {
 	return strings.Join(parts, ",")
 }
 
-// writeInitialCluster formats c as name=url,name=url, sorted by name and then by URL.
-func writeInitialCluster(c member.InitialCluster) string {
+// formatInitialCluster formats c as name=url,name=url, sorted by name and then by URL.
+func formatInitialCluster(c member.InitialCluster) string {
 	var parts []string
 	for _, m := range c.Members {
 		for _, u := range m.PeerURLs {

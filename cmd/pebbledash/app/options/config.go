@@ -32,8 +32,8 @@ type CompletedConfig struct {
 	// InitialCluster lists all members as "name=url,name=url", sorted by name. The list is empty while discovery is
 	// still looking for the members.
 	InitialCluster string
-	// PresumedCluster is set if no flag names the members. InitialCluster then contains only this member.
-	PresumedCluster bool
+	// InitialClusterIsDefault is set if no flag names the members. InitialCluster then contains only this member.
+	InitialClusterIsDefault bool
 	// InitialName is this member's name in InitialCluster, if it differs from Name.
 	InitialName         string
 	Discovery           DiscoveryConfig
@@ -104,14 +104,14 @@ type CompletedConfig struct {
 	MaxRequestsInflight         int
 	MaxMutatingRequestsInflight int
 	// ResourceMaxInflight limits the concurrent requests for individual resources, in addition to the overall limits.
-	ResourceMaxInflight route.Numbers
+	ResourceMaxInflight route.ResourceSettings
 
 	// WatchCache enables the watch cache, which keeps the events and objects of resources in memory.
 	WatchCache bool
 	// WatchCacheSize is the number of events that the cache keeps per resource.
 	WatchCacheSize int
 	// WatchCacheSizes overrides WatchCacheSize for individual resources.
-	WatchCacheSizes route.Numbers
+	WatchCacheSizes route.ResourceSettings
 	// WatchCacheBytes limits the total size of the cache.
 	WatchCacheBytes int64
 	// History configures which versions are kept after compactions; nil keeps none. The caller must set History.Prefix

@@ -115,7 +115,7 @@ func allFlags() (*Options, *pflag.FlagSet) {
 func meaningOf(t *testing.T, flags *pflag.FlagSet, path string) string {
 	t.Helper()
 	parts := strings.Split(path, ".")
-	s := wholeFile
+	s := rootSection
 	for _, part := range parts[:len(parts)-1] {
 		inner, ok := s.sections[part]
 		require.True(t, ok, path)

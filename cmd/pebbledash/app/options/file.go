@@ -35,7 +35,7 @@ type section struct {
 	onlyListed bool
 }
 
-const whySmall = "requests to the discovery service are small"
+const whySmallRequests = "requests to the discovery service are small"
 
 var (
 	discoverySecure = section{prefix: "discovery-"}
@@ -43,8 +43,8 @@ var (
 		"username": "discovery-user", "token": "discovery-auth-token",
 	}}
 	discoveryParts = map[string]section{"secure": discoverySecure, "auth": discoveryAuth}
-	// wholeFile is the layout of etcd's configuration file.
-	wholeFile = section{
+	// rootSection is the layout of etcd's configuration file.
+	rootSection = section{
 		flags:       map[string]string{"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"},
 		ignoredKeys: map[string]string{"grpc-additional-server-options": "it is for programs that embed etcd"},
 		sections: map[string]section{
@@ -67,7 +67,7 @@ var (
 			"socket-options": {prefix: "socket-"},
 			"discovery-config": {prefix: "discovery-", sections: map[string]section{
 				"client": {prefix: "discovery-", sections: discoveryParts, ignoredKeys: map[string]string{
-					"max-request-bytes": whySmall, "max-recv-bytes": whySmall,
+					"max-request-bytes": whySmallRequests, "max-recv-bytes": whySmallRequests,
 				}},
 				"secure": discoverySecure, "auth": discoveryAuth,
 			}},
@@ -91,7 +91,7 @@ func (o *Options) ApplyFile(fs *pflag.FlagSet, data []byte) (warnings []string, 
 	r := &fileReader{fs: fs, setBy: map[string]string{}}
 	root, err := r.parse(data)
 	if err == nil {
-		r.read("", root, wholeFile)
+		r.read("", root, rootSection)
 		err = errors.Join(r.errs...)
 	}
 	if err != nil {
@@ -136,7 +136,7 @@ func explain(data []byte, err error) error {
 	return err
 }
 
-func (r *fileReader) complain(n *yaml.Node, format string, args ...any) {
+func (r *fileReader) addError(n *yaml.Node, format string, args ...any) {
 	r.errs = append(r.errs, fmt.Errorf("line %d: %w", n.Line, fmt.Errorf(format, args...)))
 }
 
@@ -146,8 +146,8 @@ func (r *fileReader) read(path string, n *yaml.Node, s section) {
 	if n == nil || isEmpty(n) {
 		return
 	}
-	if n = resolve(n); n.Kind != yaml.MappingNode {
-		r.complain(n, "%s must be a YAML mapping, such as \"name: value\"", cmp.Or(strings.TrimSuffix(path, "."), "the file"))
+	if n = resolveAlias(n); n.Kind != yaml.MappingNode {
+		r.addError(n, "%s must be a YAML mapping, such as \"name: value\"", cmp.Or(strings.TrimSuffix(path, "."), "the file"))
 		return
 	}
 	var keys map[string]yaml.Node
@@ -182,13 +182,13 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 		return
 	}
 	// An empty value counts as unset, except in `resource-groups: ""`. That setting puts all keys in one raft group.
-	if isEmpty(n) && (flag.Name != "resource-groups" || resolve(n).Tag != "!!str") {
+	if isEmpty(n) && (flag.Name != "resource-groups" || resolveAlias(n).Tag != "!!str") {
 		return
 	}
 	text, err := fileValue(flag, n)
 	if other := r.setBy[flag.Name]; other != "" {
 		if text != flag.Value.String() {
-			r.complain(n, "%s: sets the same flag as %s", path, other)
+			r.addError(n, "%s: sets the same flag as %s", path, other)
 		}
 		return
 	}
@@ -197,9 +197,9 @@ func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
 		err = Explain(r.fs, r.fs.Set(flag.Name, text))
 	}
 	if err != nil {
-		r.complain(n, "%s: %w", path, err)
+		r.addError(n, "%s: %w", path, err)
 	}
-	if d, err := r.fs.GetDuration(flag.Name); err == nil && d > 0 && d < time.Millisecond && !strings.HasSuffix(resolve(n).Value, "s") {
+	if d, err := r.fs.GetDuration(flag.Name); err == nil && d > 0 && d < time.Millisecond && !strings.HasSuffix(resolveAlias(n).Value, "s") {
 		r.warnings = append(r.warnings, fmt.Sprintf("%s is only %v: a number without a unit means nanoseconds, as in etcd", path, d))
 	}
 }
@@ -231,14 +231,14 @@ func (r *fileReader) reportUnknown(path, key string, n *yaml.Node, s section) {
 		}
 	})
 	if meant := nearest(key, known); meant != "" {
-		r.complain(n, "%s: there is no such key; did you mean %s?", path, strings.TrimSuffix(path, path[strings.LastIndex(path, ".")+1:])+meant)
+		r.addError(n, "%s: there is no such key; did you mean %s?", path, strings.TrimSuffix(path, path[strings.LastIndex(path, ".")+1:])+meant)
 		return
 	}
 	r.warnings = append(r.warnings, path+" has no effect: it is not a setting of Pebbledash or etcd")
 }
 
-// resolve follows an alias.
-func resolve(n *yaml.Node) *yaml.Node {
+// resolveAlias follows an alias.
+func resolveAlias(n *yaml.Node) *yaml.Node {
 	if n.Kind == yaml.AliasNode {
 		return n.Alias
 	}
@@ -247,23 +247,23 @@ func resolve(n *yaml.Node) *yaml.Node {
 
 // isEmpty reports whether a value is empty.
 func isEmpty(n *yaml.Node) bool {
-	n = resolve(n)
+	n = resolveAlias(n)
 	if n.Kind == yaml.ScalarNode {
 		return n.Tag == "!!null" || strings.TrimSpace(n.Value) == ""
 	}
-	return !slices.ContainsFunc(n.Content, func(n *yaml.Node) bool { return resolve(n).Kind != yaml.ScalarNode || !isEmpty(n) })
+	return !slices.ContainsFunc(n.Content, func(n *yaml.Node) bool { return resolveAlias(n).Kind != yaml.ScalarNode || !isEmpty(n) })
 }
 
 // fileValue converts a YAML value to the text that the flag would have on the command line.
 func fileValue(flag *pflag.Flag, n *yaml.Node) (string, error) {
-	n = resolve(n)
+	n = resolveAlias(n)
 	switch n.Kind {
 	case yaml.ScalarNode:
 		return scalar(flag, n), nil
 	case yaml.SequenceNode:
 		var parts []string
 		for _, element := range n.Content {
-			element = resolve(element)
+			element = resolveAlias(element)
 			if element.Kind != yaml.ScalarNode {
 				return "", errors.New("a list must not contain other lists or maps")
 			}

@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// all is the wildcard that matches every origin or host.
-const all = "*"
+// wildcard is the wildcard that matches every origin or host.
+const wildcard = "*"
 
 // HTTPOptions configure HTTP and JSON on the clients' ports.
 type HTTPOptions struct {
@@ -18,7 +18,7 @@ type HTTPOptions struct {
 }
 
 func newHTTPOptions() *HTTPOptions {
-	return &HTTPOptions{JSON: true, CORS: all, HostWhitelist: all}
+	return &HTTPOptions{JSON: true, CORS: wildcard, HostWhitelist: wildcard}
 }
 
 // AddFlags registers the flags for these options with fs.
@@ -42,7 +42,7 @@ func (o *HTTPOptions) Validate() (errs []error) {
 }
 
 func (o *HTTPOptions) origins() ([]string, error) {
-	if o.CORS == "" || o.CORS == all {
+	if o.CORS == "" || o.CORS == wildcard {
 		return nil, nil
 	}
 	urls, err := parseURLs(o.CORS)
@@ -51,7 +51,7 @@ func (o *HTTPOptions) origins() ([]string, error) {
 
 func (o *HTTPOptions) hosts() []string {
 	hosts, _ := elementsOf(o.HostWhitelist) // Validate has rejected invalid values.
-	if len(hosts) == 0 || slices.Contains(hosts, all) {
+	if len(hosts) == 0 || slices.Contains(hosts, wildcard) {
 		return nil
 	}
 	slices.Sort(hosts)

@@ -55,7 +55,7 @@ func (o *LimitOptions) Validate() []error {
 	return errs
 }
 
-func (o *LimitOptions) resources() (route.Numbers, error) {
+func (o *LimitOptions) resources() (route.ResourceSettings, error) {
 	return admission.ParseResourceLimits(o.ResourceMaxInflight)
 }
 

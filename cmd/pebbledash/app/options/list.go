@@ -15,8 +15,8 @@ func ListVar(fs *pflag.FlagSet, values *[]string, name string, standard []string
 }
 
 type list struct {
-	values *[]string
-	given  bool
+	values  *[]string
+	changed bool
 }
 
 // Set implements pflag.Value.
@@ -25,10 +25,10 @@ func (l *list) Set(s string) error {
 	if err != nil {
 		return err
 	}
-	if !l.given {
+	if !l.changed {
 		*l.values = nil
 	}
-	l.given = true
+	l.changed = true
 	*l.values = append(*l.values, elements...)
 	return nil
 }

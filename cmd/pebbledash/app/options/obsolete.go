@@ -27,10 +27,10 @@ type obsoleteFlag struct {
 }
 
 const (
-	whyIgnored = "etcd has ignored it since 2.0"
-	whyNoV2    = "there is no v2 API; clients speak v3"
-	whyNoProxy = "Pebbledash has no proxy mode; use etcd's proxy instead (etcd grpc-proxy start --endpoints=...)"
-	whyNoTimes = "there is no v2 proxy"
+	whyIgnored   = "etcd has ignored it since 2.0"
+	whyNoV2      = "there is no v2 API; clients speak v3"
+	whyNoProxy   = "Pebbledash has no proxy mode; use etcd's proxy instead (etcd grpc-proxy start --endpoints=...)"
+	whyNoV2Proxy = "there is no v2 proxy"
 )
 
 // obsoleteFlags is sorted by name.
@@ -76,11 +76,11 @@ var obsoleteFlags = []obsoleteFlag{
 	{name: "peer-election-timeout", reason: whyIgnored},
 	{name: "peer-heartbeat-interval", reason: whyIgnored},
 	{name: "proxy", reason: whyNoProxy, needsValue: true, allowedValues: []string{"off", "false"}},
-	{name: "proxy-dial-timeout", reason: whyNoTimes, needsValue: true},
-	{name: "proxy-failure-wait", reason: whyNoTimes, needsValue: true},
-	{name: "proxy-read-timeout", reason: whyNoTimes, needsValue: true},
-	{name: "proxy-refresh-interval", reason: whyNoTimes, needsValue: true},
-	{name: "proxy-write-timeout", reason: whyNoTimes, needsValue: true},
+	{name: "proxy-dial-timeout", reason: whyNoV2Proxy, needsValue: true},
+	{name: "proxy-failure-wait", reason: whyNoV2Proxy, needsValue: true},
+	{name: "proxy-read-timeout", reason: whyNoV2Proxy, needsValue: true},
+	{name: "proxy-refresh-interval", reason: whyNoV2Proxy, needsValue: true},
+	{name: "proxy-write-timeout", reason: whyNoV2Proxy, needsValue: true},
 	{name: "retry-interval", reason: whyIgnored},
 	{name: "snapshot", reason: whyIgnored},
 	{name: "test.coverprofile", reason: whyIgnored},

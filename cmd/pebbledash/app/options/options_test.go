@@ -116,8 +116,8 @@ func printDifference(b *strings.Builder, prefix string, standard, v reflect.Valu
 			if !reflect.DeepEqual(was.Interface(), x) {
 				fmt.Fprintf(b, "%s: %v\n", name, x)
 			}
-		case route.Numbers:
-			if !slices.Equal(was.Interface().(route.Numbers), x) {
+		case route.ResourceSettings:
+			if !slices.Equal(was.Interface().(route.ResourceSettings), x) {
 				fmt.Fprintf(b, "%s: %s\n", name, x)
 			}
 		case map[string]int64:

@@ -38,9 +38,9 @@ type sideOptions struct {
 	AllowedNames   []string
 	AllowedHosts   []string
 	AutoTLS        bool
-	// SkipAddress disables the check that a peer's address matches its certificate. The addresses of clients are never
+	// SkipSANVerification disables the check that a peer's address matches its certificate. The addresses of clients are never
 	// checked.
-	SkipAddress bool
+	SkipSANVerification bool
 }
 
 func newSecurityOptions() *SecurityOptions {
@@ -85,7 +85,7 @@ func (o *SecurityOptions) AddFlags(fs *pflag.FlagSet) {
 		"Accepted common names of members' certificates, comma-separated; empty for all.")
 	ListVar(fs, &p.AllowedHosts, "peer-cert-allowed-hostname", p.AllowedHosts,
 		"Host names to accept in members' certificates, comma-separated. If empty, any host name is accepted.")
-	fs.BoolVar(&p.SkipAddress, "peer-skip-client-san-verification", p.SkipAddress,
+	fs.BoolVar(&p.SkipSANVerification, "peer-skip-client-san-verification", p.SkipSANVerification,
 		"Accept a connection from another member even if its certificate does not list the address that it connects from.")
 	fs.BoolVar(&p.AutoTLS, "peer-auto-tls", p.AutoTLS,
 		"Encrypt traffic between members with self-signed certificates, which are stored in --data-dir. Members are not verified.")
@@ -188,7 +188,7 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	if !o.Client.hasCert() {
 		c.TLS.TrustedCAFile, c.TLS.CRLFile = "", "" // etcd also ignores these files if there is no server certificate.
 	}
-	c.PeerTLS.CheckAddress = !o.Peer.SkipAddress
+	c.PeerTLS.CheckAddress = !o.Peer.SkipSANVerification
 	if o.Peer.TrustedCAFile == "" {
 		// If --discovery-srv is set and --peer-trusted-ca-file is not, verify a peer's certificate against the SRV
 		// domain instead of the peer's host name. etcd does the same.

@@ -54,8 +54,8 @@ func (o *WatchCacheOptions) Validate() []error {
 	return errs
 }
 
-func (o *WatchCacheOptions) sizes() (route.Numbers, error) {
-	return route.ParseNumbers(o.Sizes, 0, maxWatchCacheSize)
+func (o *WatchCacheOptions) sizes() (route.ResourceSettings, error) {
+	return route.ParseResourceSettings(o.Sizes, 0, maxWatchCacheSize)
 }
 
 func (o *WatchCacheOptions) applyTo(c *CompletedConfig) {

@@ -37,7 +37,7 @@ const (
 var (
 	autoscalers = schema.GroupResource{Group: "autoscaling", Resource: "horizontalpodautoscalers"}
 	claims      = schema.GroupResource{Resource: "persistentvolumeclaims"}
-	definitions = schema.GroupResource{Group: "apiextensions.k8s.io", Resource: "customresourcedefinitions"}
+	crdResource = schema.GroupResource{Group: "apiextensions.k8s.io", Resource: "customresourcedefinitions"}
 	namespaces  = schema.GroupResource{Resource: "namespaces"}
 	volumes     = schema.GroupResource{Resource: "persistentvolumes"}
 
@@ -54,7 +54,7 @@ func updateOptions(dryRun ...string) metav1.UpdateOptions {
 // clientFor returns the client for a step's object. It uses the API version in which the object was stored.
 func (p *Plan) clientFor(s *Step) dynamic.ResourceInterface {
 	version := s.old.GroupVersionKind().Version
-	if s.Resource == definitions {
+	if s.Resource == crdResource {
 		version = "v1" // Use v1 instead, because kube-apiserver stores CRDs as v1beta1 but serves them only as v1.
 	}
 	return p.Client.Resource(s.Resource.WithVersion(version)).Namespace(s.Namespace)
@@ -115,8 +115,8 @@ func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, rema
 			case obj == nil || obj.GetDeletionTimestamp() == nil:
 				delete(left, ref)
 				progressed = time.Now()
-			case remaining(obj) != before:
-				left[ref], progressed = remaining(obj), time.Now()
+			case deletionStatus(obj) != before:
+				left[ref], progressed = deletionStatus(obj), time.Now()
 				onProgress(ref, left[ref])
 			}
 		}
@@ -129,19 +129,19 @@ func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, rema
 // resources to delete.
 func isStuck(obj *unstructured.Unstructured) bool {
 	for _, c := range itemsAt(obj, "status", "conditions") {
-		if text(c, "status") == "True" && matchesAny([]string{"NamespaceDeletionDiscoveryFailure", "NamespaceDeletionGroupVersionParsingFailure"}, text(c, "type")) {
+		if nestedString(c, "status") == "True" && matchesAny([]string{"NamespaceDeletionDiscoveryFailure", "NamespaceDeletionGroupVersionParsingFailure"}, nestedString(c, "type")) {
 			return true
 		}
 	}
 	return false
 }
 
-// remaining explains why the deletion of obj has not finished. It joins the messages from obj's status.conditions.
-func remaining(obj *unstructured.Unstructured) string {
+// deletionStatus explains why the deletion of obj has not finished. It joins the messages from obj's status.conditions.
+func deletionStatus(obj *unstructured.Unstructured) string {
 	var messages []string
 	for _, c := range itemsAt(obj, "status", "conditions") {
-		if text(c, "status") == "True" && matchesAny([]string{"Namespace*", "Terminating"}, text(c, "type")) {
-			messages = append(messages, text(c, "message"))
+		if nestedString(c, "status") == "True" && matchesAny([]string{"Namespace*", "Terminating"}, nestedString(c, "type")) {
+			messages = append(messages, nestedString(c, "message"))
 		}
 	}
 	return strings.Join(messages, "; ")

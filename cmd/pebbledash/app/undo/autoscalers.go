@@ -19,7 +19,7 @@ func asTarget(obj *unstructured.Unstructured) scaleTarget {
 // findAutoscalers records which workloads have an autoscaler, either in the cluster or in the plan.
 func (p *Plan) findAutoscalers(ctx context.Context) error {
 	note := func(autoscaler *unstructured.Unstructured, isIdle bool) {
-		target := func(field string) string { return text(autoscaler, "spec", "scaleTargetRef", field) }
+		target := func(field string) string { return nestedString(autoscaler, "spec", "scaleTargetRef", field) }
 		p.autoscaled[scaleTarget{autoscaler.GetNamespace(), target("kind"), target("name")}] = isIdle
 	}
 	for _, s := range p.writeSteps() {
@@ -52,7 +52,7 @@ func (p *Plan) findAutoscalers(ctx context.Context) error {
 // hasScaledToZero reports whether an autoscaler has itself stopped all pods of its target.
 func hasScaledToZero(autoscaler *unstructured.Unstructured) bool {
 	return slices.ContainsFunc(itemsAt(autoscaler, "status", "conditions"), func(c *unstructured.Unstructured) bool {
-		return text(c, "type") == "ScaledToZero" && text(c, "status") == "True"
+		return nestedString(c, "type") == "ScaledToZero" && nestedString(c, "status") == "True"
 	})
 }
 

@@ -42,7 +42,7 @@ func (p *Plan) claimUsers() claimUsers {
 		}
 		for _, path := range []string{"spec.volumes", "spec.template.spec.volumes", "spec.jobTemplate.spec.template.spec.volumes"} {
 			for _, volume := range itemsAt(s.After, strings.Split(path, ".")...) {
-				ref := Ref{claims, s.Namespace, text(volume, "persistentVolumeClaim", "claimName")}
+				ref := Ref{claims, s.Namespace, nestedString(volume, "persistentVolumeClaim", "claimName")}
 				u.workloads[ref] = append(u.workloads[ref], s)
 			}
 		}
@@ -50,7 +50,7 @@ func (p *Plan) claimUsers() claimUsers {
 			u.statefulSets[Ref{claims, s.Namespace, template.GetName() + "-" + s.Name + "-"}] = []*Step{s}
 			// If the user restores only part of the namespace, the plan might not include the StatefulSet's
 			// PersistentVolumeClaims. So warn that new pods might get empty volumes.
-			if s.grows() && (s.specificity != ByScope || !p.Selector.Empty()) {
+			if s.addsReplicas() && (s.specificity != ByScope || !p.Selector.Empty()) {
 				s.addRisk(riskMaybeEmptyClaims)
 			}
 		}
@@ -58,11 +58,13 @@ func (p *Plan) claimUsers() claimUsers {
 	return u
 }
 
-func (s *Step) grows() bool { return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before) }
+func (s *Step) addsReplicas() bool {
+	return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before)
+}
 
-// makers returns the steps for the objects that would automatically recreate a missing PersistentVolumeClaim. It looks
+// recreators returns the steps for the objects that would automatically recreate a missing PersistentVolumeClaim. It looks
 // first for the claim's StatefulSet. If there is none, it looks for the claim's direct and indirect owners.
-func (u claimUsers) makers(claim *Step) []*Step {
+func (u claimUsers) recreators(claim *Step) []*Step {
 	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
 	if claim.old == nil || len(makers) > 0 {
 		return makers
@@ -88,7 +90,7 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		if s.Resource != claims {
 			continue
 		}
-		makers := users.makers(s)
+		makers := users.recreators(s)
 		all := slices.Concat(makers, users.workloads[s.Ref])
 		// An optional claim (s.onDemand) becomes required if the plan restores either the claim's namespace or a
 		// workload that uses the claim. Skip a claim that stays optional.
@@ -98,12 +100,12 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		if s.Action == Create {
 			p.bindOrRefuse(ctx, s, past)
 		}
-		if errors.Is(s.refusal, errLeaving) {
+		if errors.Is(s.refusal, errTerminating) {
 			p.guardDeletingClaim(ctx, s, all)
 		}
 		for _, maker := range makers {
 			switch {
-			case !maker.Writes() || !maker.grows():
+			case !maker.Writes() || !maker.addsReplicas():
 			case s.Action == Create:
 				maker.needs = append(maker.needs, s)
 			case s.Action != Refuse || s.keepsVolume:
@@ -151,7 +153,7 @@ func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) erro
 		for i, live := range list.Items {
 			claim := &Step{Ref: Ref{claims, namespace, live.GetName()}, Action: Refuse, newest: &list.Items[i]}
 			planned := p.byRef[claim.Ref]
-			all := slices.Concat(users.makers(claim), users.workloads[claim.Ref])
+			all := slices.Concat(users.recreators(claim), users.workloads[claim.Ref])
 			if live.GetDeletionTimestamp() == nil || len(all) == 0 || planned != nil && planned.Urgent {
 				// Skip a claim that is not terminating, that no workload in the plan uses, or that already has a
 				// warning.
@@ -192,7 +194,7 @@ func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolum
 // urgent warning to the plan, and refuses to update the workloads that use the claim. Restarting their pods would let
 // the deletion finish.
 func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Step) {
-	name := text(claim.newest, "spec", "volumeName")
+	name := nestedString(claim.newest, "spec", "volumeName")
 	// Return if the claim has no valid volume name. This check also makes the name safe for the shell command below.
 	if len(validation.IsDNS1123Subdomain(name)) > 0 {
 		return
@@ -219,21 +221,21 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 // Volumes cannot shrink, so the claim may have to keep its current storage request. In that case, isGrowing reports
 // whether the volume is being expanded to the requested size.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
-	was, is := text(s.old, "spec", "volumeName"), text(s.newest, "spec", "volumeName")
+	was, is := nestedString(s.old, "spec", "volumeName"), nestedString(s.newest, "spec", "volumeName")
 	if s.keepsVolume = was == "" || was == is; !s.keepsVolume {
 		return false, fmt.Errorf("the claim was recreated and no longer uses its old volume %s; to go back to that "+
 			"volume, stop the workload that uses the claim, delete the claim, and try again", was)
 	}
 	copyField(s.After, s.newest, "spec", "volumeName")
 	size := []string{"spec", "resources", "requests", "storage"}
-	wanted, _ := resource.ParseQuantity(text(s.After, size...)) // A missing size counts as 0.
-	capacity, _ := resource.ParseQuantity(text(s.newest, "status", "capacity", "storage"))
+	wanted, _ := resource.ParseQuantity(nestedString(s.After, size...)) // A missing size counts as 0.
+	capacity, _ := resource.ParseQuantity(nestedString(s.newest, "status", "capacity", "storage"))
 	// Kubernetes lets a claim lower its storage request only to a size above the volume's capacity. So restore the old
 	// size only if it exceeds the capacity, and otherwise keep the current request.
 	if wanted.Cmp(capacity) > 0 {
 		return false, nil
 	}
 	copyField(s.After, s.newest, size...)
-	requested, _ := resource.ParseQuantity(text(s.newest, size...))
+	requested, _ := resource.ParseQuantity(nestedString(s.newest, size...))
 	return requested.Cmp(capacity) > 0 && !capacity.IsZero(), nil
 }

@@ -12,9 +12,9 @@ import (
 	"sigs.k8s.io/structured-merge-diff/v6/fieldpath"
 )
 
-// tools matches the names of the field managers that write on behalf of people. Every other manager counts as a
+// toolManagers matches the names of the field managers that write on behalf of people. Every other manager counts as a
 // controller.
-var tools = []string{
+var toolManagers = []string{
 	"kubectl*", "oc", "kubeadm", "calicoctl*", "istioctl", "k9s",
 	"helm*", "argocd*", "flux", "kustomize-controller", "kapp", "tanka", "skaffold",
 	"terraform*", "hashicorp", "pulumi*", "openapi-generator", // Ansible's field manager is named openapi-generator.
@@ -42,7 +42,7 @@ type owners []owner
 func ownersOf(obj *unstructured.Unstructured, extraTools []string) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
 		o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
-		o.person = matchesAny(tools, o.manager) || matchesAny(extraTools, o.manager) || o.hasToolAnnotation()
+		o.person = matchesAny(toolManagers, o.manager) || matchesAny(extraTools, o.manager) || o.hasToolAnnotation()
 		all = append(all, o)
 	}
 	return all
@@ -120,9 +120,9 @@ func (all owners) names(forPerson bool) string {
 	return strings.Join(names, ", ")
 }
 
-// isDeclared reports whether a person rather than a controller wrote obj. An object without field managers is assumed
+// isWrittenByPerson reports whether a person rather than a controller wrote obj. An object without field managers is assumed
 // to come from a person.
-func (all owners) isDeclared(obj *unstructured.Unstructured) bool {
+func (all owners) isWrittenByPerson(obj *unstructured.Unstructured) bool {
 	// Collect the managers of the object's content, which is everything except metadata and status. If controllers
 	// wrote all the content, the object counts as theirs even if a person added a label.
 	var content owners

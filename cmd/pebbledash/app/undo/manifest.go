@@ -96,7 +96,7 @@ func nested(obj *unstructured.Unstructured, path ...string) any {
 	return v
 }
 
-func text(obj *unstructured.Unstructured, path ...string) string {
+func nestedString(obj *unstructured.Unstructured, path ...string) string {
 	s, _ := nested(obj, path...).(string)
 	return s
 }

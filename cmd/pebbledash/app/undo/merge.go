@@ -39,7 +39,7 @@ func (m *merger) merge(path string, was, is field) field {
 	// If the elements of a map or list have their own field managers, merge each element separately. Otherwise choose
 	// either the old or the current value as a whole.
 	if element, divided := anyElement(both); divided && both.hasPerson() {
-		if element.FieldName != nil && isA[map[string]any](was) && isA[map[string]any](is) {
+		if element.FieldName != nil && isTypeOrAbsent[map[string]any](was) && isTypeOrAbsent[map[string]any](is) {
 			return m.mergeMaps(path, was, is)
 		}
 		if merged, ok := m.mergeLists(path, element, was, is); ok {
@@ -49,7 +49,7 @@ func (m *merger) merge(path string, was, is field) field {
 	return m.choose(path, was, is)
 }
 
-func isA[T any](f field) bool {
+func isTypeOrAbsent[T any](f field) bool {
 	_, ok := f.value.(T)
 	return ok || !f.exists
 }
@@ -147,5 +147,5 @@ func itemsOf(list field, sampleItem fieldpath.PathElement) (items map[string]fie
 		id := element.String()
 		items[id], order = field{v, true, list.owners.at(element)}, append(order, id)
 	}
-	return items, order, isA[[]any](list) && len(items) == len(values)
+	return items, order, isTypeOrAbsent[[]any](list) && len(items) == len(values)
 }

@@ -19,14 +19,14 @@ type Change struct {
 	Ref
 	// Existed is set if the object existed at the undo's target time.
 	Existed bool
-	// Was holds the object's stored value at the undo's target time. It is nil if the history lacks that value.
-	Was []byte
+	// Old holds the object's stored value at the undo's target time. It is nil if the history lacks that value.
+	Old []byte
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Between holds the stored values from the target time up to, but not including, [Change.Last]. It is set only for
+	// Intermediate holds the stored values from the target time up to, but not including, [Change.Last]. It is set only for
 	// PersistentVolumes.
-	Between [][]byte
+	Intermediate [][]byte
 }
 
 // Config holds the dependencies and settings of a plan.
@@ -99,14 +99,14 @@ func (p *Plan) Add(c *Change, specificity Specificity) {
 	// Record the owners of this deleted object. The plan uses them to trace a PersistentVolumeClaim back to the
 	// workload that would recreate it. Skip pods and one-off objects such as Jobs, because their claims hold only
 	// scratch data.
-	if s.Action == Follow && c.Deleted && kindOf(s.old) != kindPod && hazardOf(s.old, nil) != &runsOnce {
+	if s.Action == Follow && c.Deleted && kindOf(s.old) != kindPod && hazardOf(s.old, nil) != &ruleRunsOnce {
 		p.ownersByUID[s.old.GetUID()] = s.old.GetOwnerReferences()
 	}
 	if !s.Writes() {
 		// Free the decoded objects. In a large cluster, most steps write nothing.
 		s.old, s.newest = nil, nil
 	}
-	if s.Action != same && p.byRef[s.Ref] == nil {
+	if s.Action != unchanged && p.byRef[s.Ref] == nil {
 		p.insert(s)
 	}
 }
@@ -117,7 +117,7 @@ func (p *Plan) insert(s *Step) {
 
 // chooseActionForNew chooses the action for an object that did not exist at the undo's target time.
 func (p *Plan) chooseActionForNew(s *Step, c *Change) {
-	s.Action = same
+	s.Action = unchanged
 	if s.specificity == ByName {
 		s.skip(Refuse, "it did not exist at that moment")
 	}
@@ -130,24 +130,24 @@ func (p *Plan) chooseActionForNew(s *Step, c *Change) {
 	if release := helmRelease(s.newest); release != "" {
 		p.releases[release] = true
 	}
-	if p.Selector.Matches(labels.Set(s.newest.GetLabels())) && !objects.IsAutoCreated(s.newest) && p.owners(s.newest).isDeclared(s.newest) {
+	if p.Selector.Matches(labels.Set(s.newest.GetLabels())) && !objects.IsAutoCreated(s.newest) && p.owners(s.newest).isWrittenByPerson(s.newest) {
 		s.skip(Leave, "it was created after the target time, and undo never deletes objects")
 	}
 }
 
 // chooseAction chooses the action for an object that existed at the undo's target time.
 func (p *Plan) chooseAction(s *Step, c *Change) {
-	if c.Was == nil {
+	if c.Old == nil {
 		s.skip(Refuse, "the history has no version of this object at the requested time; see --history-retention")
 		return
 	}
 	var unreadable error
-	s.old, unreadable = objects.Decode(c.Was)
+	s.old, unreadable = objects.Decode(c.Old)
 	switch {
-	case !c.Deleted && slices.Equal(c.Was, c.Last),
-		s.specificity != ByName && errors.Is(unreadable, objects.ErrNoObject),
+	case !c.Deleted && slices.Equal(c.Old, c.Last),
+		s.specificity != ByName && errors.Is(unreadable, objects.ErrNotObject),
 		s.old != nil && (s.old.GetName() == "" || !p.Selector.Matches(labels.Set(s.old.GetLabels()))):
-		s.Action = same
+		s.Action = unchanged
 		return
 	case s.old == nil:
 		s.skip(Refuse, unreadable.Error())
@@ -157,7 +157,7 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 	// must have dropped the same fields from both. Otherwise assume that the object has changed, and plan the restore
 	// from the old version alone.
 	is, err := objects.Decode(c.Last)
-	losses := objects.Losses(c.Was)
+	losses := objects.Losses(c.Old)
 	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
 	if s.Action, s.newest = Update, is; !alike {
 		s.newest = s.old
@@ -167,7 +167,7 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 	}
 	settled := alike && !c.Deleted && (is.GetDeletionTimestamp() == nil || s.old.GetDeletionTimestamp() != nil)
 	if settled && equal(manifest(s.old), manifest(is)) {
-		s.Action = same
+		s.Action = unchanged
 		return
 	}
 	if p.applyRules(s, is); s.Writes() && settled {

@@ -72,7 +72,7 @@ func (p *Plan) prepareUpdate(s *Step) {
 	case len(kept) > 0:
 		s.skip(Leave, "it differs only in fields that are not restored: "+summarize(kept))
 	default:
-		s.Action = same
+		s.Action = unchanged
 	}
 	if s.Writes() && s.hasStuckRollout() {
 		s.Reason += "; afterwards you must delete its unready pods, because a StatefulSet does not replace them"
@@ -84,7 +84,7 @@ func (p *Plan) prepareUpdate(s *Step) {
 func (s *Step) hasStuckRollout() bool {
 	ready, _ := nested(s.newest, "status", "readyReplicas").(int64)
 	pods, _ := nested(s.newest, "status", "replicas").(int64)
-	return kindOf(s.newest) == kindStatefulSet && ready < pods && text(s.newest, "spec", "podManagementPolicy") != "Parallel" &&
+	return kindOf(s.newest) == kindStatefulSet && ready < pods && nestedString(s.newest, "spec", "podManagementPolicy") != "Parallel" &&
 		!reflect.DeepEqual(nested(s.Before, "spec", "template"), nested(s.After, "spec", "template"))
 }
 
@@ -96,7 +96,7 @@ func (p *Plan) prepareCreation(s *Step) {
 	}
 	by := p.owners(s.old)
 	forCreation(s.After, s.old, by)
-	if s.specificity != ByName && by.isDeclared(s.old) {
+	if s.specificity != ByName && by.isWrittenByPerson(s.old) {
 		dropControllerAnnotations(s.After, slices.Concat(by, p.owners(s.newest)))
 	}
 	if s.Resource == volumes {

@@ -16,7 +16,7 @@ import (
 	"k8s.io/client-go/util/retry"
 )
 
-var errLeaving = errors.New("the object is still being deleted; try again after the deletion has finished")
+var errTerminating = errors.New("the object is still being deleted; try again after the deletion has finished")
 
 // Resolve checks the planned steps against the live cluster, and adjusts them. It changes nothing in the cluster.
 func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) error {
@@ -26,7 +26,7 @@ func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) erro
 	}
 	parents, others := []*Step{}, []*Step{}
 	for _, s := range p.writeSteps() {
-		if s.Resource == namespaces || s.Resource == definitions {
+		if s.Resource == namespaces || s.Resource == crdResource {
 			parents = append(parents, s)
 		} else {
 			others = append(others, s)
@@ -37,7 +37,7 @@ func (p *Plan) Resolve(ctx context.Context, progress func(done, total int)) erro
 		if err != nil {
 			s.refuse(err)
 		}
-		if errors.Is(err, errLeaving) && (s.Resource == namespaces || s.Resource == definitions) {
+		if errors.Is(err, errTerminating) && (s.Resource == namespaces || s.Resource == crdResource) {
 			p.deleting = append(p.deleting, s.Ref)
 		}
 		done++
@@ -66,10 +66,10 @@ func (p *Plan) finish() {
 	// Skip the optional steps that no other step needs, such as creating a namespace that would stay empty.
 	for _, s := range p.writeSteps() {
 		if s.onDemand {
-			s.skip(Leave, undeclaredReason(p.owners(s.old)))
+			s.skip(Leave, controllerWrittenReason(p.owners(s.old)))
 		}
 	}
-	p.Steps = slices.DeleteFunc(p.Steps, func(s *Step) bool { return s.Action == same })
+	p.Steps = slices.DeleteFunc(p.Steps, func(s *Step) bool { return s.Action == unchanged })
 	slices.SortFunc(p.Steps, func(a, b *Step) int {
 		return cmp.Or(cmp.Compare(a.Action, b.Action), cmp.Compare(a.Namespace, b.Namespace),
 			cmp.Compare(a.Resource.Resource, b.Resource.Resource), cmp.Compare(a.Name, b.Name))
@@ -117,16 +117,16 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 		case apierrors.IsNotFound(err) && !strings.Contains(err.Error(), strconv.Quote(s.Name)): // The API version is not served.
 			return fmt.Errorf("kube-apiserver does not serve the stored object's API version, %s", s.old.GetAPIVersion())
 		case apierrors.IsNotFound(err):
-			return errLeaving
+			return errTerminating
 		case err != nil:
 			return err
-		case is.GetDeletionTimestamp() != nil && remaining(is) != "":
-			return fmt.Errorf("%w (deletion status: %s)", errLeaving, remaining(is))
+		case is.GetDeletionTimestamp() != nil && deletionStatus(is) != "":
+			return fmt.Errorf("%w (deletion status: %s)", errTerminating, deletionStatus(is))
 		case is.GetDeletionTimestamp() != nil:
-			return errLeaving
+			return errTerminating
 		}
 		s.newest = is
-		if p.prepareUpdate(s); !s.Writes() || s.awaitsDefinition() {
+		if p.prepareUpdate(s); !s.Writes() || s.awaitsCRD() {
 			return nil
 		}
 		// A dry run fills in default values, and shows whether kube-apiserver accepts the update.
@@ -141,9 +141,9 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 	})
 }
 
-// awaitsDefinition reports whether the step must wait until its object's CustomResourceDefinition is written.
-func (s *Step) awaitsDefinition() bool {
-	return slices.ContainsFunc(s.needs, func(need *Step) bool { return need.Resource == definitions })
+// awaitsCRD reports whether the step must wait until its object's CustomResourceDefinition is written.
+func (s *Step) awaitsCRD() bool {
+	return slices.ContainsFunc(s.needs, func(need *Step) bool { return need.Resource == crdResource })
 }
 
 // findParents checks the parents of each step's object: its namespace and, for a custom resource, its CRD. If the plan
@@ -153,7 +153,7 @@ func (p *Plan) findParents(ctx context.Context, steps []*Step) error {
 	live := map[Ref]*unstructured.Unstructured{}
 	for _, s := range steps {
 		for _, ref := range s.parents() {
-			if parent := p.byRef[ref]; parent != nil && (parent.Action == Create || parent.Action == Update && ref.Resource == definitions) {
+			if parent := p.byRef[ref]; parent != nil && (parent.Action == Create || parent.Action == Update && ref.Resource == crdResource) {
 				s.needs = append(s.needs, parent)
 				continue
 			}
@@ -183,7 +183,7 @@ func (s *Step) parents() (refs []Ref) {
 		refs = append(refs, Ref{Resource: namespaces, Name: s.Namespace})
 	}
 	if group := s.Resource.Group; !scheme.Scheme.IsGroupRegistered(group) && group != "apiregistration.k8s.io" {
-		refs = append(refs, Ref{Resource: definitions, Name: s.Resource.String()})
+		refs = append(refs, Ref{Resource: crdResource, Name: s.Resource.String()})
 	}
 	return refs
 }

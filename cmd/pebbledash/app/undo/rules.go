@@ -19,17 +19,17 @@ type Specificity int
 
 // The values of Specificity, from the least to the most precise.
 const (
-	ByScope    Specificity = iota // selected by namespace, as with "-n shop" or "-A"
-	ByResource                    // selected by resource, as with "rolebindings"
-	ByName                        // selected by name, as with "jobs/pay"
-	never                         // marks objects that are never restored, however precisely the user selects them
+	ByScope       Specificity = iota // selected by namespace, as with "-n shop" or "-A"
+	ByResource                       // selected by resource, as with "rolebindings"
+	ByName                           // selected by name, as with "jobs/pay"
+	neverRestored                    // marks objects that are never restored, however precisely the user selects them
 )
 
 // These kinds get special treatment. They are spelled as kindOf returns them.
 const (
 	kindAutoscaler  = "HorizontalPodAutoscaler.autoscaling"
 	kindClaim       = "PersistentVolumeClaim"
-	kindDefinition  = "CustomResourceDefinition.apiextensions.k8s.io"
+	kindCRD         = "CustomResourceDefinition.apiextensions.k8s.io"
 	kindNamespace   = "Namespace"
 	kindPod         = "Pod"
 	kindService     = "Service"
@@ -50,12 +50,12 @@ type rule struct {
 }
 
 var (
-	signed = rule{
-		reason: "restoring it would request a new certificate in your name", override: never,
+	ruleCertificateRequest = rule{
+		reason: "restoring it would request a new certificate in your name", override: neverRestored,
 		kinds: []string{"*Request.certificates.k8s.io", "CertificateRequest.cert-manager.io"},
 	}
-	made  = rule{reason: "a controller maintains it", override: ByName}
-	notes = rule{
+	ruleControllerManaged = rule{reason: "a controller maintains it", override: ByName}
+	ruleControllerState   = rule{
 		reason: "it records the state of a node or controller", override: ByName, risk: "controllers may act on outdated state",
 		kinds: []string{
 			"Node", "CSINode.storage.k8s.io", "CSIStorageCapacity.storage.k8s.io", "VolumeAttachment.storage.k8s.io",
@@ -64,31 +64,31 @@ var (
 			"CiliumNode.*", "CiliumEndpoint*", "CiliumIdentity.*", "IPAddress*.ipam.*", "*.acme.cert-manager.io",
 		},
 	}
-	rights = rule{
+	ruleRBAC = rule{
 		reason: "it grants rights", override: ByResource, risk: "it may restore permissions that were revoked on purpose",
 		kinds: []string{"*.rbac.authorization.k8s.io", "*RoleBinding.*", "ClusterTrustBundle.certificates.k8s.io"},
 	}
-	admission = rule{
+	ruleAdmission = rule{
 		reason: "it intercepts requests to kube-apiserver", override: ByResource, risk: "it may read, change or refuse other people's requests",
 		kinds: []string{"*.admissionregistration.k8s.io", "APIService.apiregistration.k8s.io"},
 	}
-	credential = rule{reason: "it is a credential for the cluster", override: ByName, risk: "anyone who can read it " +
+	ruleCredential = rule{reason: "it is a credential for the cluster", override: ByName, risk: "anyone who can read it " +
 		"can authenticate to the cluster"}
-	runsOnce = rule{
+	ruleRunsOnce = rule{
 		reason: "it runs once", override: ByName, risk: "it may run again",
 		kinds: []string{
 			"*Job.*", "JobSet.*", "*Run.*", "Workflow.*", "SparkApplication.*", "*Backup.*", "*Restore.*", "*Snapshot.*",
 			"*Migration.*", "Eviction*",
 		},
 	}
-	outside = rule{
+	ruleExternalRef = rule{
 		reason: "it refers to something outside the cluster", override: ByName, risk: "the disk, address or machine that it names may have another owner now",
 		kinds: []string{
 			kindVolume, "*SnapshotContent.*", "Endpoints", "EndpointSlice.discovery.k8s.io", "*.cluster.x-k8s.io", "NodeClaim.karpenter.sh",
 			"*.services.k8s.aws", "*.cnrm.cloud.google.com", "*.upbound.io",
 		},
 	}
-	leaving = rule{reason: "it was being deleted at the requested time", override: ByName}
+	ruleTerminating = rule{reason: "it was being deleted at the requested time", override: ByName}
 )
 
 // schedulerKinds holds patterns for kinds that schedule jobs, such as CronJob. An undo skips one-off jobs, but these
@@ -100,11 +100,11 @@ func ruleFor(old, current *unstructured.Unstructured) *rule {
 	kind := kindOf(old)
 	controller := metav1.GetControllerOf(old)
 	switch {
-	case matchesAny(signed.kinds, kind):
-		return &signed
+	case matchesAny(ruleCertificateRequest.kinds, kind):
+		return &ruleCertificateRequest
 	case kind == "Secret" && slices.Contains([]corev1.SecretType{corev1.SecretTypeServiceAccountToken, corev1.SecretTypeBootstrapToken},
-		corev1.SecretType(text(old, "type"))):
-		return &credential
+		corev1.SecretType(nestedString(old, "type"))):
+		return &ruleCredential
 	case kind == kindClaim && controller != nil && controller.Kind != kindPod && old.GetDeletionTimestamp() == nil:
 		// Restore the PersistentVolumeClaim although a controller owns it. Otherwise the controller would create a new
 		// claim, without the old data.
@@ -112,13 +112,13 @@ func ruleFor(old, current *unstructured.Unstructured) *rule {
 	case isDefaultAccount(old) && (current != nil || !isBare(old)):
 		return nil
 	case objects.IsAutoCreated(old):
-		return &made
+		return &ruleControllerManaged
 	}
 	if r := hazardOf(old, current); r != nil {
 		return r
 	}
 	if old.GetDeletionTimestamp() != nil {
-		return &leaving
+		return &ruleTerminating
 	}
 	return nil
 }
@@ -126,17 +126,17 @@ func ruleFor(old, current *unstructured.Unstructured) *rule {
 // hazardOf returns the rule that explains why writing an object may do harm, or nil.
 func hazardOf(old, current *unstructured.Unstructured) *rule {
 	kind := kindOf(old)
-	for _, r := range []*rule{&notes, &rights, &admission, &outside} {
+	for _, r := range []*rule{&ruleControllerState, &ruleRBAC, &ruleAdmission, &ruleExternalRef} {
 		if matchesAny(r.kinds, kind) {
 			return r
 		}
 	}
 	switch {
-	case matchesAny(runsOnce.kinds, kind) && !matchesAny(schedulerKinds, kind), hasRun(old),
-		objects.HasCompleted(old), kind == kindPod && slices.Contains([]string{"Never", "OnFailure"}, text(old, "spec", "restartPolicy")):
-		return &runsOnce
+	case matchesAny(ruleRunsOnce.kinds, kind) && !matchesAny(schedulerKinds, kind), hasRun(old),
+		objects.HasCompleted(old), kind == kindPod && slices.Contains([]string{"Never", "OnFailure"}, nestedString(old, "spec", "restartPolicy")):
+		return &ruleRunsOnce
 	case kind == kindService && regainsAddress(old, current), old.GetAnnotations()["crossplane.io/external-name"] != "":
-		return &outside
+		return &ruleExternalRef
 	}
 	return nil
 }
@@ -159,7 +159,7 @@ func regainsAddress(old, current *unstructured.Unstructured) bool {
 // advice returns the rule's reason, followed by a hint on how to override the rule.
 func (r *rule) advice() string {
 	switch {
-	case r == &made || r.override == never:
+	case r == &ruleControllerManaged || r.override == neverRestored:
 		return r.reason
 	case r.override == ByResource:
 		return r.reason + "; to include it, name the object or its resource type on the command line"
@@ -172,17 +172,17 @@ func (r *rule) advice() string {
 // certificate request.
 func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 	r := ruleFor(obj, nil)
-	if r == nil || r == &made {
+	if r == nil || r == &ruleControllerManaged {
 		return "", false
 	}
-	return r.reason, r == &signed || r == &notes
+	return r.reason, r == &ruleCertificateRequest || r == &ruleControllerState
 }
 
 // riskOf describes the irreversible effect of a change, if it has one. For a creation, before is nil.
 func riskOf(before, after *unstructured.Unstructured) string {
 	switch kindOf(after) {
 	case kindService:
-		switch had, has := text(before, "spec", "type") == "LoadBalancer", text(after, "spec", "type") == "LoadBalancer"; {
+		switch had, has := nestedString(before, "spec", "type") == "LoadBalancer", nestedString(after, "spec", "type") == "LoadBalancer"; {
 		case had && !has:
 			return "its load balancer's address is released"
 		case has && !had:
@@ -190,14 +190,14 @@ func riskOf(before, after *unstructured.Unstructured) string {
 		}
 	case "CronJob.batch":
 		if before != nil && nested(after, "spec", "suspend") != true &&
-			(nested(before, "spec", "suspend") == true || text(before, "spec", "schedule") != text(after, "spec", "schedule")) {
+			(nested(before, "spec", "suspend") == true || nestedString(before, "spec", "schedule") != nestedString(after, "spec", "schedule")) {
 			return "it may immediately start a Job for a run that it missed"
 		}
 	case kindStatefulSet:
-		if replicasOf(after) < replicasOf(before) && text(after, "spec", "persistentVolumeClaimRetentionPolicy", "whenScaled") == "Delete" {
+		if replicasOf(after) < replicasOf(before) && nestedString(after, "spec", "persistentVolumeClaimRetentionPolicy", "whenScaled") == "Delete" {
 			return "scaling down deletes the volume claims of the removed pods"
 		}
-	case kindDefinition:
+	case kindCRD:
 		if before != nil && !reflect.DeepEqual(nested(before, "spec", "versions"), nested(after, "spec", "versions")) {
 			return "existing custom resources lose any fields that are not in the old schema"
 		}
@@ -232,7 +232,7 @@ func helmRelease(obj *unstructured.Unstructured) string {
 func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	r := ruleFor(s.old, current)
 	if r == nil && hasRun(s.newest) {
-		r = &runsOnce
+		r = &ruleRunsOnce
 	}
 	switch {
 	case r == nil:
@@ -240,7 +240,7 @@ func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 		s.Risk = cmp.Or(hazardOf(s.old, current), r).risk
 	case s.specificity == ByName:
 		s.skip(Refuse, r.reason)
-	case r != &made:
+	case r != &ruleControllerManaged:
 		s.skip(Leave, r.advice())
 	default:
 		s.skip(Follow, r.reason)
@@ -253,15 +253,15 @@ func (p *Plan) applyRules(s *Step, current *unstructured.Unstructured) {
 	}
 	by, kind := p.owners(s.old), kindOf(s.old)
 	switch {
-	case by.isDeclared(s.old), current != nil && p.owners(current).hasPerson(), current != nil && by.hasPerson():
+	case by.isWrittenByPerson(s.old), current != nil && p.owners(current).hasPerson(), current != nil && by.hasPerson():
 	case kind == kindClaim && strings.HasPrefix(by.field("spec", "accessModes").names(false), "kube-controller-manager"): // A StatefulSet created the claim.
-	case kind == kindNamespace, kind == kindDefinition, kind == kindClaim:
+	case kind == kindNamespace, kind == kindCRD, kind == kindClaim:
 		s.onDemand = true
 	default:
-		s.skip(Leave, undeclaredReason(by))
+		s.skip(Leave, controllerWrittenReason(by))
 	}
 }
 
-func undeclaredReason(by owners) string {
+func controllerWrittenReason(by owners) string {
 	return fmt.Sprintf("written by %s; to include this object, pass it as an argument or use --managers", by.names(false))
 }

@@ -149,7 +149,7 @@ func (c *model) change(ref Ref) *Change {
 	if c.changes[ref] == nil {
 		c.changes[ref] = &Change{Ref: ref}
 		if obj := c.live[ref]; obj != nil {
-			c.changes[ref] = &Change{Ref: ref, Existed: true, Was: c.encode(obj), Last: c.encode(obj)}
+			c.changes[ref] = &Change{Ref: ref, Existed: true, Old: c.encode(obj), Last: c.encode(obj)}
 		}
 	}
 	return c.changes[ref]
@@ -167,7 +167,7 @@ func (c *model) store(ref Ref, obj *unstructured.Unstructured, manager string) {
 	if c.changes != nil {
 		change := c.change(ref)
 		if change.Last != nil {
-			change.Between = append(change.Between, change.Last)
+			change.Intermediate = append(change.Intermediate, change.Last)
 		}
 		change.Last, change.Deleted = c.encode(obj), false
 	}
@@ -271,6 +271,6 @@ func TestRemaining(t *testing.T) {
 		map[string]any{"type": "NamespaceDeletionDiscoveryFailure", "status": "True", "message": "metrics.k8s.io is stale"},
 		map[string]any{"type": "NamespaceFinalizersRemaining", "status": "True", "message": "example.com/hold in 1"},
 	}}}}
-	require.Equal(t, "metrics.k8s.io is stale; example.com/hold in 1", remaining(namespace))
-	require.Empty(t, remaining(&unstructured.Unstructured{Object: map[string]any{"status": "x"}}))
+	require.Equal(t, "metrics.k8s.io is stale; example.com/hold in 1", deletionStatus(namespace))
+	require.Empty(t, deletionStatus(&unstructured.Unstructured{Object: map[string]any{"status": "x"}}))
 }

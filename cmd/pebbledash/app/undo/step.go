@@ -20,13 +20,13 @@ const (
 	Leave
 	// Follow means that the object is not written, because its controller will update it.
 	Follow
-	// same means that there is nothing to restore. The plan omits the object.
-	same
+	// unchanged means that there is nothing to restore. The plan omits the object.
+	unchanged
 )
 
 // String returns the word that the printed plan uses for the action.
 func (a Action) String() string {
-	return [...]string{Create: "create", Update: "change", Refuse: "refuse", Leave: "leave", Follow: "leave", same: "leave"}[a]
+	return [...]string{Create: "create", Update: "change", Refuse: "refuse", Leave: "leave", Follow: "leave", unchanged: "leave"}[a]
 }
 
 // Ref names an object.

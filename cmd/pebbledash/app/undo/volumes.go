@@ -41,7 +41,7 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 	all := pastVolumes{map[string]*pastVolume{}, map[string]string{}}
 	err := p.Volumes(func(c *Change) {
 		v := &pastVolume{}
-		for _, value := range append(c.Between, c.Last) {
+		for _, value := range append(c.Intermediate, c.Last) {
 			obj, err := objects.Decode(value)
 			if err != nil {
 				obj, v.err = &unstructured.Unstructured{}, err
@@ -52,7 +52,7 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 				all.newUserOfDisk[diskOf(obj)] = c.Name
 			}
 		}
-		if c.Existed && c.Was == nil {
+		if c.Existed && c.Old == nil {
 			v.err = errors.New("the volume's state at the requested time is missing from the history")
 		}
 		all.byName[c.Name] = v
@@ -62,7 +62,7 @@ func (p *Plan) readVolumes() (pastVolumes, error) {
 
 // bind pairs a recreated claim with its former volume. It adds a step that reserves the volume for the claim.
 func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolumes, error)) error {
-	name := cmp.Or(text(claim.old, "spec", "volumeName"), text(claim.newest, "spec", "volumeName"))
+	name := cmp.Or(nestedString(claim.old, "spec", "volumeName"), nestedString(claim.newest, "spec", "volumeName"))
 	if name == "" {
 		claim.Reason += "; it had no volume yet"
 		return nil
@@ -88,7 +88,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	if err != nil {
 		return fmt.Errorf("cannot read the history of the claim's volume %s: %w", name, err)
 	}
-	volume := cmp.Or(p.byRef[ref], &Step{Ref: ref, Action: same})
+	volume := cmp.Or(p.byRef[ref], &Step{Ref: ref, Action: unchanged})
 	last, err := past.check(claim.Ref, name, live, volume.specificity == ByName)
 	if err != nil {
 		return fmt.Errorf("cannot reuse volume %s: %w", name, err)
@@ -99,7 +99,7 @@ func (p *Plan) bind(ctx context.Context, claim *Step, readPast func() (pastVolum
 	// Use the volume's newest version. Restoring an older reclaim policy could erase the disk.
 	volume.old, volume.newest, volume.reserves = last, last, true
 	volume.Action, volume.Before, volume.After = Create, nil, manifest(last)
-	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), outside.risk
+	volume.Reason, volume.Risk = "it is the volume of "+claim.String(), ruleExternalRef.risk
 	if live != nil {
 		volume.Action, volume.Before, volume.Risk = Update, volume.guardedFields(live), ""
 	}
@@ -138,8 +138,8 @@ func (past pastVolumes) check(claim Ref, name string, liveVolume *unstructured.U
 	if other := past.newUserOfDisk[diskOf(last)]; other != "" && other != name {
 		return nil, fmt.Errorf("the volume's disk has since been reused by volume %s", other)
 	}
-	policy := text(last, "spec", "persistentVolumeReclaimPolicy")
-	isReserved := claimOf(last) == claim && text(last, "spec", "claimRef", "uid") == "" && policy != "Recycle"
+	policy := nestedString(last, "spec", "persistentVolumeReclaimPolicy")
+	isReserved := claimOf(last) == claim && nestedString(last, "spec", "claimRef", "uid") == "" && policy != "Recycle"
 	switch {
 	case !slices.ContainsFunc(versions, func(v *unstructured.Unstructured) bool { return claimOf(v) == claim }):
 		return nil, errors.New("the volume was never bound to this claim")
@@ -183,7 +183,7 @@ func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 		return err
 	}
 	uid := string(claim.GetUID())
-	if claim.GetDeletionTimestamp() != nil || text(claim, "spec", "volumeName") != s.Name || uid != text(s.newest, "spec", "claimRef", "uid") {
+	if claim.GetDeletionTimestamp() != nil || nestedString(claim, "spec", "volumeName") != s.Name || uid != nestedString(s.newest, "spec", "claimRef", "uid") {
 		return nil
 	}
 	return unstructured.SetNestedField(s.After.Object, uid, "spec", "claimRef", "uid")
@@ -193,7 +193,7 @@ func (p *Plan) rebindSurvivingClaim(ctx context.Context, s *Step) error {
 // returns errChanged if the claim is gone or terminating, because Kubernetes may erase the disk of a volume whose claim
 // is deleted.
 func (p *Plan) checkClaimSurvives(ctx context.Context, s *Step) error {
-	uid := text(s.After, "spec", "claimRef", "uid")
+	uid := nestedString(s.After, "spec", "claimRef", "uid")
 	if s.Resource != volumes || uid == "" {
 		return nil
 	}
@@ -206,20 +206,20 @@ func (p *Plan) checkClaimSurvives(ctx context.Context, s *Step) error {
 
 // claimOf returns the claim that a volume is bound to or reserved for, or the zero Ref.
 func claimOf(volume *unstructured.Unstructured) Ref {
-	if name := text(volume, "spec", "claimRef", "name"); name != "" {
-		return Ref{claims, text(volume, "spec", "claimRef", "namespace"), name}
+	if name := nestedString(volume, "spec", "claimRef", "name"); name != "" {
+		return Ref{claims, nestedString(volume, "spec", "claimRef", "namespace"), name}
 	}
 	return Ref{}
 }
 
 func isRetained(volume *unstructured.Unstructured) bool {
-	return text(volume, "spec", "persistentVolumeReclaimPolicy") == "Retain"
+	return nestedString(volume, "spec", "persistentVolumeReclaimPolicy") == "Retain"
 }
 
 // diskOf returns a string that identifies the storage behind a volume.
 func diskOf(volume *unstructured.Unstructured) string {
-	if handle := text(volume, "spec", "csi", "volumeHandle"); handle != "" {
-		return text(volume, "spec", "csi", "driver") + " " + handle
+	if handle := nestedString(volume, "spec", "csi", "volumeHandle"); handle != "" {
+		return nestedString(volume, "spec", "csi", "driver") + " " + handle
 	}
 	spec, _ := nested(volume, "spec").(map[string]any)
 	source := maps.Clone(spec)

@@ -7,27 +7,27 @@ import (
 	"strings"
 )
 
-// Number is a numeric setting for one resource, as in --watch-cache-sizes=pods#5000.
-type Number struct {
+// ResourceSetting is a numeric setting for one resource, as in --watch-cache-sizes=pods#5000.
+type ResourceSetting struct {
 	// Resource is the resource's name as the user wrote it: <resource>, or <API group>/<resource>.
 	Resource string
 	// Path is the resource's key prefix, relative to kube-apiserver's --etcd-prefix. It ends in a slash, as in "pods/".
-	Path string
-	N    int
+	Path  string
+	Value int
 }
 
 // String formats n as on the command line, such as pods#5000.
-func (n Number) String() string { return n.Resource + "#" + strconv.Itoa(n.N) }
+func (n ResourceSetting) String() string { return n.Resource + "#" + strconv.Itoa(n.Value) }
 
-// Numbers holds one Number per resource, sorted by resource.
-type Numbers []Number
+// ResourceSettings holds one Number per resource, sorted by resource.
+type ResourceSettings []ResourceSetting
 
-// ParseNumbers parses a list such as "pods#5000,apps/deployments#100". Each number must be in [minN, maxN].
-func ParseNumbers(text string, minN, maxN int) (Numbers, error) {
+// ParseResourceSettings parses a list such as "pods#5000,apps/deployments#100". Each number must be in [minN, maxN].
+func ParseResourceSettings(text string, minN, maxN int) (ResourceSettings, error) {
 	if strings.TrimSpace(text) == "" {
 		return nil, nil
 	}
-	var numbers Numbers
+	var numbers ResourceSettings
 	seen := map[string]string{} // seen maps each path to the entry that named it.
 	for s := range strings.SplitSeq(text, ",") {
 		s = strings.TrimSpace(s)
@@ -47,14 +47,14 @@ func ParseNumbers(text string, minN, maxN int) (Numbers, error) {
 			return nil, fmt.Errorf("both %s and %s refer to the keys under %s/; remove one of the two", before, s, path)
 		}
 		seen[path] = s
-		numbers = append(numbers, Number{resource, path + "/", n})
+		numbers = append(numbers, ResourceSetting{resource, path + "/", n})
 	}
-	slices.SortFunc(numbers, func(a, b Number) int { return strings.Compare(a.Resource, b.Resource) })
+	slices.SortFunc(numbers, func(a, b ResourceSetting) int { return strings.Compare(a.Resource, b.Resource) })
 	return numbers, nil
 }
 
 // String returns the command-line form.
-func (numbers Numbers) String() string {
+func (numbers ResourceSettings) String() string {
 	texts := make([]string, 0, len(numbers))
 	for _, n := range numbers {
 		texts = append(texts, n.String())

@@ -22,7 +22,7 @@ func TestFuseOpenWaitsForDamagedDatabase(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			clk := clock.NewManual(time.Unix(0, 0))
 			cfg := Config{Dir: "db", FS: vfs.NewMem(), Clock: clk, Logger: slog.New(slog.DiscardHandler)}
-			fuse := NewFuse(func(err error) error { return err })
+			fuse := NewBreaker(func(err error) error { return err })
 			release, result := make(chan struct{}), make(chan error, 1)
 			go func() {
 				result <- fuse.Open(cfg, func(*DB) error {
@@ -52,7 +52,7 @@ func TestFuseOpenWaitsForDamagedDatabase(t *testing.T) {
 // Pebble can find damage before its Open has returned. Fuse.Open must close the database in this case too.
 func TestFuseOpenClosesDatabaseDamagedDuringOpen(t *testing.T) {
 	cfg := Config{
-		Dir: filepath.Join(t.TempDir(), "db"), Log: true,
+		Dir: filepath.Join(t.TempDir(), "db"), EnableWAL: true,
 		Clock: clock.NewManual(time.Unix(0, 0)), Logger: slog.New(slog.DiscardHandler),
 	}
 	// Leave many overlapping tables and an unflushed row. The next Open flushes the row, which starts an LSM compaction.
@@ -72,7 +72,7 @@ func TestFuseOpenClosesDatabaseDamagedDuringOpen(t *testing.T) {
 	table[0] ^= 0xff
 	require.NoError(t, os.WriteFile(tables[0], table, 0o600))
 
-	err = NewFuse(func(err error) error { return err }).Open(cfg, func(*DB) error { return nil })
+	err = NewBreaker(func(err error) error { return err }).Open(cfg, func(*DB) error { return nil })
 	require.True(t, IsBroken(err), "%v", err)
 	lock, err := pebble.LockDirectory(cfg.Dir, vfs.Default)
 	require.NoError(t, err, "the database is still open")
@@ -81,9 +81,9 @@ func TestFuseOpenClosesDatabaseDamagedDuringOpen(t *testing.T) {
 
 // A database behind a Fuse must have no blob files, because Pebble panics if it opens a corrupt one.
 func TestFuseOpenWritesNoBlobFiles(t *testing.T) {
-	cfg := Config{Dir: t.TempDir(), Log: true, Logger: slog.New(slog.DiscardHandler)}
+	cfg := Config{Dir: t.TempDir(), EnableWAL: true, Logger: slog.New(slog.DiscardHandler)}
 	var db *DB
-	require.NoError(t, NewFuse(func(err error) error { return err }).Open(cfg, func(opened *DB) error {
+	require.NoError(t, NewBreaker(func(err error) error { return err }).Open(cfg, func(opened *DB) error {
 		db = opened
 		return nil
 	}))

@@ -45,13 +45,13 @@ type sheet struct {
 	columns []*metric
 }
 
-// book holds all measurements by table, row and server. Each repetition of a measurement adds one sample.
-type book struct {
-	peers []peer
-	pages []*page
+// resultSet holds all measurements by table, row and server. Each repetition of a measurement adds one sample.
+type resultSet struct {
+	peers  []peer
+	tables []*resultTable
 }
 
-type page struct {
+type resultTable struct {
 	sheet
 	rows []*row
 }
@@ -62,8 +62,8 @@ type row struct {
 }
 
 // add records a sample. Tables and rows keep the order in which they are first added.
-func (b *book) add(s sheet, name string, peerIndex int, one sample) {
-	p := b.page(s)
+func (b *resultSet) add(s sheet, name string, peerIndex int, one sample) {
+	p := b.table(s)
 	j := slices.IndexFunc(p.rows, func(r *row) bool { return r.name == name })
 	if j < 0 {
 		j = len(p.rows)
@@ -72,19 +72,19 @@ func (b *book) add(s sheet, name string, peerIndex int, one sample) {
 	p.rows[j].samples[peerIndex] = append(p.rows[j].samples[peerIndex], one)
 }
 
-// page returns the table of results that s describes, and creates the table if necessary.
-func (b *book) page(s sheet) *page {
-	i := slices.IndexFunc(b.pages, func(p *page) bool { return p.name == s.name })
+// table returns the table of results that s describes, and creates the table if necessary.
+func (b *resultSet) table(s sheet) *resultTable {
+	i := slices.IndexFunc(b.tables, func(p *resultTable) bool { return p.name == s.name })
 	if i < 0 {
-		i = len(b.pages)
-		b.pages = append(b.pages, &page{sheet: s})
+		i = len(b.tables)
+		b.tables = append(b.tables, &resultTable{sheet: s})
 	}
-	return b.pages[i]
+	return b.tables[i]
 }
 
 // write prints the tables that have rows.
-func (b *book) write(w io.Writer) error {
-	for _, p := range b.pages {
+func (b *resultSet) write(w io.Writer) error {
+	for _, p := range b.tables {
 		if len(p.rows) == 0 {
 			continue
 		}
@@ -106,7 +106,7 @@ func (b *book) write(w io.Writer) error {
 }
 
 // writeRow prints a line of results for each server. It then prints the ratios between each server and the last server.
-func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
+func (b *resultSet) writeRow(w io.Writer, columns []*metric, r *row) {
 	first, last := r.name, len(b.peers)-1
 	for i, samples := range r.samples {
 		if len(samples) == 0 {
@@ -131,9 +131,9 @@ func (b *book) writeRow(w io.Writer, columns []*metric, r *row) {
 	}
 }
 
-func (b *book) records() []record.Row {
+func (b *resultSet) records() []record.Row {
 	var rows []record.Row
-	for _, p := range b.pages {
+	for _, p := range b.tables {
 		for _, r := range p.rows {
 			for who, samples := range r.samples {
 				if len(samples) == 0 {

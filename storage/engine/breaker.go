@@ -17,42 +17,42 @@ const closeTimeout = 10 * time.Second
 // be reused.
 var ErrStillOpen = errors.New("engine: the damaged database did not close, so it cannot be replaced; restart the member")
 
-// Fuse keeps the process running if a non-essential database, such as the history, fails. Callers run
-// all database operations through [Fuse.Do], which returns an error once the database has failed. A Fuse is safe for
+// Breaker keeps the process running if a non-essential database, such as the history, fails. Callers run
+// all database operations through [Breaker.Do], which returns an error once the database has failed. A Fuse is safe for
 // concurrent use.
-type Fuse struct {
+type Breaker struct {
 	onFailure func(error) error
-	blowing   atomic.Bool
-	blown     chan struct{}
-	err       error // valid once the channel Fuse.blown is closed
+	failed    atomic.Bool
+	failedCh  chan struct{}
+	err       error // valid once the channel Breaker.failedCh is closed
 }
 
-// NewFuse returns a new [Fuse]. onFailure converts the database's first failure into the error that Do and Err return.
-func NewFuse(onFailure func(error) error) *Fuse {
-	return &Fuse{onFailure: onFailure, blown: make(chan struct{})}
+// NewBreaker returns a new [Breaker]. onFailure converts the database's first failure into the error that Do and Err return.
+func NewBreaker(onFailure func(error) error) *Breaker {
+	return &Breaker{onFailure: onFailure, failedCh: make(chan struct{})}
 }
 
 // Fatal records a failure of the database. Use this method as the callback Config.Fatal or ReadConfig.Fatal.
-func (f *Fuse) Fatal(err error) {
-	if f.blowing.CompareAndSwap(false, true) {
+func (f *Breaker) Fatal(err error) {
+	if f.failed.CompareAndSwap(false, true) {
 		f.err = f.onFailure(err)
-		close(f.blown)
+		close(f.failedCh)
 	}
 }
 
 // Err returns the failure of the database, or nil.
-func (f *Fuse) Err() error {
-	if !f.blowing.Load() {
+func (f *Breaker) Err() error {
+	if !f.failed.Load() {
 		return nil
 	}
-	<-f.blown
+	<-f.failedCh
 	return f.err
 }
 
 // Do calls fn and returns its error. If the database fails before or during the call, Do returns that failure at once.
 //
 // NB: Do does not wait for fn in that case, so fn may keep running after Do has returned.
-func (f *Fuse) Do(fn func() error) error {
+func (f *Breaker) Do(fn func() error) error {
 	if err := f.Err(); err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (f *Fuse) Do(fn func() error) error {
 			return failure
 		}
 		return err
-	case <-f.blown:
+	case <-f.failedCh:
 		return f.err
 	}
 }
@@ -84,7 +84,7 @@ func (f *Fuse) Do(fn func() error) error {
 //
 // A damaged database is closed before Open returns, so that the caller can safely replace its directory. If closing
 // times out, the returned error wraps ErrStillOpen.
-func (f *Fuse) Open(cfg Config, load func(*DB) error) error {
+func (f *Breaker) Open(cfg Config, load func(*DB) error) error {
 	cfg.Fatal = f.Fatal
 	// Use no blob files. Pebble 2.1.7 panics if it opens a corrupt one, and a Fuse cannot recover from a panic in an
 	// LSM compaction.

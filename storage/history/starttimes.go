@@ -10,15 +10,15 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// tableForgotten records how far back the history reaches. It has one row for each resource with its own retention
+// tableStartTimes records how far back the history reaches. It has one row for each resource with its own retention
 // limits, and one row for all other keys. A row holds the time before which versions may be missing, or 0 if none are
 // missing. If the history is disabled, all versions are missing, so the row holds a time in the far future.
 //
 // A resource keeps its row when it returns to the default limits, because its deleted versions remain missing.
 
-// readForgotten loads st.forgotten from tableForgotten.
-func (st *Store) readForgotten() error {
-	return each(st.db, tableForgotten, func(key, row []byte) error {
+// readStartTimes loads st.forgotten from tableStartTimes.
+func (st *Store) readStartTimes() error {
+	return each(st.db, tableStartTimes, func(key, row []byte) error {
 		if len(row) != 8 {
 			return fmt.Errorf("%w: malformed row with key %x and value %x", errBadCoverage, key, row)
 		}
@@ -26,43 +26,43 @@ func (st *Store) readForgotten() error {
 		if ms := binary.BigEndian.Uint64(row); ms > 0 {
 			t = time.UnixMilli(int64(ms))
 		}
-		st.forgotten[string(key[1:len(key)-1])] = t
+		st.startTimes[string(key[1:len(key)-1])] = t
 		return nil
 	})
 }
 
-func setForgotten(batch *engine.Batch, class string, t time.Time) error {
+func setStartTime(batch *engine.Batch, class string, t time.Time) error {
 	var ms uint64
 	if !t.IsZero() {
 		ms = uint64(t.UnixMilli())
 	}
-	return batch.Set(engine.AppendPrefix(append([]byte{tableForgotten}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
+	return batch.Set(engine.AppendPrefix(append([]byte{tableStartTimes}, class...)), binary.BigEndian.AppendUint64(nil, ms), nil)
 }
 
 // minYear is the earliest plausible year. A clock that shows an earlier year has not been set since the machine booted.
 const minYear = 2026
 
-// updateForgotten updates the start time of each resource's history after a configuration change. For example, if the
+// updateStartTimes updates the start time of each resource's history after a configuration change. For example, if the
 // history has just been turned on for pods, that history starts now.
-func (st *Store) updateForgotten() error {
+func (st *Store) updateStartTimes() error {
 	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
 	keeps := func(class string, does bool) {
-		t, known := st.forgotten[class]
+		t, known := st.startTimes[class]
 		if !known {
 			// This resource has used the default limits so far, so it inherits the start time of the default class.
 			// That class has the name "".
-			t = st.forgotten[""]
+			t = st.startTimes[""]
 		}
 		if !does {
-			t = Latest
-		} else if t.Equal(Latest) || t.After(now) && now.Year() >= minYear {
+			t = MaxTime
+		} else if t.Equal(MaxTime) || t.After(now) && now.Year() >= minYear {
 			// Either the history was disabled until now, or it was trimmed while the clock was set to a future time.
 			t = now
 		}
 		after[class] = t
 	}
-	for class := range st.forgotten {
+	for class := range st.startTimes {
 		keeps(class, st.cfg.Limits.keeps())
 	}
 	for _, c := range st.classes.all {
@@ -71,11 +71,11 @@ func (st *Store) updateForgotten() error {
 	batch := st.db.NewBatch()
 	defer func() { _ = batch.Close() }()
 	for class, t := range after {
-		if err := setForgotten(batch, class, t); err != nil {
+		if err := setStartTime(batch, class, t); err != nil {
 			return err
 		}
 	}
-	st.forgotten = after
+	st.startTimes = after
 	return batch.Commit(engine.Sync)
 }
 
@@ -90,7 +90,7 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	defer func() { _ = batch.Close() }()
 	noted := map[string]time.Time{}
 	st.mu.Lock()
-	for name, t := range st.forgotten {
+	for name, t := range st.startTimes {
 		// If a resource has been removed from the configuration, byName yields 0, the index of the default retention
 		// limits.
 		if match(st.classes.byName[name]) && t.Before(until) {
@@ -99,20 +99,20 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 	}
 	st.mu.Unlock()
 	for name, t := range noted {
-		if err := setForgotten(batch, name, t); err != nil {
+		if err := setStartTime(batch, name, t); err != nil {
 			return err
 		}
 	}
-	if err := st.forgetUsage(batch, s, match, rev); err != nil {
+	if err := st.deleteUsage(batch, s, match, rev); err != nil {
 		return err
 	}
 	if err := batch.Commit(engine.Sync); err != nil {
 		return err
 	}
 	st.mu.Lock()
-	maps.Copy(st.forgotten, noted)
+	maps.Copy(st.startTimes, noted)
 	st.mu.Unlock()
-	st.Slots.Add(1)
+	st.SlotTrims.Add(1)
 	return nil
 }
 
@@ -140,11 +140,11 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 			ok = false
 			continue
 		}
-		later(st.forgotten[c.name], c.Limits)
+		later(st.startTimes[c.name], c.Limits)
 	}
 	// A resource that now uses the default limits may once have had stricter limits of its own. Its history may
 	// therefore start later than that of the default class.
-	for name, t := range st.forgotten {
+	for name, t := range st.startTimes {
 		if _, own := st.classes.byName[name]; !own && name != "" && st.cfg.Limits.keeps() && st.classes.touches(name, span) {
 			later(t, st.cfg.Limits)
 		}
@@ -153,16 +153,16 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 }
 
 // Horizon returns the start time of the given key's history. If the history is turned off for the key, Horizon returns
-// [Latest], a time in the far future.
+// [MaxTime], a time in the far future.
 func (st *Store) Horizon(key []byte) time.Time {
 	c := st.classes.all[st.classes.ranges[st.classes.rangeOf(key)].class]
 	if !c.keeps() {
-		return Latest
+		return MaxTime
 	}
 	horizon := st.cfg.Clock.Now().Add(-c.Retention)
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if forgotten := st.forgotten[c.name]; forgotten.After(horizon) {
+	if forgotten := st.startTimes[c.name]; forgotten.After(horizon) {
 		return forgotten
 	}
 	return horizon

@@ -10,12 +10,12 @@ import (
 	"sync/atomic"
 )
 
-// amnesiaGuard stops a member from taking part in raft if the member has lost its data. Such a member could help to
+// dataLossGuard stops a member from taking part in raft if the member has lost its data. Such a member could help to
 // elect a leader that lacks acknowledged writes.
 //
 // An initial member with an empty log cannot tell whether it is new or its disk was wiped. So it drops all raft
 // messages until its peers confirm that it is new. If the peers are down, it keeps asking.
-type amnesiaGuard struct {
+type dataLossGuard struct {
 	*env
 	backend *backend
 	network *network
@@ -31,7 +31,7 @@ type amnesiaGuard struct {
 }
 
 // looksNew reports whether this member appears to be bootstrapping a multi-member cluster for the first time.
-func (g *amnesiaGuard) looksNew() bool {
+func (g *dataLossGuard) looksNew() bool {
 	return !g.id.Joined && len(g.id.Voters) > 1 && g.backend.core.log.IsUnused()
 }
 
@@ -39,11 +39,11 @@ func (g *amnesiaGuard) looksNew() bool {
 // drops raft messages until its peers confirm that it is new.
 //
 // Call arm after handling --force-new-cluster, which writes to the log.
-func (g *amnesiaGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
+func (g *dataLossGuard) arm() { g.unconfirmed.Store(g.looksNew()) }
 
 // awaitUsedLog waits until a newly bootstrapped member has written to its raft log. Call it before publishing the
 // client URLs, because a member with published URLs and an empty log is assumed to have lost its data.
-func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
+func (g *dataLossGuard) awaitUsedLog(ctx context.Context) (err error) {
 	for g.looksNew() && err == nil {
 		err = g.await(ctx, nil, g.cfg.TickInterval)
 	}
@@ -52,7 +52,7 @@ func (g *amnesiaGuard) awaitUsedLog(ctx context.Context) (err error) {
 
 // confirm asks a peer whether this member has run before. A member that has run before but has an empty raft log has
 // lost its data, and is stopped. The caller must try again after an error.
-func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
+func (g *dataLossGuard) confirm(ctx context.Context, other uint64) error {
 	if !g.unconfirmed.Load() {
 		return nil
 	}
@@ -64,8 +64,8 @@ func (g *amnesiaGuard) confirm(ctx context.Context, other uint64) error {
 	if err != nil {
 		return err
 	}
-	self, _ := find(answer.Members, g.id.MemberID)
-	mismatch := sameRoutes(g.cfg, answer)
+	self, _ := findMember(answer.Members, g.id.MemberID)
+	mismatch := checkRoutesMatch(g.cfg, answer)
 	switch {
 	case len(answer.Members) == 0:
 		return fmt.Errorf("member %s is still joining, and does not have the member list yet", FormatID(other))
