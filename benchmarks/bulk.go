@@ -92,22 +92,22 @@ func bulkKey(i int) []byte {
 	return fmt.Appendf(nil, "%snode-%08d.17f3a9c2b4d5e6f7-and-some-more-of-a-name", bulkPrefix, i)
 }
 
-// flag returns the command-line name of b.
-func (b deleteMethod) flag() string { return strings.ReplaceAll(b.name, " ", "-") }
+// flag returns the command-line name of m.
+func (m deleteMethod) flag() string { return strings.ReplaceAll(m.name, " ", "-") }
 
 // runBulk measures each way of deleting keys. The number of keys grows tenfold at each step, from t.minKeys to t.keys.
 func runBulk(ctx context.Context, t *turn) error {
 	for keys := min(t.minKeys, t.keys); keys <= t.keys; keys *= 10 {
-		for _, b := range t.deleteMethods {
-			if err := t.runBulk(ctx, b, keys); err != nil {
-				return fmt.Errorf("the bulk delete benchmark failed (%d keys, method: %s): %w", keys, b.name, err)
+		for _, method := range t.deleteMethods {
+			if err := t.runBulk(ctx, method, keys); err != nil {
+				return fmt.Errorf("the bulk delete benchmark failed (%d keys, method: %s): %w", keys, method.name, err)
 			}
 		}
 	}
 	return nil
 }
 
-func (t *turn) runBulk(ctx context.Context, b deleteMethod, keys int) (err error) {
+func (t *turn) runBulk(ctx context.Context, method deleteMethod, keys int) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, bulkTimeout)
 	defer cancel()
 	server, stop, err := t.start(ctx, t.maxQuota())
@@ -126,7 +126,7 @@ func (t *turn) runBulk(ctx context.Context, b deleteMethod, keys int) (err error
 	defer conn.Close()
 	kv, maintenance := pb.NewKVClient(conn), pb.NewMaintenanceClient(conn)
 	leases := pb.NewLeaseClient(conn)
-	ids, err := grantBulk(ctx, leases, b.leases)
+	ids, err := grantBulk(ctx, leases, method.leases)
 	if err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (t *turn) runBulk(ctx context.Context, b deleteMethod, keys int) (err error
 	if err := fill.Run(ctx, load); err != nil {
 		return err
 	}
-	was, err := maintenance.Status(ctx, &pb.StatusRequest{})
+	statusBefore, err := maintenance.Status(ctx, &pb.StatusRequest{})
 	if err != nil {
 		return err
 	}
@@ -158,22 +158,22 @@ func (t *turn) runBulk(ctx context.Context, b deleteMethod, keys int) (err error
 	}
 	before := bystander.reset()
 	waitForEvents := func() error { return nil }
-	if b.watched {
+	if method.watched {
 		if waitForEvents, err = watchBulk(ctx, conn, keys); err != nil {
 			return err
 		}
 	}
 	var profiling errgroup.Group
 	profile := func() {
-		name := t.profileName("bulk-" + count(keys) + "-" + b.flag())
+		name := t.profileName("bulk-" + count(keys) + "-" + method.flag())
 		profiling.Go(func() error { return takeProfile(ctx, leader.Address, name, t.measure) })
 	}
 	began := time.Now()
-	late := 0
-	if b.run != nil {
+	numTimeouts := 0
+	if method.run != nil {
 		profile()
-		if err = b.run(ctx, kv, keys); isTimeout(err) {
-			late++
+		if err = method.run(ctx, kv, keys); isTimeout(err) {
+			numTimeouts++
 			err = waitGone(ctx, kv) // The server continues to delete after the request has timed out.
 		}
 		err = errors.Join(err, waitForEvents())
@@ -194,10 +194,10 @@ func (t *turn) runBulk(ctx context.Context, b deleteMethod, keys int) (err error
 	if err != nil {
 		return err
 	}
-	t.add(bulkSheet, count(keys)+", "+b.name, sample{
+	t.add(bulkSheet, count(keys)+", "+method.name, sample{
 		tookSeconds: took.Seconds(), quietPause: before.Seconds() * 1000, putPause: puts.Seconds() * 1000, watchPause: watches.Seconds() * 1000,
-		memory: mib(peak), termChanges: float64(after.RaftTerm - was.RaftTerm),
-		timeouts: float64(late + bystander.timeouts),
+		memory: mib(peak), termChanges: float64(after.RaftTerm - statusBefore.RaftTerm),
+		timeouts: float64(numTimeouts + bystander.timeouts),
 	})
 	return nil
 }
@@ -210,12 +210,12 @@ func watchBulk(ctx context.Context, conn *grpc.ClientConn, keys int) (wait func(
 	}
 	var g errgroup.Group
 	g.Go(func() error {
-		for got := 0; got < keys; {
+		for received := 0; received < keys; {
 			var r pb.WatchResponse
 			if err := stream.RecvMsg(&r); err != nil {
 				return err
 			}
-			if got += len(r.Events); r.Canceled {
+			if received += len(r.Events); r.Canceled {
 				return fmt.Errorf("the watch was canceled: %s", r.CancelReason)
 			}
 		}
@@ -224,7 +224,7 @@ func watchBulk(ctx context.Context, conn *grpc.ClientConn, keys int) (wait func(
 	return g.Wait, nil
 }
 
-// isTimeout reports whether an error is a timeout.
+// isTimeout reports whether err has the gRPC code Unavailable or DeadlineExceeded.
 func isTimeout(err error) bool {
 	code := status.Code(err)
 	return code == codes.Unavailable || code == codes.DeadlineExceeded

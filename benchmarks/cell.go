@@ -82,9 +82,9 @@ func (c *cell) checkLeader(ctx context.Context) error {
 	return nil
 }
 
-func (c *cell) read(usage, led *process.Usage, own *time.Duration) (err error) {
-	*own = sysmon.CPUTime()
-	if *led, err = c.leader.Usage(); err != nil {
+func (c *cell) read(usage, leaderUsage *process.Usage, clientCPUTime *time.Duration) (err error) {
+	*clientCPUTime = sysmon.CPUTime()
+	if *leaderUsage, err = c.leader.Usage(); err != nil {
 		return err
 	}
 	*usage, err = c.server.Usage()

@@ -70,13 +70,13 @@ func runConsole(ctx context.Context, t *turn) (err error) {
 		}
 		t.add(consoleSheet, p.name, one)
 	}
-	for _, beside := range []struct {
+	for _, background := range []struct {
 		name  string
 		pages []consolePage
 	}{{"nothing", nil}, {"pages", pages}, {"searches", searches}} {
 		one, err := t.measurePutsDuring(ctx, server, func(ctx context.Context) error {
-			for i := 0; beside.pages != nil && ctx.Err() == nil; i++ {
-				if _, err := firstContent(ctx, base+"/console/"+beside.pages[i%len(beside.pages)].path); err != nil && ctx.Err() == nil {
+			for i := 0; background.pages != nil && ctx.Err() == nil; i++ {
+				if _, err := firstContent(ctx, base+"/console/"+background.pages[i%len(background.pages)].path); err != nil && ctx.Err() == nil {
 					return err
 				}
 			}
@@ -86,7 +86,7 @@ func runConsole(ctx context.Context, t *turn) (err error) {
 		if err != nil {
 			return err
 		}
-		t.add(besidePagesSheet, beside.name, one)
+		t.add(besidePagesSheet, background.name, one)
 	}
 	return nil
 }
@@ -158,9 +158,9 @@ func encode(obj runtime.Object) []byte {
 }
 
 func managedFieldsEntry(manager, fields string) metav1.ManagedFieldsEntry {
-	at := metav1.NewTime(time.Now())
+	now := metav1.NewTime(time.Now())
 	return metav1.ManagedFieldsEntry{
-		Manager: manager, Operation: metav1.ManagedFieldsOperationUpdate, APIVersion: "v1", Time: &at, FieldsType: "FieldsV1",
+		Manager: manager, Operation: metav1.ManagedFieldsOperationUpdate, APIVersion: "v1", Time: &now, FieldsType: "FieldsV1",
 		FieldsV1: metav1.NewFieldsV1(fields),
 	}
 }
@@ -199,11 +199,11 @@ func nodeValue(i int) []byte {
 }
 
 // measurePage loads one page repeatedly (see pageRequests), and measures the latency and the server's extra memory.
-func measurePage(ctx context.Context, server process.Cluster, at string) (sample, error) {
+func measurePage(ctx context.Context, server process.Cluster, pageURL string) (sample, error) {
 	var took []time.Duration
 	c, err := measureFromIdle(server, func() error {
 		for range pageRequests {
-			first, err := firstContent(ctx, at)
+			first, err := firstContent(ctx, pageURL)
 			if err != nil {
 				return err
 			}
@@ -220,8 +220,8 @@ const placeholder = "data-again"
 
 // firstContent requests a page repeatedly until the response is no longer a placeholder. It returns the time from
 // sending the first request to receiving the headers of the last response.
-func firstContent(ctx context.Context, at string) (time.Duration, error) {
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, at, http.NoBody)
+func firstContent(ctx context.Context, pageURL string) (time.Duration, error) {
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, pageURL, http.NoBody)
 	if err != nil {
 		return 0, err
 	}
@@ -233,7 +233,7 @@ func firstContent(ctx context.Context, at string) (time.Duration, error) {
 		first := time.Since(began)
 		text, err := io.ReadAll(a.Body)
 		if err = errors.Join(err, a.Body.Close()); err == nil && a.StatusCode != http.StatusOK {
-			err = fmt.Errorf("GET %s failed with status %s: %.500s", at, a.Status, text)
+			err = fmt.Errorf("GET %s failed with status %s: %.500s", pageURL, a.Status, text)
 		}
 		if err != nil || !bytes.Contains(text, []byte(placeholder)) {
 			return first, err

@@ -47,7 +47,7 @@ func runFailover(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	var next, back []time.Duration
+	var failoverTimes, restartTimes []time.Duration
 	for i := range t.kills {
 		leader, err := cluster.Leader(ctx)
 		if err != nil {
@@ -57,20 +57,20 @@ func runFailover(ctx context.Context, t *turn) (err error) {
 		if err != nil {
 			return fmt.Errorf("failover test %d failed: %w", i+1, err)
 		}
-		next = append(next, took)
+		failoverTimes = append(failoverTimes, took)
 		if err := leader.Start(ctx); err != nil {
 			return err
 		}
-		back = append(back, leader.StartupTime)
+		restartTimes = append(restartTimes, leader.StartupTime)
 		if err := openloop.Sleep(ctx, restartPause); err != nil {
 			return err
 		}
 	}
-	slices.Sort(next)
-	slices.Sort(back)
+	slices.Sort(failoverTimes)
+	slices.Sort(restartTimes)
 	t.add(failoverSheet, fmt.Sprint(t.kills), sample{
-		failoverMedian: milliseconds(next, 0.5), worst: milliseconds(next, 1),
-		failoverMin: milliseconds(next, 0), restartMedian: milliseconds(back, 0.5),
+		failoverMedian: milliseconds(failoverTimes, 0.5), worst: milliseconds(failoverTimes, 1),
+		failoverMin: milliseconds(failoverTimes, 0), restartMedian: milliseconds(restartTimes, 0.5),
 	})
 	return nil
 }

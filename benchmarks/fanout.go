@@ -80,13 +80,13 @@ func runFanout(ctx context.Context, t *turn, shape fanoutShape) (err error) {
 		return err
 	}
 	var before, after process.Usage
-	var watching, peak int64
+	var peakWithWatchers, peak int64
 	profiled := make(chan error, 1)
 	profile := t.profileName(fmt.Sprintf("fanout-%d-%d-%d", shape.watchers, shape.perStream, shape.rate))
 	report, err := fanout.Run(ctx, fanout.Config{
 		Address: server.Address, Watchers: shape.watchers, PerStream: shape.perStream, Rate: shape.rate, Warmup: p.warmup, Measure: p.measure,
 		Watching: func() (err error) {
-			watching, err = server.PeakBytes()
+			peakWithWatchers, err = server.PeakBytes()
 			return err
 		},
 		Begin: func() (err error) {
@@ -115,7 +115,7 @@ func runFanout(ctx context.Context, t *turn, shape fanoutShape) (err error) {
 		p50:      milliseconds(report.Latencies, 0.5), p99: milliseconds(report.Latencies, 0.99),
 		putRate: float64(report.Puts) / seconds, deliveryRate: delivered / seconds,
 		perResponse: delivered / float64(max(report.Responses, 1)),
-		perWatcher:  float64(watching-idle) / (1 << 10) / float64(shape.watchers),
+		perWatcher:  float64(peakWithWatchers-idle) / (1 << 10) / float64(shape.watchers),
 		memory:      mib(peak),
 	})
 	return nil

@@ -115,11 +115,11 @@ func growKeys(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	most := t.keys
+	maxKeys := t.keys
 	if process.IsEtcd(t.peer().binary) {
-		most = min(most, etcdMaxKeys)
+		maxKeys = min(maxKeys, etcdMaxKeys)
 	}
-	for from, n := 0, growthKeys; n <= most; from, n = n, 10*n {
+	for from, n := 0, growthKeys; n <= maxKeys; from, n = n, 10*n {
 		p := workload.Population{Keys: n, ValueBytes: growthValue}
 		if err := t.populate(ctx, server, p, from); err != nil {
 			return err
@@ -158,8 +158,8 @@ func growWatchers(ctx context.Context, t *turn) (err error) {
 				}
 				defer conn.Close()
 			}
-			quiet := &pb.WatchCreateRequest{Key: fmt.Appendf(nil, "/registry/benchmark/quiet/%08d", watchers)}
-			if _, err := raw.Watch(ctx, conn, quiet); err != nil {
+			idleWatch := &pb.WatchCreateRequest{Key: fmt.Appendf(nil, "/registry/benchmark/quiet/%08d", watchers)}
+			if _, err := raw.Watch(ctx, conn, idleWatch); err != nil {
 				return fmt.Errorf("cannot start watcher %d: %w", watchers, err)
 			}
 		}

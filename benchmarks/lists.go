@@ -44,9 +44,9 @@ type listSet struct{ keys, bytes int }
 
 func (s listSet) name() string { return fmt.Sprintf("%s × %d KiB", count(s.keys), s.bytes>>10) }
 
-func listSets(most int) []listSet {
+func listSets(maxKeys int) []listSet {
 	sets := []listSet{{1000, 1 << 10}, {10_000, 1 << 10}, {100_000, 1 << 10}, {1000, 15 << 10}, {10_000, 15 << 10}}
-	return slices.DeleteFunc(sets, func(s listSet) bool { return s.keys > most })
+	return slices.DeleteFunc(sets, func(s listSet) bool { return s.keys > maxKeys })
 }
 
 // runLists measures each listSet on a separate server.
@@ -70,7 +70,7 @@ func runListSet(ctx context.Context, t *turn, set listSet) (err error) {
 	if err != nil {
 		return err
 	}
-	for _, how := range listing.Methods {
+	for _, method := range listing.Methods {
 		// Restart the server, so that memory left over from the previous method is not counted.
 		if err := errors.Join(server.Stop(), server[0].Start(ctx)); err != nil {
 			return err
@@ -82,11 +82,11 @@ func runListSet(ctx context.Context, t *turn, set listSet) (err error) {
 			suffix       string
 			atOnce, rate int
 		}{{"", 1, 0}, {", beside puts", 1, listWrites}, {fmt.Sprintf(", %d at once", listsAtOnce), listsAtOnce, 0}} {
-			one, err := l.run(ctx, how, c.atOnce, c.rate)
+			one, err := l.run(ctx, method, c.atOnce, c.rate)
 			if err != nil {
-				return fmt.Errorf("%s%s: %w", how, c.suffix, err)
+				return fmt.Errorf("%s%s: %w", method, c.suffix, err)
 			}
-			t.add(listSheet, fmt.Sprintf("%s, %s%s", set.name(), how, c.suffix), one)
+			t.add(listSheet, fmt.Sprintf("%s, %s%s", set.name(), method, c.suffix), one)
 		}
 	}
 	return nil
@@ -107,7 +107,7 @@ func (l *lister) key(i int) []byte {
 
 // run measures rounds of concurrent lists, while another client writes at the given rate. atOnce is the number of
 // lists in each round.
-func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) (sample, error) {
+func (l *lister) run(ctx context.Context, method listing.Method, atOnce, rate int) (sample, error) {
 	w := openloop.Puts{Rate: float64(rate), Keys: l.set.keys, Key: l.key, ValueBytes: l.set.bytes}
 	var took, first []time.Duration
 	keys := 0
@@ -119,7 +119,7 @@ func (l *lister) run(ctx context.Context, how listing.Method, atOnce, rate int) 
 				if err != nil {
 					return err
 				}
-				results[i], err = listing.List(ctx, conn, how, listPrefix)
+				results[i], err = listing.List(ctx, conn, method, listPrefix)
 				return errors.Join(err, conn.Close())
 			})
 			if err != nil {

@@ -22,11 +22,11 @@ import (
 func describe(ctx context.Context, p *plan, dir string, args []string) (*about.About, error) {
 	a := about.New(p.commit, command(args))
 	for _, peer := range p.peers {
-		told, err := about.Versions(ctx, peer.binary)
+		versions, err := about.Versions(ctx, peer.binary)
 		if err != nil {
 			return nil, err
 		}
-		a.Add(peer.name, "%s", strings.Join(append([]string{told}, peer.args...), " "))
+		a.Add(peer.name, "%s", strings.Join(append([]string{versions}, peer.args...), " "))
 	}
 	a.Machine()
 	a.Add("generator", "%s", runtime.Version())

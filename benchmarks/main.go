@@ -89,6 +89,6 @@ func save(p *plan, mode string, a *about.About, results *resultSet, progress io.
 		return errors.Join(err, text.Close())
 	}
 	fmt.Fprintf(progress, "kept in %s\n", text.Name())
-	kept := record.File{Mode: mode, Last: p.peers[len(p.peers)-1].name, About: a.Rows, Rows: results.records()}
-	return errors.Join(a.Write(text), results.write(text), text.Close(), kept.Write(lines), lines.Close())
+	resultFile := record.File{Mode: mode, Last: p.peers[len(p.peers)-1].name, About: a.Rows, Rows: results.records()}
+	return errors.Join(a.Write(text), results.write(text), text.Close(), resultFile.Write(lines), lines.Close())
 }

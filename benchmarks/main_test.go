@@ -84,17 +84,17 @@ func TestCommand(t *testing.T) {
 }
 
 func TestBook(t *testing.T) {
-	b := &resultSet{peers: []peer{{name: "mine"}, {name: "third"}, {name: "theirs"}}}
+	results := &resultSet{peers: []peer{{name: "mine"}, {name: "third"}, {name: "theirs"}}}
 	load := sheet{"put", "put, 256 B", "conns/clients", []*metric{serverCPU, rate}}
 	// The machine is half as fast in the second repetition, which must not change the ratio.
 	for _, slow := range []float64{1, 2} {
-		b.add(load, "1/2", 0, sample{serverCPU: 10 * slow, rate: 5})
-		b.add(load, "1/2", 2, sample{serverCPU: 40 * slow})
+		results.add(load, "1/2", 0, sample{serverCPU: 10 * slow, rate: 5})
+		results.add(load, "1/2", 2, sample{serverCPU: 40 * slow})
 	}
-	b.add(load, "8/64", 1, sample{serverCPU: 3})
-	b.add(load, "8/64", 1, sample{})
+	results.add(load, "8/64", 1, sample{serverCPU: 3})
+	results.add(load, "8/64", 1, sample{})
 	var text strings.Builder
-	require.NoError(t, b.write(&text))
+	require.NoError(t, results.write(&text))
 	require.Contains(t, text.String(), "put, 256 B")
 	require.Regexp(t, `1/2 +mine +15.0 \(10.0-20.0\)`, text.String())
 	require.Regexp(t, `theirs +60.0 \(40.0-80.0\)`, text.String())
@@ -102,7 +102,7 @@ func TestBook(t *testing.T) {
 	require.NotContains(t, text.String(), "third : theirs", "third and theirs share no row")
 	require.Regexp(t, `8/64 +third +3.00 +-`, text.String(), "a missing measurement must not be shown as zero")
 
-	rows := b.records()
+	rows := results.records()
 	require.Len(t, rows, 3)
 	require.Equal(t, record.Row{
 		Sheet: "put", Title: "put, 256 B", First: "conns/clients", Row: "1/2", Peer: "mine",

@@ -47,7 +47,7 @@ var (
 // count at which the p99 latency stays within mixMaxP99.
 func runMix(ctx context.Context, t *turn) error {
 	if t.find {
-		most, err := largest(t.nodes[0], findMaxNodes, findSteps, func(n int) (bool, error) {
+		maxNodes, err := largest(t.nodes[0], findMaxNodes, findSteps, func(n int) (bool, error) {
 			report, err := measureMix(ctx, t, n)
 			if errors.Is(err, mix.ErrNotServed) {
 				fmt.Fprintf(t.progress, "%d nodes: %v\n", n, err)
@@ -63,7 +63,7 @@ func runMix(ctx context.Context, t *turn) error {
 		if err != nil {
 			return err
 		}
-		t.add(mixMostSheet, "", sample{mostNodes: float64(most)})
+		t.add(mixMostSheet, "", sample{mostNodes: float64(maxNodes)})
 		return nil
 	}
 	for _, n := range t.nodes {
@@ -81,33 +81,33 @@ func meetsMixSLO(r *mix.Report) bool {
 		milliseconds(r.LatenciesOf(mix.Renew), 0.99) <= mixMaxP99.Seconds()*1000
 }
 
-// largest returns an estimate of the largest n in [first, most] for which ok(n) is true, or 0 if there is none. It
+// largest returns an estimate of the largest n in [first, limit] for which ok(n) is true, or 0 if there is none. It
 // doubles n until ok(n) is false, and then bisects for the given number of steps.
-func largest(first, most, steps int, ok func(n int) (bool, error)) (int, error) {
-	good, bad := 0, 0
+func largest(first, limit, steps int, ok func(n int) (bool, error)) (int, error) {
+	highestPass, lowestFail := 0, 0
 	try := func(n int) error {
-		fine, err := ok(n)
-		if fine {
-			good = n
+		passed, err := ok(n)
+		if passed {
+			highestPass = n
 		} else {
-			bad = n
+			lowestFail = n
 		}
 		return err
 	}
-	for n := first; bad == 0 && n <= most; n *= 2 {
+	for n := first; lowestFail == 0 && n <= limit; n *= 2 {
 		if err := try(n); err != nil {
 			return 0, err
 		}
 	}
-	if good == 0 || bad == 0 {
-		return good, nil
+	if highestPass == 0 || lowestFail == 0 {
+		return highestPass, nil
 	}
 	for range steps {
-		if err := try((good + bad) / 2); err != nil {
+		if err := try((highestPass + lowestFail) / 2); err != nil {
 			return 0, err
 		}
 	}
-	return good, nil
+	return highestPass, nil
 }
 
 // overrideResources lists the resources that each get a separate address if the -overrides flag is set.
@@ -123,13 +123,13 @@ func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource stri
 	var args []string
 	peer := t.peer()
 	if peer.overrides && !process.IsEtcd(peer.binary) {
-		free, err := ports.Free(len(overrideResources))
+		freeAddresses, err := ports.Free(len(overrideResources))
 		if err != nil {
 			return nil, nil, nil, err
 		}
 		for i, group := range overrideResources {
-			addresses[group] = free[i]
-			args = append(args, "--group-listen-client-urls="+group+"=http://"+free[i])
+			addresses[group] = freeAddresses[i]
+			args = append(args, "--group-listen-client-urls="+group+"=http://"+freeAddresses[i])
 		}
 	}
 	servers, stop, err := t.start(ctx, append(args, t.maxQuota())...)
@@ -138,12 +138,12 @@ func startMix(ctx context.Context, t *turn) (process.Cluster, func(resource stri
 	}
 	if peer.overrides && process.IsEtcd(peer.binary) {
 		for _, group := range overrideResources {
-			more, stopOne, err := t.start(ctx, t.maxQuota())
+			extraServer, stopOne, err := t.start(ctx, t.maxQuota())
 			if err != nil {
 				return nil, nil, nil, errors.Join(err, stop())
 			}
-			addresses[group] = more[0].Address
-			servers = append(servers, more...)
+			addresses[group] = extraServer[0].Address
+			servers = append(servers, extraServer...)
 			before := stop
 			stop = func() error { return errors.Join(stopOne(), before()) }
 		}
@@ -159,14 +159,14 @@ func measureMix(ctx context.Context, t *turn, nodes int) (report *mix.Report, er
 	}
 	defer func() { err = errors.Join(err, stop()) }()
 	var before, after process.Usage
-	var ownBefore, ownAfter time.Duration
+	var clientCPUBefore, clientCPUAfter time.Duration
 	if err := servers.ResetPeak(); err != nil {
 		return nil, err
 	}
 	report, err = mix.Run(ctx, mix.Config{
 		Nodes: nodes, PodsPerNode: t.podsPerNode, Address: address, Warmup: t.warmup, Measure: t.measure,
-		Begin: func() error { return readUsage(servers, &before, &ownBefore) },
-		End:   func() error { return readUsage(servers, &after, &ownAfter) },
+		Begin: func() error { return readUsage(servers, &before, &clientCPUBefore) },
+		End:   func() error { return readUsage(servers, &after, &clientCPUAfter) },
 	})
 	if err != nil {
 		return nil, err
@@ -175,12 +175,12 @@ func measureMix(ctx context.Context, t *turn, nodes int) (report *mix.Report, er
 	if err != nil {
 		return nil, err
 	}
-	singles, seconds := report.NonListLatencies(), t.measure.Seconds()
+	latencies, seconds := report.NonListLatencies(), t.measure.Seconds()
 	t.add(mixSheet, fmt.Sprint(nodes), sample{
-		p50: milliseconds(singles, 0.5), p99: milliseconds(singles, 0.99), worst: milliseconds(singles, 1),
-		requestRate: float64(len(singles)) / seconds, cores: (after.CPU - before.CPU).Seconds() / seconds,
+		p50: milliseconds(latencies, 0.5), p99: milliseconds(latencies, 0.99), worst: milliseconds(latencies, 1),
+		requestRate: float64(len(latencies)) / seconds, cores: (after.CPU - before.CPU).Seconds() / seconds,
 		memory: mib(peak), mixFailures: float64(report.Refused + report.Unanswered + report.Missing),
-		clientCores: (ownAfter - ownBefore).Seconds() / seconds,
+		clientCores: (clientCPUAfter - clientCPUBefore).Seconds() / seconds,
 	})
 	for _, k := range report.Kinds {
 		if len(k.Latencies) > 0 {
@@ -193,8 +193,8 @@ func measureMix(ctx context.Context, t *turn, nodes int) (report *mix.Report, er
 	return report, nil
 }
 
-func readUsage(servers process.Cluster, usage *process.Usage, own *time.Duration) (err error) {
-	*own = sysmon.CPUTime()
+func readUsage(servers process.Cluster, usage *process.Usage, clientCPUTime *time.Duration) (err error) {
+	*clientCPUTime = sysmon.CPUTime()
 	*usage, err = servers.Usage()
 	return err
 }

@@ -57,7 +57,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 	if err := overload.Prepare(ctx, address); err != nil {
 		return err
 	}
-	quiet, err := runClients(ctx, overload.Nodes, address, p.warmup, p.measure)
+	quietReport, err := runClients(ctx, overload.Nodes, address, p.warmup, p.measure)
 	if err != nil {
 		return err
 	}
@@ -68,12 +68,12 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 
 	// The overload must begin before the nodes start renewing, and end after they stop.
 	const slack = 2 * time.Second
-	around := make([]*overload.Report, len(p.overloadKinds))
+	trafficReports := make([]*overload.Report, len(p.overloadKinds))
 	ended := make(chan error, len(p.overloadKinds))
 	for i, kind := range p.overloadKinds {
 		go func() {
 			r, err := runClients(ctx, kind, address, 2*p.warmup, p.measure+slack)
-			around[i] = r
+			trafficReports[i] = r
 			ended <- err
 		}()
 	}
@@ -89,7 +89,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 	began := time.Now()
 	profiled := make(chan error, 1)
 	go func() { profiled <- takeProfile(ctx, address, t.profileName("overload"), p.measure) }()
-	loaded, err := runClients(ctx, overload.Nodes, address, p.warmup, p.measure)
+	loadedReport, err := runClients(ctx, overload.Nodes, address, p.warmup, p.measure)
 	if err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 		return err
 	}
 	took := time.Since(began)
-	for range around {
+	for range trafficReports {
 		err = errors.Join(err, <-ended)
 	}
 	if err := errors.Join(err, <-profiled); err != nil {
@@ -111,18 +111,18 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 	seconds := (p.measure + slack).Seconds()
 	ms := func(r *overload.Report, q float64) float64 { return milliseconds(r.Latencies, q) }
 	one := sample{
-		quiet50: ms(quiet, 0.5), quiet99: ms(quiet, 0.99),
-		loaded50: ms(loaded, 0.5), loaded99: ms(loaded, 0.99), loadedMax: ms(loaded, 1),
-		ratio99: ms(loaded, 0.99) / ms(quiet, 0.99), refused: float64(loaded.Refused),
+		quiet50: ms(quietReport, 0.5), quiet99: ms(quietReport, 0.99),
+		loaded50: ms(loadedReport, 0.5), loaded99: ms(loadedReport, 0.99), loadedMax: ms(loadedReport, 1),
+		ratio99: ms(loadedReport, 0.99) / ms(quietReport, 0.99), refused: float64(loadedReport.Refused),
 		cores:    (after.CPU - used.CPU).Seconds() / took.Seconds(),
 		quietRSS: mib(before), memory: mib(peak),
 	}
-	for i, r := range around {
-		done, late := float64(r.Done)/seconds, float64(r.Refused)/seconds
+	for i, r := range trafficReports {
+		done, refusedRate := float64(r.Done)/seconds, float64(r.Refused)/seconds
 		if p.overloadKinds[i] == overload.Storm {
-			one[eventRate], one[eventsRefused] = done, late
+			one[eventRate], one[eventsRefused] = done, refusedRate
 		} else {
-			one[listRate], one[listsRefused] = done, late
+			one[listRate], one[listsRefused] = done, refusedRate
 		}
 	}
 	t.add(overloadSheet, "", one)
@@ -132,16 +132,16 @@ func runOverload(ctx context.Context, t *turn) (err error) {
 
 // runClients runs the clients of the given kind in a child process, and returns that process's report.
 func runClients(ctx context.Context, kind, address string, warmup, measure time.Duration) (*overload.Report, error) {
-	self, err := os.Executable()
+	executable, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.CommandContext(ctx, self, overloadClient, kind, address, warmup.String(), measure.String())
-	var out, complaint bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &complaint
+	cmd := exec.CommandContext(ctx, executable, overloadClient, kind, address, warmup.String(), measure.String())
+	var out, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, &stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Run(); err != nil {
-		return nil, fmt.Errorf("the %s client process failed: %w: %s", kind, err, strings.TrimSpace(complaint.String()))
+		return nil, fmt.Errorf("the %s client process failed: %w: %s", kind, err, strings.TrimSpace(stderr.String()))
 	}
 	var r overload.Report
 	return &r, json.Unmarshal(out.Bytes(), &r)

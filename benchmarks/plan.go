@@ -308,13 +308,13 @@ func (p *plan) addPeer(text string) error {
 func withOverrides(peers []peer) []peer {
 	var all []peer
 	for i, p := range peers {
-		more := p
-		more.name, more.overrides = p.name+"-overrides", true
+		overridden := p
+		overridden.name, overridden.overrides = p.name+"-overrides", true
 		if i == len(peers)-1 {
 			// Keep p at the end of the list, because reports use the last server as their baseline.
-			all = append(all, more, p)
+			all = append(all, overridden, p)
 		} else {
-			all = append(all, p, more)
+			all = append(all, p, overridden)
 		}
 	}
 	return all

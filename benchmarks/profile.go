@@ -38,9 +38,9 @@ func (c *cell) takeProfiles(ctx context.Context) error {
 	if follower == c.leader {
 		follower = c.server[1]
 	}
-	led := make(chan error, 1)
-	go func() { led <- takeProfile(ctx, c.leader.Address, c.profile+"-leader", c.p.measure) }()
-	return errors.Join(takeProfile(ctx, follower.Address, c.profile+"-follower", c.p.measure), <-led)
+	leaderErr := make(chan error, 1)
+	go func() { leaderErr <- takeProfile(ctx, c.leader.Address, c.profile+"-leader", c.p.measure) }()
+	return errors.Join(takeProfile(ctx, follower.Address, c.profile+"-follower", c.p.measure), <-leaderErr)
 }
 
 // takeProfile fetches a CPU profile from a server and writes it to name.pprof. It does nothing if name is empty.

@@ -36,8 +36,7 @@ const (
 	// unreadVersions is the number of 1 MiB versions of unreadKey. Their total size exceeds the buffers of every proxy.
 	unreadVersions = 12
 	// callsPerConn is the number of calls on one connection. It is below the stream limit of every proxy.
-	callsPerConn = 50
-	// proxyPutTimeout is the timeout of a put.
+	callsPerConn    = 50
 	proxyPutTimeout = 2 * time.Second
 	proxyRate       = 200
 )
@@ -159,7 +158,8 @@ func (t *turn) measureProxy(ctx context.Context, p proxy, u unreadCalls) (err er
 	return errors.Join(err, ctx.Err())
 }
 
-// measurePutsWithTimeout sends puts at a fixed rate after the warm-up. A failed put counts as having taken proxyPutTimeout.
+// measurePutsWithTimeout sends puts at a fixed rate after the warm-up. A failed put counts as having taken
+// proxyPutTimeout.
 func (t *turn) measurePutsWithTimeout(ctx context.Context, kv pb.KVClient) sample {
 	begin := time.Now().Add(t.warmup)
 	end := begin.Add(t.measure)
@@ -180,16 +180,16 @@ func (t *turn) measurePutsWithTimeout(ctx context.Context, kv pb.KVClient) sampl
 }
 
 // start runs the proxy until ctx is done. It returns the proxy's address once a call through it succeeds.
-func (p proxy) start(ctx context.Context, dir, back string) (string, error) {
+func (p proxy) start(ctx context.Context, dir, backend string) (string, error) {
 	if p.name == noProxy {
-		return back, nil
+		return backend, nil
 	}
-	free, err := ports.Free(1)
+	freeAddresses, err := ports.Free(1)
 	if err != nil {
 		return "", err
 	}
 	file := filepath.Join(dir, "proxy.yml") // Only Traefik requires the .yml suffix.
-	fill := strings.NewReplacer("FRONT", free[0], "BACK", back, "DIR", dir, "FILE", file).Replace
+	fill := strings.NewReplacer("FRONT", freeAddresses[0], "BACK", backend, "DIR", dir, "FILE", file).Replace
 	if err := os.WriteFile(file, []byte(fill(p.config)), 0o600); err != nil {
 		return "", err
 	}
@@ -198,17 +198,17 @@ func (p proxy) start(ctx context.Context, dir, back string) (string, error) {
 	if _, err := process.Launch(cmd); err != nil {
 		return "", err
 	}
-	conn, err := process.Dial(free[0])
+	conn, err := process.Dial(freeAddresses[0])
 	if err != nil {
 		return "", err
 	}
 	defer conn.Close()
-	starting, cancel := context.WithTimeout(ctx, time.Minute)
+	startCtx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	for {
-		_, err := pb.NewKVClient(conn).Range(starting, &pb.RangeRequest{Key: []byte(unreadKey)})
-		if err == nil || openloop.Sleep(starting, 50*time.Millisecond) != nil {
-			return free[0], err
+		_, err := pb.NewKVClient(conn).Range(startCtx, &pb.RangeRequest{Key: []byte(unreadKey)})
+		if err == nil || openloop.Sleep(startCtx, 50*time.Millisecond) != nil {
+			return freeAddresses[0], err
 		}
 	}
 }

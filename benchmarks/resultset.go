@@ -62,41 +62,41 @@ type row struct {
 }
 
 // add records a sample. Tables and rows keep the order in which they are first added.
-func (b *resultSet) add(s sheet, name string, peerIndex int, one sample) {
-	p := b.table(s)
-	j := slices.IndexFunc(p.rows, func(r *row) bool { return r.name == name })
+func (rs *resultSet) add(s sheet, name string, peerIndex int, one sample) {
+	t := rs.table(s)
+	j := slices.IndexFunc(t.rows, func(r *row) bool { return r.name == name })
 	if j < 0 {
-		j = len(p.rows)
-		p.rows = append(p.rows, &row{name: name, samples: make([][]sample, len(b.peers))})
+		j = len(t.rows)
+		t.rows = append(t.rows, &row{name: name, samples: make([][]sample, len(rs.peers))})
 	}
-	p.rows[j].samples[peerIndex] = append(p.rows[j].samples[peerIndex], one)
+	t.rows[j].samples[peerIndex] = append(t.rows[j].samples[peerIndex], one)
 }
 
 // table returns the table of results that s describes, and creates the table if necessary.
-func (b *resultSet) table(s sheet) *resultTable {
-	i := slices.IndexFunc(b.tables, func(p *resultTable) bool { return p.name == s.name })
+func (rs *resultSet) table(s sheet) *resultTable {
+	i := slices.IndexFunc(rs.tables, func(t *resultTable) bool { return t.name == s.name })
 	if i < 0 {
-		i = len(b.tables)
-		b.tables = append(b.tables, &resultTable{sheet: s})
+		i = len(rs.tables)
+		rs.tables = append(rs.tables, &resultTable{sheet: s})
 	}
-	return b.tables[i]
+	return rs.tables[i]
 }
 
 // write prints the tables that have rows.
-func (b *resultSet) write(w io.Writer) error {
-	for _, p := range b.tables {
-		if len(p.rows) == 0 {
+func (rs *resultSet) write(w io.Writer) error {
+	for _, t := range rs.tables {
+		if len(t.rows) == 0 {
 			continue
 		}
-		fmt.Fprintf(w, "\n%s\n", p.title)
+		fmt.Fprintf(w, "\n%s\n", t.title)
 		table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-		fmt.Fprintf(table, "  %s\tserver", p.first)
-		for _, m := range p.columns {
+		fmt.Fprintf(table, "  %s\tserver", t.first)
+		for _, m := range t.columns {
 			fmt.Fprintf(table, "\t%s", m.title)
 		}
 		fmt.Fprintln(table)
-		for _, r := range p.rows {
-			b.writeRow(table, p.columns, r)
+		for _, r := range t.rows {
+			rs.writeRow(table, t.columns, r)
 		}
 		if err := table.Flush(); err != nil {
 			return err
@@ -106,13 +106,13 @@ func (b *resultSet) write(w io.Writer) error {
 }
 
 // writeRow prints a line of results for each server. It then prints the ratios between each server and the last server.
-func (b *resultSet) writeRow(w io.Writer, columns []*metric, r *row) {
-	first, last := r.name, len(b.peers)-1
+func (rs *resultSet) writeRow(w io.Writer, columns []*metric, r *row) {
+	first, last := r.name, len(rs.peers)-1
 	for i, samples := range r.samples {
 		if len(samples) == 0 {
 			continue
 		}
-		fmt.Fprintf(w, "  %s\t%s", first, b.peers[i].name)
+		fmt.Fprintf(w, "  %s\t%s", first, rs.peers[i].name)
 		for _, m := range columns {
 			fmt.Fprintf(w, "\t%s", stats.Summarize(values(samples, m)))
 		}
@@ -123,7 +123,7 @@ func (b *resultSet) writeRow(w io.Writer, columns []*metric, r *row) {
 		if len(samples) == 0 || len(r.samples[last]) == 0 {
 			continue
 		}
-		fmt.Fprintf(w, "  \t%s : %s", b.peers[i].name, b.peers[last].name)
+		fmt.Fprintf(w, "  \t%s : %s", rs.peers[i].name, rs.peers[last].name)
 		for _, m := range columns {
 			fmt.Fprintf(w, "\t%s", stats.Summarize(stats.Ratios(values(samples, m), values(r.samples[last], m))))
 		}
@@ -131,19 +131,19 @@ func (b *resultSet) writeRow(w io.Writer, columns []*metric, r *row) {
 	}
 }
 
-func (b *resultSet) records() []record.Row {
+func (rs *resultSet) records() []record.Row {
 	var rows []record.Row
-	for _, p := range b.tables {
-		for _, r := range p.rows {
-			for who, samples := range r.samples {
+	for _, t := range rs.tables {
+		for _, r := range t.rows {
+			for peerIndex, samples := range r.samples {
 				if len(samples) == 0 {
 					continue
 				}
 				one := record.Row{
-					Sheet: p.name, Title: p.title, First: p.first, Row: r.name,
-					Peer: b.peers[who].name, Values: map[string][]float64{},
+					Sheet: t.name, Title: t.title, First: t.first, Row: r.name,
+					Peer: rs.peers[peerIndex].name, Values: map[string][]float64{},
 				}
-				for _, m := range p.columns {
+				for _, m := range t.columns {
 					one.Values[m.title] = values(samples, m)
 				}
 				rows = append(rows, one)

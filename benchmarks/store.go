@@ -74,7 +74,8 @@ func measureFromIdle(server process.Cluster, fn func() error) (cost, error) {
 	return cost{took: took, cpu: usage.CPU, startRSS: before, peakRSS: peak}, err
 }
 
-// measureUnderPuts measures the cost of fn while w writes to the server. It also returns the sorted latencies of the puts.
+// measureUnderPuts measures the cost of fn while w writes to the server. It also returns the sorted latencies of the
+// puts.
 func measureUnderPuts(ctx context.Context, server process.Cluster, w openloop.Puts, fn func() error) (cost, []time.Duration, error) {
 	conn, err := process.Dial(server[0].Address)
 	if err != nil {

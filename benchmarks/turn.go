@@ -52,13 +52,13 @@ func (t *turn) add(s sheet, row string, one sample) { t.resultSet.add(s, row, t.
 
 // start launches the server in an empty directory. The given flags are added to the server's command line. The returned
 // function stops the server and removes the directory.
-func (t *turn) start(ctx context.Context, more ...string) (server process.Cluster, stop func() error, err error) {
+func (t *turn) start(ctx context.Context, extraArgs ...string) (server process.Cluster, stop func() error, err error) {
 	t.starts++
 	dir := filepath.Join(t.dir, fmt.Sprint(t.starts))
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, nil, err
 	}
-	args := slices.Concat(more, t.peer().args)
+	args := slices.Concat(extraArgs, t.peer().args)
 	if t.profiles != "" {
 		args = append([]string{"--enable-pprof"}, args...)
 	}
@@ -123,7 +123,8 @@ func settledOnDisk(server process.Cluster) (process.Usage, int64, error) {
 // idleMemoryDelay is how long to wait before reading the idle memory. A server may be slow to release memory.
 const idleMemoryDelay = 30 * time.Second
 
-// peakAndIdleMemory returns the server's peak resident memory so far, and its idle resident memory after a pause of idleMemoryDelay.
+// peakAndIdleMemory returns the server's peak resident memory so far, and its idle resident memory after a pause of
+// idleMemoryDelay.
 func peakAndIdleMemory(ctx context.Context, server process.Cluster) (peak, idle int64, err error) {
 	if peak, err = server.PeakBytes(); err != nil {
 		return 0, 0, err

@@ -32,8 +32,8 @@ func New(commit, command string) *About {
 }
 
 // Add adds a row.
-func (a *About) Add(what, format string, args ...any) {
-	a.Rows = append(a.Rows, [2]string{what, fmt.Sprintf(format, args...)})
+func (a *About) Add(label, format string, args ...any) {
+	a.Rows = append(a.Rows, [2]string{label, fmt.Sprintf(format, args...)})
 }
 
 // Machine adds the description of the machine.
@@ -44,9 +44,9 @@ func (a *About) Machine() {
 
 // Load adds a row with the machine's load average. Pass "before" at the start of the measurement, and "after" at its
 // end.
-func (a *About) Load(when string) {
+func (a *About) Load(phase string) {
 	words := strings.Fields(read("/proc/loadavg"))
-	a.Add("load "+when, "%s", strings.Join(words[:min(3, len(words))], " "))
+	a.Add("load "+phase, "%s", strings.Join(words[:min(3, len(words))], " "))
 }
 
 // Finish adds rows with the machine's final load average and the duration of the benchmark run.
@@ -75,13 +75,13 @@ func Versions(ctx context.Context, binary string) (string, error) {
 
 // versions returns the version lines in a program's --version output, except for the Go version.
 func versions(text string) string {
-	var told []string
+	var versions []string
 	for line := range strings.SplitSeq(text, "\n") {
 		if strings.Contains(strings.ToLower(line), "version") && !strings.Contains(line, "Go Version") {
-			told = append(told, line)
+			versions = append(versions, line)
 		}
 	}
-	return strings.Join(told, ", ")
+	return strings.Join(versions, ", ")
 }
 
 // Command returns the command line that repeats a measurement. It replaces the flags listed in textByFlag, to hide
@@ -89,12 +89,12 @@ func versions(text string) string {
 func Command(script string, args []string, textByFlag map[string]string) string {
 	words := []string{script}
 	for i := 0; i < len(args); i++ {
-		name, _, whole := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
+		name, _, hasValue := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
 		word, ok := textByFlag[name]
 		switch {
 		case !ok:
 			word = args[i]
-		case !whole:
+		case !hasValue:
 			i++ // Skip the flag's value.
 		}
 		if word != "" {

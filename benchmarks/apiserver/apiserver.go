@@ -37,7 +37,7 @@ type Server struct {
 
 // Start starts kube-apiserver with its files in dir, and returns when it is ready.
 func Start(ctx context.Context, binary, dir string, store process.Cluster) (*Server, error) {
-	files, err := certs.New(dir, "benchmark")
+	ca, err := certs.New(dir, "benchmark")
 	if err != nil {
 		return nil, err
 	}
@@ -46,13 +46,13 @@ func Start(ctx context.Context, binary, dir string, store process.Cluster) (*Ser
 		return nil, err
 	}
 	host, port, _ := net.SplitHostPort(addresses[0])
-	s := &Server{url: "https://" + addresses[0], token: rand.Text(), ca: files}
-	s.client = &http.Client{Transport: &http.Transport{TLSClientConfig: files.Anonymous(), ForceAttemptHTTP2: true}}
-	err = errors.Join(files.Issue("server", "kube-apiserver", host), os.WriteFile(files.Path("tokens"), []byte(s.token+",admin,admin,system:masters\n"), 0o600))
+	s := &Server{url: "https://" + addresses[0], token: rand.Text(), ca: ca}
+	s.client = &http.Client{Transport: &http.Transport{TLSClientConfig: ca.Anonymous(), ForceAttemptHTTP2: true}}
+	err = errors.Join(ca.Issue("server", "kube-apiserver", host), os.WriteFile(ca.Path("tokens"), []byte(s.token+",admin,admin,system:masters\n"), 0o600))
 	if err != nil {
 		return nil, err
 	}
-	log, err := os.Create(files.Path("kube-apiserver.log"))
+	log, err := os.Create(ca.Path("kube-apiserver.log"))
 	if err != nil {
 		return nil, err
 	}
@@ -63,10 +63,10 @@ func Start(ctx context.Context, binary, dir string, store process.Cluster) (*Ser
 	}
 	s.cmd = exec.Command(binary, "--etcd-servers="+strings.Join(endpoints, ","),
 		"--bind-address="+host, "--secure-port="+port, "--advertise-address="+host, "--endpoint-reconciler-type=none",
-		"--tls-cert-file="+files.Path("server.crt"), "--tls-private-key-file="+files.Path("server.key"),
-		"--token-auth-file="+files.Path("tokens"), "--authorization-mode=Node,RBAC", "--disable-admission-plugins=ServiceAccount",
+		"--tls-cert-file="+ca.Path("server.crt"), "--tls-private-key-file="+ca.Path("server.key"),
+		"--token-auth-file="+ca.Path("tokens"), "--authorization-mode=Node,RBAC", "--disable-admission-plugins=ServiceAccount",
 		"--service-account-issuer=https://kubernetes.default.svc", "--service-cluster-ip-range=10.96.0.0/16",
-		"--service-account-key-file="+files.Path("server.crt"), "--service-account-signing-key-file="+files.Path("server.key"))
+		"--service-account-key-file="+ca.Path("server.crt"), "--service-account-signing-key-file="+ca.Path("server.key"))
 	s.cmd.Stdout, s.cmd.Stderr, s.cmd.SysProcAttr = log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if s.exited, err = process.Launch(s.cmd); err != nil {
 		return nil, err

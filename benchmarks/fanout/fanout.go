@@ -205,7 +205,7 @@ func sentAt(event []byte) int64 {
 // write is the writer's loop. It calls Put at the configured rate, and slows down if the server cannot keep up.
 func (r *run) write(ctx context.Context, kv pb.KVClient, fail func(error)) {
 	interval := time.Second / time.Duration(r.cfg.Rate)
-	room := make(chan struct{}, maxInFlight)
+	slots := make(chan struct{}, maxInFlight)
 	next := time.Now()
 	for i := 0; ; i++ {
 		if wait := time.Until(next); wait > 0 {
@@ -215,12 +215,12 @@ func (r *run) write(ctx context.Context, kv pb.KVClient, fail func(error)) {
 		}
 		next = next.Add(interval)
 		select {
-		case room <- struct{}{}:
+		case slots <- struct{}{}:
 		case <-ctx.Done():
 			return
 		}
 		go func() {
-			defer func() { <-room }()
+			defer func() { <-slots }()
 			value := make([]byte, valueBytes)
 			binary.BigEndian.PutUint64(value, uint64(time.Now().UnixNano()))
 			_, err := kv.Put(ctx, &pb.PutRequest{Key: fmt.Appendf(nil, "%s%08d", prefix, i%keys), Value: value})

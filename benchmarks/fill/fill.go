@@ -60,14 +60,14 @@ func Run(ctx context.Context, cfg Config) error {
 	if cfg.Progress != nil {
 		go reportProgress(ctx, cfg, &done)
 	}
-	all, sending := errgroup.WithContext(ctx)
+	group, groupCtx := errgroup.WithContext(ctx)
 	for i := range clients {
-		all.Go(func() error {
+		group.Go(func() error {
 			kv := pb.NewKVClient(conns[i%len(conns)])
 			random := rand.NewChaCha8([32]byte{byte(i), cfg.Seed})
 			for at := int(next.Add(1)) - 1; at < len(batches); at = int(next.Add(1)) - 1 {
 				b := batches[at]
-				if err := send(sending, kv, cfg, b, random); err != nil {
+				if err := send(groupCtx, kv, cfg, b, random); err != nil {
 					return fmt.Errorf("cannot write the batch that starts at key %d: %w", b.first, err)
 				}
 				done.Add(int64(b.n))
@@ -75,7 +75,7 @@ func Run(ctx context.Context, cfg Config) error {
 			return ctx.Err()
 		})
 	}
-	return all.Wait()
+	return group.Wait()
 }
 
 // Batch selects the n keys of one transaction: first, first+stride, and so on.

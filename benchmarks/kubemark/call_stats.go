@@ -25,11 +25,11 @@ func newCallStats() *callStats {
 }
 
 // add records a call. A conflict is not a failure, because any update can race with another write.
-func (l *callStats) add(kind string, took time.Duration, err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (s *callStats) add(kind string, took time.Duration, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	if err == nil || kubeclient.HasCode(err, 409) {
-		l.calls[kind] = append(l.calls[kind], took)
+		s.calls[kind] = append(s.calls[kind], took)
 		return
 	}
 	const maxText = 160
@@ -38,25 +38,25 @@ func (l *callStats) add(kind string, took time.Duration, err error) {
 	if op := (*net.OpError)(nil); errors.As(err, &op) {
 		text = op.Op + ": " + op.Err.Error()
 	}
-	l.failures[kind+": "+text[:min(len(text), maxText)]]++
-	l.failed++
+	s.failures[kind+": "+text[:min(len(text), maxText)]]++
+	s.failed++
 }
 
-func (l *callStats) counts() (answered, failed int) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, calls := range l.calls {
+func (s *callStats) counts() (answered, failed int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, calls := range s.calls {
 		answered += len(calls)
 	}
-	return answered, l.failed
+	return answered, s.failed
 }
 
 // latencies returns the sorted latencies of each kind of call.
-func (l *callStats) latencies() map[string][]time.Duration {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (s *callStats) latencies() map[string][]time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	sorted := map[string][]time.Duration{}
-	for kind, calls := range l.calls {
+	for kind, calls := range s.calls {
 		sorted[kind] = slices.Sorted(slices.Values(calls))
 	}
 	return sorted

@@ -23,14 +23,14 @@ type client struct {
 	callStats *callStats
 }
 
-func newClient(c *cluster, l *callStats) *client {
-	return &client{kubeclient.New(apiURL, c.token, c.creds.Certificate()), l}
+func newClient(c *cluster, stats *callStats) *client {
+	return &client{kubeclient.New(apiURL, c.token, c.creds.Certificate()), stats}
 }
 
 // patch is a JSON merge patch.
 type patch string
 
-// do sends one request and records it in c.ledger. If answer is not nil, the response is decoded into it.
+// do sends one request and records it in c.callStats. If answer is not nil, the response is decoded into it.
 func (c *client) do(ctx context.Context, kind, method, path string, body, answer any) error {
 	timed, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()

@@ -41,7 +41,7 @@ type cluster struct {
 
 // startCluster starts a cluster, and waits until all nodes are ready. The caller must stop a non-nil cluster even after
 // an error.
-func startCluster(ctx context.Context, dir string, b binaries, storeName string, members, nodes int, say func(string)) (*cluster, error) {
+func startCluster(ctx context.Context, dir string, b binaries, storeName string, members, nodes int, showStatus func(string)) (*cluster, error) {
 	creds, err := certs.NewKubernetes(dir)
 	if err != nil {
 		return nil, err
@@ -63,12 +63,12 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 		return nil, err
 	}
 
-	say("store")
+	showStatus("store")
 	c.store = newStore(dir, storeName, b, members)
 	if err := c.store.start(ctx); err != nil {
 		return c, err
 	}
-	say("kube-apiserver")
+	showStatus("kube-apiserver")
 	c.apiserver = &child{name: "kube-apiserver", binary: b["kube-apiserver"], dir: dir, args: c.apiserverArgs()}
 	if err := c.apiserver.start(); err != nil {
 		return c, err
@@ -76,7 +76,7 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 	if err := c.waitAPI(ctx); err != nil {
 		return c, err
 	}
-	say("controllers, scheduler, nodes")
+	showStatus("controllers, scheduler, nodes")
 	for _, p := range []*child{
 		{name: "kube-controller-manager", args: []string{
 			"--kubeconfig=" + controllers, "--bind-address=127.0.0.1", "--use-service-account-credentials",
@@ -95,7 +95,7 @@ func startCluster(ctx context.Context, dir string, b binaries, storeName string,
 		}
 		c.others = append(c.others, p)
 	}
-	return c, c.waitNodes(ctx, nodes, func(ready int) { say(fmt.Sprintf("%d of %d nodes are ready", ready, nodes)) })
+	return c, c.waitNodes(ctx, nodes, func(ready int) { showStatus(fmt.Sprintf("%d of %d nodes are ready", ready, nodes)) })
 }
 
 // writeNodes creates a user and a kubeconfig for each node. It returns the path of a file that lists the nodes.
@@ -156,12 +156,12 @@ func (c *cluster) waitAPI(ctx context.Context) error {
 }
 
 // waitNodes waits until the given number of nodes is ready, and reports progress.
-func (c *cluster) waitNodes(ctx context.Context, nodes int, tell func(ready int)) error {
+func (c *cluster) waitNodes(ctx context.Context, nodes int, onProgress func(ready int)) error {
 	admin := newClient(c, newCallStats())
 	hollow := c.others[slices.IndexFunc(c.others, func(p *child) bool { return p.name == hollowNodes })]
 	return hollow.wait(ctx, startTimeout, func(ctx context.Context) bool {
 		ready, err := admin.readyNodes(ctx)
-		tell(ready)
+		onProgress(ready)
 		return err == nil && ready == nodes && c.alive() == nil
 	})
 }

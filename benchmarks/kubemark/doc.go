@@ -20,7 +20,7 @@
 //	load.go          the clients' requests and their rates
 //	pace.go          repeats a call at an interval, and bounds the calls in flight
 //	client.go        the kube-apiserver client, which also reads its metrics
-//	call_stats.go    the ledger of the calls' latencies and failures
+//	call_stats.go    the calls' latencies and failures
 //	operation.go     maintenance under load: restart, replacement, growth, restore
 //	membership.go    commands for membership changes and snapshots
 //	watchers.go      measurement of pod startup time and watch lag

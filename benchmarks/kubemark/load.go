@@ -99,7 +99,7 @@ func (l *load) prepare(ctx context.Context) error {
 }
 
 // fill creates the deployments, and waits until all their pods run. It paces itself to add l.rate pods per second.
-func (l *load) fill(ctx context.Context, progress func(done, all int)) error {
+func (l *load) fill(ctx context.Context, progress func(done, total int)) error {
 	interval := time.Duration(podsPerDeployment / l.rate * float64(time.Second))
 	for n := range l.deployments() {
 		replicas := min(podsPerDeployment, l.pods-n*podsPerDeployment)
@@ -133,9 +133,9 @@ type activity struct {
 // scaling deployments, and half by rollouts.
 func (l *load) activities() []activity {
 	pods := func(n int) time.Duration { return time.Duration(float64(n) / (l.rate / 2) * float64(time.Second)) }
-	const more = 5
+	const addedPods = 5
 	return []activity{
-		{pods(more) / 2, l.scale}, // l.scale adds pods only half of the time, so run it twice as often.
+		{pods(addedPods) / 2, l.scale}, // l.scale adds pods only half of the time, so run it twice as often.
 		{pods(podsPerDeployment), l.roll},
 		{50 * time.Millisecond, l.event},
 		{100 * time.Millisecond, l.configMaps},
@@ -150,11 +150,11 @@ func (l *load) activities() []activity {
 
 // run runs all activities until scheduleCtx is done, and then waits for the calls in flight.
 func (l *load) run(ctx, scheduleCtx context.Context) {
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, a := range l.activities() {
-		all.Go(func() { runEvery(ctx, scheduleCtx, a.interval, a.do) })
+		wg.Go(func() { runEvery(ctx, scheduleCtx, a.interval, a.do) })
 	}
-	all.Wait()
+	wg.Wait()
 }
 
 // scale adds pods to a deployment if n is even, and removes them again if n is odd.
@@ -167,8 +167,8 @@ func (l *load) scale(ctx context.Context, n int) {
 // roll makes a deployment replace all its pods.
 func (l *load) roll(ctx context.Context, n int) {
 	// Successive calls go through the deployments from last to first.
-	which := l.deployments() - 1 - n%l.deployments()
-	_ = l.client(n).do(ctx, "patch deployments", http.MethodPatch, deploymentPath(which),
+	deploymentIndex := l.deployments() - 1 - n%l.deployments()
+	_ = l.client(n).do(ctx, "patch deployments", http.MethodPatch, deploymentPath(deploymentIndex),
 		patch(fmt.Sprintf(`{"spec":{"template":{"metadata":{"annotations":{"rolled":"%d"}}}}}`, n)), nil)
 }
 
@@ -186,13 +186,13 @@ func (l *load) event(ctx context.Context, n int) {
 
 // configMaps creates, reads, replaces and deletes a config map.
 func (l *load) configMaps(ctx context.Context, n int) {
-	c, all, name := l.client(n), "/api/v1/namespaces/"+namespace(n)+"/configmaps", fmt.Sprintf("c%d", n)
-	if c.do(ctx, "create configmaps", http.MethodPost, all, configMap(name, ""), nil) != nil {
+	c, collection, name := l.client(n), "/api/v1/namespaces/"+namespace(n)+"/configmaps", fmt.Sprintf("c%d", n)
+	if c.do(ctx, "create configmaps", http.MethodPost, collection, configMap(name, ""), nil) != nil {
 		return
 	}
-	_ = c.do(ctx, "get configmaps", http.MethodGet, all+"/"+name, nil, nil)
-	_ = c.do(ctx, "update configmaps", http.MethodPut, all+"/"+name, configMap(name, "2"), nil)
-	_ = c.do(ctx, "delete configmaps", http.MethodDelete, all+"/"+name, nil, nil)
+	_ = c.do(ctx, "get configmaps", http.MethodGet, collection+"/"+name, nil, nil)
+	_ = c.do(ctx, "update configmaps", http.MethodPut, collection+"/"+name, configMap(name, "2"), nil)
+	_ = c.do(ctx, "delete configmaps", http.MethodDelete, collection+"/"+name, nil, nil)
 }
 
 // stampedObjects is the number of objects that load.stamp cycles through. It is large enough that updates of one object
@@ -201,13 +201,13 @@ const stampedObjects = 20
 
 // stamp writes the current time into a watched ConfigMap, so that the watcher can measure its lag.
 func (l *load) stamp(ctx context.Context, n int) {
-	c, all, name := l.client(n), "/api/v1/namespaces/"+lagNamespace+"/configmaps", fmt.Sprintf("lag%d", n%stampedObjects)
+	c, collection, name := l.client(n), "/api/v1/namespaces/"+lagNamespace+"/configmaps", fmt.Sprintf("lag%d", n%stampedObjects)
 	m := configMap(name, strconv.FormatInt(time.Now().UnixNano(), 10))
 	if n < stampedObjects {
-		_ = c.do(ctx, "create configmaps", http.MethodPost, all, m, nil)
+		_ = c.do(ctx, "create configmaps", http.MethodPost, collection, m, nil)
 		return
 	}
-	_ = c.do(ctx, "update configmaps", http.MethodPut, all+"/"+name, m, nil)
+	_ = c.do(ctx, "update configmaps", http.MethodPut, collection+"/"+name, m, nil)
 }
 
 func (l *load) get(ctx context.Context, n int) {
@@ -240,7 +240,7 @@ func (l *load) listPages(ctx context.Context, n int) {
 }
 
 // remove deletes the namespaces, and returns when everything in them is gone.
-func (l *load) remove(ctx context.Context, progress func(done, all int)) error {
+func (l *load) remove(ctx context.Context, progress func(done, total int)) error {
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
 	before := int(l.watch.running.Load())

@@ -13,11 +13,11 @@ import (
 func describe(ctx context.Context, p *plan, args []string) (*about.About, error) {
 	a := about.New(p.commit, command(args))
 	for _, store := range p.stores {
-		told, err := about.Versions(ctx, p.binaries[store])
+		versions, err := about.Versions(ctx, p.binaries[store])
 		if err != nil {
 			return nil, err
 		}
-		a.Add(store, "%s", told)
+		a.Add(store, "%s", versions)
 	}
 	a.Add("Kubernetes", "%s", kubeVersion(p.binaries["kube-apiserver"]))
 	a.Machine()

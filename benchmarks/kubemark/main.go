@@ -110,11 +110,11 @@ func publish(p *plan, a *about.About, results map[string][]*result) error {
 	if err := r.page(&page, text.String()); err != nil {
 		return err
 	}
-	for ending, content := range map[string][]byte{".txt": text.Bytes(), ".html": page.Bytes()} {
-		if err := os.WriteFile(base+ending, content, 0o600); err != nil {
+	for extension, content := range map[string][]byte{".txt": text.Bytes(), ".html": page.Bytes()} {
+		if err := os.WriteFile(base+extension, content, 0o600); err != nil {
 			return err
 		}
-		fmt.Fprintln(os.Stderr, "kept:", base+ending)
+		fmt.Fprintln(os.Stderr, "kept:", base+extension)
 	}
 	return nil
 }

@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// memberChangeTimeout is how long to retry a membership change. The store refuses such a change if a learner is catching up
-// or if a member has only just connected.
+// memberChangeTimeout is how long to retry a membership change. The store refuses such a change if a learner is
+// catching up or if a member has only just connected.
 const memberChangeTimeout = 2 * time.Minute
 
 // tool runs an external program, such as etcdctl, and returns its standard output.
@@ -31,7 +31,7 @@ func (s *store) etcdctl(ctx context.Context, endpoints []string, args ...string)
 	return tool(ctx, s.binaries["etcdctl"], append([]string{"--endpoints=" + strings.Join(endpoints, ",")}, args...)...)
 }
 
-// etcdctlWithRetry runs an etcdctl command, and retries it until it succeeds or the memberChangeTimeout timeout expires.
+// etcdctlWithRetry runs an etcdctl command, and retries it until it succeeds or memberChangeTimeout expires.
 func (s *store) etcdctlWithRetry(ctx context.Context, endpoints []string, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, memberChangeTimeout)
 	defer cancel()

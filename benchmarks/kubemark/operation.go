@@ -55,9 +55,9 @@ type plannedStep struct {
 }
 
 // inOrder runs steps in order, and stops at the first failure.
-func (t *turn) inOrder(all ...plannedStep) error {
-	for _, one := range all {
-		if err := t.step(one.name, one.do); err != nil {
+func (t *turn) inOrder(steps ...plannedStep) error {
+	for _, planned := range steps {
+		if err := t.step(planned.name, planned.do); err != nil {
 			return err
 		}
 	}
@@ -107,23 +107,23 @@ func rollingRestart(ctx context.Context, t *turn) error {
 
 func replaceMember(ctx context.Context, t *turn) error {
 	s := t.cluster.store
-	const gone = 2
-	others := s.urls[:gone]
+	const lostMember = 2
+	others := s.urls[:lostMember]
 	if err := t.step("the last member is lost with its data", func() error {
-		if err := s.stopMember(gone); err != nil {
+		if err := s.stopMember(lostMember); err != nil {
 			return err
 		}
-		return os.RemoveAll(s.members[gone].data)
+		return os.RemoveAll(s.members[lostMember].data)
 	}); err != nil {
 		return err
 	}
 	if !pause(ctx, t.plan.steady/8) {
 		return ctx.Err()
 	}
-	if err := t.step("it is removed", func() error { return s.removeMember(ctx, others, memberName(gone)) }); err != nil {
+	if err := t.step("it is removed", func() error { return s.removeMember(ctx, others, memberName(lostMember)) }); err != nil {
 		return err
 	}
-	return t.join(ctx, gone, others)
+	return t.join(ctx, lostMember, others)
 }
 
 func grow(ctx context.Context, t *turn) error {

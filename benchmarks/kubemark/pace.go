@@ -17,9 +17,9 @@ func runEvery(ctx, scheduleCtx context.Context, interval time.Duration, f func(c
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	seats := make(chan struct{}, maxInflight)
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	// Wait for the unanswered calls, so that slow calls at the end are measured too.
-	defer all.Wait()
+	defer wg.Wait()
 	for n := 0; ; n++ {
 		select {
 		case <-scheduleCtx.Done():
@@ -31,7 +31,7 @@ func runEvery(ctx, scheduleCtx context.Context, interval time.Duration, f func(c
 			return
 		case seats <- struct{}{}:
 		}
-		all.Go(func() {
+		wg.Go(func() {
 			f(ctx, n)
 			<-seats
 		})

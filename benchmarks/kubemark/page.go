@@ -19,17 +19,17 @@ type plot struct {
 }
 
 var plots = []plot{
-	{"store CPU, cores", func(m seriesPoint) float64 { return m.storeCores }},
-	{"store RSS, MiB", func(m seriesPoint) float64 { return m.storeMiB }},
-	{"kube-apiserver CPU, cores", func(m seriesPoint) float64 { return m.apiCores }},
-	{"pods running", func(m seriesPoint) float64 { return m.pods }},
-	{"calls/s of the load", func(m seriesPoint) float64 { return m.callsPerSecond }},
+	{"store CPU, cores", func(p seriesPoint) float64 { return p.storeCores }},
+	{"store RSS, MiB", func(p seriesPoint) float64 { return p.storeMiB }},
+	{"kube-apiserver CPU, cores", func(p seriesPoint) float64 { return p.apiCores }},
+	{"pods running", func(p seriesPoint) float64 { return p.pods }},
+	{"calls/s of the load", func(p seriesPoint) float64 { return p.callsPerSecond }},
 }
 
 func (p plot) values(series []seriesPoint) []float64 {
 	var all []float64
-	for _, m := range series {
-		all = append(all, p.value(m))
+	for _, point := range series {
+		all = append(all, p.value(point))
 	}
 	return all
 }
@@ -70,8 +70,8 @@ func (r *report) timePlot(p plot) string {
 	for _, store := range r.plan.stores {
 		for _, turn := range r.results[store] {
 			c := curve{color: svg.ColorOf(store)}
-			for _, m := range turn.series {
-				c.points = append(c.points, [2]float64{m.at.Seconds(), p.value(m)})
+			for _, point := range turn.series {
+				c.points = append(c.points, [2]float64{point.at.Seconds(), p.value(point)})
 			}
 			curves = append(curves, c)
 		}
@@ -100,13 +100,13 @@ func (r *report) distribution(title string, bound float64, of func(*result) []ti
 // sloPlot plots each store's p99 latency for the ten most frequent kinds of request in the named SLO. It omits kinds
 // with too few requests.
 func (r *report) sloPlot(slo string, bound float64) string {
-	const most = 10
+	const maxKinds = 10
 	rows := map[string]map[string]float64{}
 	var order []string
 	for _, store := range r.plan.stores {
 		n := 0
 		for _, l := range r.latencies(store, requestsOf) {
-			if l.Request.slo() != slo || l.Count < minCount || n >= most {
+			if l.Request.slo() != slo || l.Count < minCount || n >= maxKinds {
 				continue
 			}
 			n++

@@ -15,10 +15,10 @@ import (
 const barWidth = 24
 
 // bar returns a progress bar.
-func bar(done, all int) string {
-	share := min(max(float64(done)/float64(max(all, 1)), 0), 1)
-	full := int(share * barWidth)
-	return fmt.Sprintf("[%s%s] %3.0f %%", strings.Repeat("#", full), strings.Repeat(".", barWidth-full), share*100)
+func bar(done, total int) string {
+	share := min(max(float64(done)/float64(max(total, 1)), 0), 1)
+	filledWidth := int(share * barWidth)
+	return fmt.Sprintf("[%s%s] %3.0f %%", strings.Repeat("#", filledWidth), strings.Repeat(".", barWidth-filledWidth), share*100)
 }
 
 // progress prints a status line to stderr. On a terminal, it updates the line in place.

@@ -312,20 +312,20 @@ func spark(values []float64, width int) string {
 	}
 	levels := []rune(blocks)
 	width = min(width, len(values))
-	most := 0.0
+	maxMean := 0.0
 	means := make([]float64, width)
 	for i := range width {
 		part := values[i*len(values)/width : (i+1)*len(values)/width]
 		for _, v := range part {
 			means[i] += v / float64(len(part))
 		}
-		most = max(most, means[i])
+		maxMean = max(maxMean, means[i])
 	}
 	var line strings.Builder
 	for _, v := range means {
 		level := 0
-		if most > 0 {
-			level = int(v / most * float64(len(levels)-1))
+		if maxMean > 0 {
+			level = int(v / maxMean * float64(len(levels)-1))
 		}
 		line.WriteRune(levels[level])
 	}

@@ -74,7 +74,7 @@ func newStore(dir, name string, b binaries, members int) *store {
 }
 
 // member returns an unstarted process for the i-th server. The given flags are appended to its command line.
-func (s *store) member(i int, more ...string) *child {
+func (s *store) member(i int, extraArgs ...string) *child {
 	name, folder, peer := memberName(i), filepath.Join(s.dir, memberName(i)), memberURL(peerPort, i)
 	return &child{
 		name: "store-" + name, binary: s.binaries[s.name], dir: s.dir, data: folder,
@@ -84,7 +84,7 @@ func (s *store) member(i int, more ...string) *child {
 			"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer,
 			// kube-apiserver needs progress notifications. 5s is the interval that kubeadm uses.
 			"--watch-progress-notify-interval=5s",
-		}, more...),
+		}, extraArgs...),
 	}
 }
 

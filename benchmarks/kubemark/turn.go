@@ -50,16 +50,16 @@ type result struct {
 }
 
 // runTurn starts a cluster in dir, runs the load, and stops the cluster.
-func runTurn(ctx context.Context, p *plan, storeName, dir string, say func(string)) (r *result, err error) {
+func runTurn(ctx context.Context, p *plan, storeName, dir string, showStatus func(string)) (r *result, err error) {
 	began := time.Now()
-	c, err := startCluster(ctx, dir, p.binaries, storeName, p.members, p.nodes, say)
+	c, err := startCluster(ctx, dir, p.binaries, storeName, p.members, p.nodes, showStatus)
 	if c != nil {
 		defer func() { err = errors.Join(err, c.stop()) }()
 	}
 	if err != nil {
 		return nil, err
 	}
-	t := &turn{plan: p, cluster: c, callStats: newCallStats(), showStatus: say, result: &result{}}
+	t := &turn{plan: p, cluster: c, callStats: newCallStats(), showStatus: showStatus, result: &result{}}
 	t.result.start = time.Since(began)
 	t.load = &load{pods: p.pods, rate: p.rate, watch: newPodWatcher(), lag: &lagWatchers{}}
 	for range clients {
@@ -115,8 +115,8 @@ func (t *turn) measure(ctx context.Context) error {
 // phases runs the load: it creates the pods, runs the steady load, and deletes the namespaces.
 func (t *turn) phases(ctx context.Context) error {
 	began := time.Now()
-	progress := func(what string) func(done, all int) {
-		return func(done, all int) { t.showStatus(fmt.Sprintf("%s %s", bar(done, all), what)) }
+	progress := func(label string) func(done, total int) {
+		return func(done, total int) { t.showStatus(fmt.Sprintf("%s %s", bar(done, total), label)) }
 	}
 	idle := idleMeter()
 	if err := t.load.fill(ctx, progress("pods run")); err != nil {
@@ -125,30 +125,30 @@ func (t *turn) phases(ctx context.Context) error {
 	t.result.fill, t.result.fillStartup, t.result.fillIdle = time.Since(began), t.load.watch.startups(), idle()
 
 	steady, idle := time.Now(), idleMeter()
-	due, over := context.WithCancel(ctx)
-	defer over()
-	operated := make(chan error, 1)
+	scheduleCtx, endSchedule := context.WithCancel(ctx)
+	defer endSchedule()
+	operationErr := make(chan error, 1)
 	go func() {
 		err := t.operate(ctx)
-		operated <- err
+		operationErr <- err
 		// The maintenance operation has finished. Keep the load running for the rest of the steady phase, and at least
 		// long enough to observe the recovery.
 		if err != nil || pause(ctx, max(t.plan.steady/4, t.plan.steady-time.Since(steady))) {
-			over()
+			endSchedule()
 		}
 	}()
-	ticking, stop := context.WithCancel(ctx)
+	statusCtx, stop := context.WithCancel(ctx)
 	go func() {
-		for pause(ticking, 250*time.Millisecond) {
+		for pause(statusCtx, 250*time.Millisecond) {
 			answered, failed := t.callStats.counts()
 			t.showStatus(fmt.Sprintf("%s load: %d calls, %d failed, %d pods run", bar(int(time.Since(steady)), int(t.plan.steady)),
 				answered, failed, t.load.watch.running.Load()))
 		}
 	}()
-	t.load.run(ctx, due)
+	t.load.run(ctx, scheduleCtx)
 	stop()
 	t.result.steadyIdle = idle()
-	if err := errors.Join(ctx.Err(), <-operated); err != nil {
+	if err := errors.Join(ctx.Err(), <-operationErr); err != nil {
 		return err
 	}
 	t.settleFailures()
@@ -249,9 +249,9 @@ func storeRequestOf(labels map[string]string) string {
 	return labels["operation"] + " " + labels["resource"]
 }
 
-func sumHistograms(all map[string]exposition.Histogram) exposition.Histogram {
+func sumHistograms(histograms map[string]exposition.Histogram) exposition.Histogram {
 	var sum exposition.Histogram
-	for _, h := range all {
+	for _, h := range histograms {
 		sum = sum.Plus(h)
 	}
 	return sum

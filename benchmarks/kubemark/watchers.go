@@ -58,9 +58,9 @@ func (w *podWatcher) run(ctx context.Context, c *client) error {
 		revision, err = w.watch(ctx, c, revision)
 		if kubeclient.HasCode(err, http.StatusGone) {
 			// The watch cannot resume from its revision, because the store was restored from a snapshot. List again.
-			var listed string
-			if listed, err = w.list(ctx, c); err == nil {
-				revision = listed
+			var listRevision string
+			if listRevision, err = w.list(ctx, c); err == nil {
+				revision = listRevision
 			}
 		}
 		pause(ctx, 100*time.Millisecond)
@@ -118,18 +118,18 @@ func (w *podWatcher) watch(ctx context.Context, c *client, revision string) (str
 
 // replace resets the watcher's view to the given list of pods.
 func (w *podWatcher) replace(pods []pod, now time.Time) {
-	there := map[string]bool{}
+	listedUIDs := map[string]bool{}
 	for _, p := range pods {
 		uid := p.Metadata.UID
-		there[uid] = true
+		listedUIDs[uid] = true
 		if _, waiting := w.seen[uid]; !waiting && !w.counted[uid] {
 			w.handleEvent("ADDED", p, now)
 		} else {
 			w.handleEvent("MODIFIED", p, now)
 		}
 	}
-	maps.DeleteFunc(w.seen, func(uid string, _ time.Time) bool { return !there[uid] })
-	maps.DeleteFunc(w.counted, func(uid string, _ bool) bool { return !there[uid] })
+	maps.DeleteFunc(w.seen, func(uid string, _ time.Time) bool { return !listedUIDs[uid] })
+	maps.DeleteFunc(w.counted, func(uid string, _ bool) bool { return !listedUIDs[uid] })
 	w.running.Store(int64(len(w.counted)))
 }
 

@@ -54,11 +54,11 @@ func ListPage(ctx context.Context, conn *grpc.ClientConn, prefix string) (Result
 }
 
 // List lists the keys that begin with prefix.
-func List(ctx context.Context, conn *grpc.ClientConn, how Method, prefix string) (Result, error) {
-	return list(ctx, conn, how, prefix, 0)
+func List(ctx context.Context, conn *grpc.ClientConn, method Method, prefix string) (Result, error) {
+	return list(ctx, conn, method, prefix, 0)
 }
 
-func list(ctx context.Context, conn *grpc.ClientConn, how Method, prefix string, limit int64) (Result, error) {
+func list(ctx context.Context, conn *grpc.ClientConn, method Method, prefix string, limit int64) (Result, error) {
 	end := []byte(prefix)
 	end[len(end)-1]++
 	began := time.Now()
@@ -73,7 +73,7 @@ func list(ctx context.Context, conn *grpc.ClientConn, how Method, prefix string,
 		return c, err
 	}
 	var err error
-	switch how {
+	switch method {
 	case Whole:
 		err = pages(ctx, conn, request, answer) // Without a limit there is one page.
 	case Pages:
@@ -82,7 +82,7 @@ func list(ctx context.Context, conn *grpc.ClientConn, how Method, prefix string,
 	case Stream:
 		err = stream(ctx, conn, request, answer)
 	default:
-		return r, fmt.Errorf("unknown list method %q", how)
+		return r, fmt.Errorf("unknown list method %q", method)
 	}
 	r.Took = time.Since(began)
 	return r, err

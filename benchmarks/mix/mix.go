@@ -76,7 +76,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		r.recorders[k.kind] = openloop.NewRecorder(from, end)
 	}
 	r.recorders[Watched] = openloop.NewRecorder(from, end)
-	following, err := r.watchAll(ctx)
+	watchWG, err := r.watchAll(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +94,7 @@ func Run(ctx context.Context, cfg Config) (*Report, error) {
 		err = cause // Report the first error.
 	}
 	cancel(nil)
-	following.Wait()
+	watchWG.Wait()
 	if err != nil {
 		return nil, err
 	}
@@ -147,7 +147,7 @@ func (r *run) close() {
 
 // watchAll watches every resource, starting after the current revision of the resource's server.
 func (r *run) watchAll(ctx context.Context) (*sync.WaitGroup, error) {
-	var following sync.WaitGroup
+	var watchWG sync.WaitGroup
 	for name, one := range r.resources {
 		now, err := one.kv.Range(ctx, &pb.RangeRequest{Key: []byte("/registry/" + name), Limit: 1})
 		if err != nil {
@@ -158,23 +158,23 @@ func (r *run) watchAll(ctx context.Context) (*sync.WaitGroup, error) {
 			return nil, err
 		}
 		r.watchers[name] = w
-		following.Go(func() {
+		watchWG.Go(func() {
 			if err := w.follow(); ctx.Err() == nil {
 				r.fail(fmt.Errorf("the watch of %s failed: %w", name, err))
 			}
 		})
 	}
-	return &following, nil
+	return &watchWG, nil
 }
 
 // send sends all requests of the run, and waits for their responses.
 func (r *run) send(ctx context.Context, begin, from, end time.Time) error {
 	answers, cancel := context.WithDeadline(ctx, end.Add(drainTimeout))
 	defer cancel()
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for n, k := range rates(r.cfg.Nodes) {
 		do := r.kinds()[k.kind]
-		all.Go(func() {
+		wg.Go(func() {
 			openloop.Run(ctx, k.perSecond, uint64(n), begin, end, func(i int, due time.Time) {
 				r.recordOutcome(ctx, k.kind, due, do(answers, i, due))
 			})
@@ -196,7 +196,7 @@ func (r *run) send(ctx context.Context, begin, from, end time.Time) error {
 		return err
 	}
 	err := r.cfg.End()
-	all.Wait()
+	wg.Wait()
 	return err
 }
 

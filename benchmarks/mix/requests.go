@@ -189,8 +189,8 @@ func (r *run) compact(ctx context.Context) error {
 		if !t.Succeeded {
 			continue
 		}
-		back := int64(r.cfg.Nodes / nodePeriod)
-		_, err = one.kv.Compact(ctx, &pb.CompactionRequest{Revision: max(1, t.Header.Revision-back)})
+		retainedRevisions := int64(r.cfg.Nodes / nodePeriod)
+		_, err = one.kv.Compact(ctx, &pb.CompactionRequest{Revision: max(1, t.Header.Revision-retainedRevisions)})
 		if err != nil && status.Code(err) != codes.OutOfRange {
 			return errors.Join(errors.New("compaction"), err)
 		}

@@ -39,9 +39,9 @@ func Run(ctx context.Context, rate float64, seed uint64, begin, end time.Time, f
 		return
 	}
 	arrivals := NewArrivals(rate, seed)
-	room := make(chan struct{}, maxOutstanding)
-	var all sync.WaitGroup
-	defer all.Wait()
+	slots := make(chan struct{}, maxOutstanding)
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for i := 0; ; i++ {
@@ -58,12 +58,12 @@ func Run(ctx context.Context, rate float64, seed uint64, begin, end time.Time, f
 			}
 		}
 		select {
-		case room <- struct{}{}:
+		case slots <- struct{}{}:
 		case <-ctx.Done():
 			return
 		}
-		all.Go(func() {
-			defer func() { <-room }()
+		wg.Go(func() {
+			defer func() { <-slots }()
 			fn(i, due)
 		})
 	}

@@ -248,7 +248,7 @@ func list(ctx context.Context, c *client) error {
 			var m raw.Message
 			err := conns[i].Invoke(ctx, pb.KV_Range_FullMethodName, allPods(), &m, raw.Option(),
 				grpc.MaxCallRecvMsgSize(1<<30), grpc.WaitForReady(true))
-			got := m.Size()
+			size := m.Size()
 			m.Free()
 			if err := c.countResponse(err, began); err != nil {
 				return err
@@ -257,8 +257,8 @@ func list(ctx context.Context, c *client) error {
 				if err := openloop.Sleep(ctx, backoff); err != nil {
 					return err
 				}
-			} else if got < pods*podBytes {
-				return fmt.Errorf("listing all pods returned only %d bytes", got)
+			} else if size < pods*podBytes {
+				return fmt.Errorf("listing all pods returned only %d bytes", size)
 			}
 		}
 		return nil

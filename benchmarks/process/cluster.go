@@ -27,24 +27,24 @@ func Start(ctx context.Context, binary, dir string, n int, args ...string) (Clus
 		return nil, err
 	}
 	var initial []string
-	places := make([]memberConfig, n)
-	for i := range places {
-		places[i] = memberConfig{name: fmt.Sprintf("m%d", i+1), client: addrs[2*i], peer: addrs[2*i+1]}
-		initial = append(initial, places[i].name+"=http://"+places[i].peer)
+	members := make([]memberConfig, n)
+	for i := range members {
+		members[i] = memberConfig{name: fmt.Sprintf("m%d", i+1), client: addrs[2*i], peer: addrs[2*i+1]}
+		initial = append(initial, members[i].name+"=http://"+members[i].peer)
 	}
 	servers, errs := make(Cluster, n), make([]error, n)
-	var all sync.WaitGroup
-	for i, at := range places {
-		at.initial = strings.Join(initial, ",")
-		folder := filepath.Join(dir, at.name)
+	var wg sync.WaitGroup
+	for i, member := range members {
+		member.initial = strings.Join(initial, ",")
+		folder := filepath.Join(dir, member.name)
 		// Create the data directory too, because kine does not.
 		if err := os.MkdirAll(filepath.Join(folder, "data"), 0o700); err != nil {
 			return nil, err
 		}
-		servers[i] = &Server{Address: at.client, binary: binary, member: at, args: args, dir: folder}
-		all.Go(func() { errs[i] = servers[i].Start(ctx) })
+		servers[i] = &Server{Address: member.client, binary: binary, member: member, args: args, dir: folder}
+		wg.Go(func() { errs[i] = servers[i].Start(ctx) })
 	}
-	all.Wait()
+	wg.Wait()
 	if err := errors.Join(errs...); err != nil {
 		for i, s := range servers {
 			if errs[i] == nil {
@@ -140,10 +140,10 @@ func (c Cluster) sum(of func(*Server) (int64, error)) (int64, error) {
 // Stop stops all members concurrently, with SIGTERM.
 func (c Cluster) Stop() error {
 	errs := make([]error, len(c))
-	var all sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, s := range c {
-		all.Go(func() { errs[i] = s.Stop() })
+		wg.Go(func() { errs[i] = s.Stop() })
 	}
-	all.Wait()
+	wg.Wait()
 	return errors.Join(errs...)
 }

@@ -85,21 +85,21 @@ func IsKine(binary string) bool { return strings.HasPrefix(filepath.Base(binary)
 func IsEtcd(binary string) bool { return strings.HasPrefix(filepath.Base(binary), "etcd") }
 
 // arguments returns the flags for a program's addresses and data directory.
-func arguments(binary, dir string, at memberConfig) []string {
+func arguments(binary, dir string, member memberConfig) []string {
 	data := filepath.Join(dir, "data")
 	if IsKine(binary) {
 		// _sync=FULL makes kine as durable as etcd and Pebbledash. By default kine does not sync each commit.
 		return []string{
-			"--listen-address=" + at.client, "--metrics-bind-address=0",
+			"--listen-address=" + member.client, "--metrics-bind-address=0",
 			"--endpoint=sqlite://" + filepath.Join(data, "state.db") +
 				"?_journal=WAL&cache=shared&_busy_timeout=30000&_txlock=immediate&_sync=FULL",
 		}
 	}
-	client, peer := "http://"+at.client, "http://"+at.peer
+	client, peer := "http://"+member.client, "http://"+member.peer
 	return []string{
-		"--name=" + at.name, "--data-dir=" + data,
+		"--name=" + member.name, "--data-dir=" + data,
 		"--listen-client-urls=" + client, "--advertise-client-urls=" + client,
-		"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=" + at.initial,
+		"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=" + member.initial,
 	}
 }
 

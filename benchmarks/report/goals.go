@@ -23,8 +23,8 @@ type Goal struct {
 	AtLeast bool
 	// Absolute applies Bound to the measurement itself, without dividing it by a baseline.
 	Absolute bool
-	// BaselineRow is the name of the baseline row: the server is compared with its own result in that row. If the field is
-	// empty, the baseline is the result of the server named "etcd".
+	// BaselineRow is the name of the baseline row: the server is compared with its own result in that row. If the
+	// field is empty, the baseline is the result of the server named "etcd".
 	BaselineRow string
 }
 
@@ -34,7 +34,7 @@ const (
 	pebbledashClusterPeer = "four-groups"
 )
 
-// singleMemberModes is the list of the benchmark modes that measure a single member.
+// singleMemberModes lists the benchmark modes that measure a single member.
 var singleMemberModes = []string{"full", "quick"}
 
 // Goals lists all goals.
@@ -100,20 +100,20 @@ func (g Goal) measure(f *record.File) []float64 {
 	if !slices.Contains(g.Modes, f.Mode) {
 		return nil
 	}
-	var mine, theirs []float64
+	var values, baseline []float64
 	for _, r := range f.Rows {
 		switch {
 		case r.Sheet != g.Sheet:
 		case r.Row == g.Row && r.Peer == g.Peer:
-			mine = r.Values[g.Metric]
+			values = r.Values[g.Metric]
 		case g.BaselineRow == "" && r.Row == g.Row && r.Peer == "etcd", r.Row == g.BaselineRow && r.Peer == g.Peer && g.BaselineRow != "":
-			theirs = r.Values[g.Metric]
+			baseline = r.Values[g.Metric]
 		}
 	}
 	if g.Absolute {
-		return finite(mine)
+		return finite(values)
 	}
-	return finite(stats.Ratios(mine, theirs))
+	return finite(stats.Ratios(values, baseline))
 }
 
 func finite(xs []float64) []float64 {

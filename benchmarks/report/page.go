@@ -117,12 +117,12 @@ func Page(w io.Writer, dir string, files []*record.File) error {
 // allSections returns the page's predefined sections, plus a section for each result table that they do not show.
 func allSections(files []*record.File) []section {
 	all := slices.Clone(sections)
-	has := func(sheet string) bool {
+	isShown := func(sheet string) bool {
 		return slices.ContainsFunc(all, func(s section) bool { return slices.Contains(s.sheets, sheet) })
 	}
 	for _, f := range files {
 		for _, r := range f.Rows {
-			if !has(r.Sheet) {
+			if !isShown(r.Sheet) {
 				all = append(all, section{r.Title, "", []string{r.Sheet}, slices.Sorted(maps.Keys(r.Values))})
 			}
 		}

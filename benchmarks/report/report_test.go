@@ -53,9 +53,9 @@ func TestJudge(t *testing.T) {
 	}
 	groups := file("a", "full", "put256", "8/64", "CPU µs/op", []float64{60}, []float64{1000})
 	groups.Rows = append(groups.Rows, file("a", "full", "put256", "1/1", "CPU µs/op", []float64{100}, []float64{1000}).Rows...)
-	against := less
-	against.BaselineRow = "1/1"
-	require.InDelta(t, 0.6, Judge([]Goal{against}, []*record.File{groups})[0].Measured.Median, 1e-9, "against another row")
+	withBaseline := less
+	withBaseline.BaselineRow = "1/1"
+	require.InDelta(t, 0.6, Judge([]Goal{withBaseline}, []*record.File{groups})[0].Measured.Median, 1e-9, "against another row")
 	// Judge uses the latest result that measures the goal, here file 2. File 3 is later, but measures another load.
 	files := []*record.File{
 		file("1", "full", "put256", "8/64", "CPU µs/op", []float64{10}, []float64{100}),

@@ -113,7 +113,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	done := make(chan error, 1)
 	go func() {
 		done <- InParallel(cfg.Shape.Clients, func(n int) error {
-			mine, err := runClient(ctx, cfg.Load, conns[n%len(conns)], n, values, p)
+			clientLatencies, err := runClient(ctx, cfg.Load, conns[n%len(conns)], n, values, p)
 			if err != nil {
 				err = fmt.Errorf("client %d: %w", n, err)
 				cancel(err) // Stop the other clients.
@@ -121,7 +121,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			latencies = append(latencies, mine...)
+			latencies = append(latencies, clientLatencies...)
 			return nil
 		})
 	}()

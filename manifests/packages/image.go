@@ -22,8 +22,8 @@ import (
 // nonrootID is the image's user and group ID. It is numeric, so that Kubernetes can verify runAsNonRoot.
 const nonrootID = 65532
 
-// writeImage creates an OCI archive for podman, docker and ctr. As in manifests/Containerfile, the image's only program is
-// pebbledash, and it does not run as root.
+// writeImage creates an OCI archive for podman, docker and ctr. As in manifests/Containerfile, the image's only
+// program is pebbledash, and it does not run as root.
 func (r *release) writeImage(p *program) error {
 	base, err := r.layer(func(t *tarWriter) {
 		t.folder("etc", 0o755, 0)
@@ -132,8 +132,7 @@ func (r *release) layer(fill func(*tarWriter)) (v1.Layer, error) {
 	}, tarball.WithMediaType(types.OCILayer), tarball.WithCompressedCaching)
 }
 
-// rootCertificates returns the root certificates that browsers trust, for connections to public
-// services.
+// rootCertificates returns the root certificates that browsers trust, for connections to public services.
 func rootCertificates() []byte {
 	var b bytes.Buffer
 	for root := range bundle.Roots() {

@@ -6,10 +6,10 @@ import (
 )
 
 var (
-	// These patterns parse the output of "git describe". The first matches a commit after a tag, such as
-	// v1.2.3-5-gabc123. The second matches a tagged commit, such as v1.2.3.
+	// afterTagPattern matches the output of "git describe" for a commit after a tag, such as v1.2.3-5-gabc123.
 	afterTagPattern = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?-(\d+)-(g[0-9a-f]+)$`)
-	tagPattern      = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?$`)
+	// tagPattern matches the output of "git describe" for a tagged commit, such as v1.2.3.
+	tagPattern = regexp.MustCompile(`^v?(\d+\.\d+\.\d+)(?:-(.+))?$`)
 )
 
 // packageVersion is a version in the form that deb and rpm packages use. Versions sort in this order: 1.0.0~rc.1,

@@ -55,7 +55,7 @@ func (r firstRegisterer) MustRegister(cs ...prometheus.Collector) {
 }
 
 func tolerate(err error) {
-	if again := (prometheus.AlreadyRegisteredError{}); err != nil && !errors.As(err, &again) {
+	if duplicate := (prometheus.AlreadyRegisteredError{}); err != nil && !errors.As(err, &duplicate) {
 		panic(err)
 	}
 }
