@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A delete of many keys (more than Limits.MaxListedKeys) is logged as a bulk delete. Its log entry must state how many keys it
-// deletes. Counting them during evaluation would block other requests, so the work is split:
+// A delete of many keys (more than Limits.MaxListedKeys) is logged as a bulk delete. Its log entry must state how many
+// keys it deletes. Counting them during evaluation would block other requests, so the work is split:
 //
 //  1. Evaluation rejects the request with an UncountedError.
 //  2. The caller counts the keys while the group serves other requests. It then retries with the count attached.
@@ -29,7 +29,7 @@ func (*UncountedError) Error() string { return "evaluate: the keys to delete mus
 type keyCount struct {
 	store *mvcc.Store
 	mvcc.Selection
-	// Selected holds the count and its revision. Selected.At is 0 until the keys have been counted.
+	// SelectionStats holds the count and its revision. The revision is 0 until the keys have been counted.
 	mvcc.SelectionStats
 	// attempts is how many times these keys have been counted.
 	attempts int
@@ -155,8 +155,9 @@ func (c *boundedContext) Err() error {
 	return c.Context.Err()
 }
 
-// needsListing reports whether the keys in span must be deleted one by one instead of with a bulk delete. This is the case
-// if another operation of the same request writes to span, or if the request has reached its limit of bulk deletes.
+// needsListing reports whether the keys in span must be deleted one by one instead of with a bulk delete. This is the
+// case if another operation of the same request writes to span, or if the request has reached its limit of bulk
+// deletes.
 func (r *request) needsListing(span mvcc.Span) bool {
 	if r.numBulk >= maxBulk || len(r.s.w.changed.appendIn(nil, span)) > 0 {
 		return true
@@ -184,20 +185,20 @@ func (r *request) countFirst() error {
 		}
 	}
 	if countsOf(r.ctx) == nil {
-		if few, err := r.fitsListLimit(spans); few || err != nil {
+		if fits, err := r.fitsListLimit(spans); fits || err != nil {
 			return err
 		}
 	}
-	var need []*keyCount
+	var needed []*keyCount
 	for _, span := range spans {
-		more, _, err := r.lookUpCounts(mvcc.Selection{Span: span})
+		spanCounts, _, err := r.lookUpCounts(mvcc.Selection{Span: span})
 		if err != nil {
 			return err
 		}
-		need = append(need, more...)
+		needed = append(needed, spanCounts...)
 	}
-	if len(need) > 0 {
-		return &UncountedError{need}
+	if len(needed) > 0 {
+		return &UncountedError{needed}
 	}
 	return nil
 }
@@ -205,16 +206,16 @@ func (r *request) countFirst() error {
 // fitsListLimit reports whether the spans hold few enough keys to delete one by one. The limit applies to the whole
 // transaction, so each operation other than these range deletes counts as one key.
 func (r *request) fitsListLimit(spans []mvcc.Span) (bool, error) {
-	left := r.s.limits.MaxListedKeys - (len(r.ops) - len(spans))
+	remaining := r.s.limits.MaxListedKeys - (len(r.ops) - len(spans))
 	for _, span := range spans {
-		kvs, err := r.listWithLimit(&boundedContext{r.scanContext(), maxRangeScanChecks}, &DeleteRange{}, span, max(left, r.s.limits.MaxListedKeys/64))
+		kvs, err := r.listWithLimit(&boundedContext{r.scanContext(), maxRangeScanChecks}, &DeleteRange{}, span, max(remaining, r.s.limits.MaxListedKeys/64))
 		if errors.Is(err, errTooManyKeys) {
 			return false, nil
 		}
 		if err != nil {
 			return false, err
 		}
-		left -= len(kvs)
+		remaining -= len(kvs)
 	}
 	return true, nil
 }
@@ -222,12 +223,12 @@ func (r *request) fitsListLimit(spans []mvcc.Span) (bool, error) {
 // deleteBulk uses a bulk delete to remove the keys that match sel, and returns their number. It returns an
 // [*UncountedError] if the keys were not counted in advance.
 func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
-	need, found, err := r.lookUpCounts(sel)
+	needed, found, err := r.lookUpCounts(sel)
 	if err != nil {
 		return 0, err
 	}
-	if len(need) > 0 {
-		return 0, &UncountedError{need}
+	if len(needed) > 0 {
+		return 0, &UncountedError{needed}
 	}
 	for _, d := range found {
 		r.addBulk(d)
@@ -238,7 +239,7 @@ func (r *request) deleteBulk(sel mvcc.Selection) (keys int64, err error) {
 
 // lookUpCounts looks up how many keys match sel in each group. The first result lists the groups whose count is missing
 // or too old. The second result holds, in key order, a BulkDelete for each other group that has matching keys.
-func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*mvcc.BulkDelete, err error) {
+func (r *request) lookUpCounts(sel mvcc.Selection) (needed []*keyCount, found []*mvcc.BulkDelete, err error) {
 	for _, seg := range r.s.state.StoresOf(sel.Span) {
 		if sel.Lease != 0 && !r.s.scope.mayHoldLeaseKeys(sel.Lease, seg.Store.Group()) {
 			continue
@@ -249,14 +250,14 @@ func (r *request) lookUpCounts(sel mvcc.Selection) (need []*keyCount, found []*m
 		case err != nil:
 			return nil, nil, err
 		case !ok:
-			need = append(need, c)
+			needed = append(needed, c)
 		case c.Keys > 0:
 			found = append(found, &mvcc.BulkDelete{
 				Keys: c.Keys, KeyBytes: c.KeyBytes, Lease: c.Lease, First: c.First, Last: c.Last,
 			})
 		}
 	}
-	return need, found, nil
+	return needed, found, nil
 }
 
 // recount updates c with the current number of keys to delete. It takes an earlier count from the request's context,
@@ -289,18 +290,18 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 	for name := range keys {
 		r.s.step()
 		key := []byte(name)
-		was, there, err := c.store.HeadAt(key, c.Revision)
+		oldHead, existed, err := c.store.HeadAt(key, c.Revision)
 		if errors.Is(err, mvcc.ErrCompacted) {
 			return false, nil
 		}
 		if err != nil {
 			return false, err
 		}
-		now, is, err := w.head(key)
+		newHead, exists, err := w.head(key)
 		if err != nil {
 			return false, err
 		}
-		c.ApplyChange(c.Selection, key, was, there, now, is)
+		c.ApplyChange(c.Selection, key, oldHead, existed, newHead, exists)
 	}
 	// Cache the count for the rest of this request. This is safe because no other operation of the request writes to
 	// the range of a bulk delete.

@@ -5,7 +5,8 @@ type Config struct {
 	Leases Leases
 	// MinTTL is the minimum TTL of a lease, in seconds.
 	MinTTL int64
-	// CurrentRevision returns the greatest revision that clients may see. This field may be nil if there is only one group.
+	// CurrentRevision returns the greatest revision that clients may see. This field may be nil if there is only one
+	// group.
 	CurrentRevision func() int64
 	// Compacted returns the revision of the latest compaction. If the field is nil, the revision is read from the
 	// state.
@@ -42,7 +43,7 @@ type Limits struct {
 	// Bytes limits the size of the changes. A request that exceeds it fails with TooLarge.
 	Bytes    int
 	TooLarge error
-	// MaxListedKeys is the maximum number of deleted keys that a request may list in its log entry, or 0 for no limit. A
-	// larger delete becomes a bulk delete.
+	// MaxListedKeys is the maximum number of deleted keys that a request may list in its log entry, or 0 for no limit.
+	// A larger delete becomes a bulk delete.
 	MaxListedKeys int
 }

@@ -74,8 +74,8 @@ func (e *Evaluator) Seal(headerLen int) (encoded []byte, ok bool) {
 func (e *Evaluator) Applied() {
 	done := e.entries[0]
 	e.entries = slices.Delete(e.entries, 0, 1)
-	many := len(done.keys.keys) > maxReusedKeys || done.bulk
-	if many {
+	isLarge := len(done.keys.keys) > maxReusedKeys || done.bulk
+	if isLarge {
 		// Clear the cache of key metadata. Updating it key by key is not worthwhile for so many keys, and is impossible
 		// for a bulk delete, which does not list its keys.
 		e.w.heads.reset()
@@ -87,12 +87,12 @@ func (e *Evaluator) Applied() {
 		e.step()
 		if v := e.overlay.keys[k]; v != nil && v.entry == done.number {
 			e.overlay.remove(k)
-			if !many {
+			if !isLarge {
 				e.w.heads.put(k, headOrNone{v.head, !v.deleted})
 			}
 		}
 	}
-	if many && len(e.overlay.keys) == 0 {
+	if isLarge && len(e.overlay.keys) == 0 {
 		e.overlay.keys = map[string]*version{}
 	}
 	for _, id := range done.leases {

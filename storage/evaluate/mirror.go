@@ -93,8 +93,8 @@ func (m *Mirror) Check() error {
 	return nil
 }
 
-// checkMirroring returns ErrMirroring for an ordinary write during a migration, and ErrNotMirroring for a Mirror while no
-// migration is running.
+// checkMirroring returns ErrMirroring for an ordinary write during a migration, and ErrNotMirroring for a Mirror while
+// no migration is running.
 func (s *stage) checkMirroring(op Op) error {
 	mirroring := s.cfg.Mirroring != nil && s.cfg.Mirroring()
 	switch op.(type) {

@@ -17,8 +17,8 @@ type MultiGroup struct {
 	stage
 	router  Router
 	effects []*groupBuilder
-	// groupsByLease maps a lease ID to the list of groups that use the lease. It holds only the lists that this batch has
-	// changed.
+	// groupsByLease maps a lease ID to the list of groups that use the lease. It holds only the lists that this batch
+	// has changed.
 	groupsByLease map[int64][]mvcc.GroupID
 }
 

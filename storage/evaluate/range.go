@@ -69,8 +69,8 @@ func Read(ctx context.Context, state Reader, currentRev int64, r *Range) (Result
 	return res, err
 }
 
-// MaxOverestimatePerKey is the maximum number of bytes per key by which Extent.Bytes overestimates a result's size. The bound does
-// not hold for keys-only ranges, because Extent.Bytes may still count the values.
+// MaxOverestimatePerKey is the maximum number of bytes per key by which Extent.Bytes overestimates a result's size. The
+// bound does not hold for keys-only ranges, because Extent.Bytes may still count the values.
 const MaxOverestimatePerKey = 5
 
 // Extent is the size of a range's result.
@@ -232,8 +232,8 @@ func dropValue(kv *mvccpb.KeyValue) *mvccpb.KeyValue {
 // largeValue is the minimum size of a value for which [checkContextIfLarge] checks the context.
 const largeValue = 32 << 10
 
-// checkContextIfLarge returns ctx.Err() if kv has a large value. A scan checks its context only every thousand keys, and a
-// thousand large values take too long. In a write, the check also lets raft run (see request.scanContext).
+// checkContextIfLarge returns ctx.Err() if kv has a large value. A scan checks its context only every thousand keys,
+// and a thousand large values take too long. In a write, the check also lets raft run (see request.scanContext).
 func checkContextIfLarge(ctx context.Context, kv *mvccpb.KeyValue) error {
 	if len(kv.GetValue()) < largeValue {
 		return nil
@@ -316,8 +316,8 @@ func collect(ctx context.Context, src source, cur mvcc.Cursor, span mvcc.Span, r
 // countFrom returns the total number of keys in span. The caller has already read n keys from cur, up to lastKey.
 // countFrom may consume the rest of cur.
 func countFrom(src source, cur mvcc.Cursor, span mvcc.Span, n int64, lastKey []byte) (int64, error) {
-	total, known := src.cachedCount(span)
-	if !known {
+	total, isCached := src.cachedCount(span)
+	if !isCached {
 		rest, err := cur.CountRest()
 		if err != nil {
 			return 0, err

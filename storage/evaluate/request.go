@@ -319,8 +319,8 @@ func (r *request) setLeaseExists(id int64, granted bool) {
 }
 
 func (r *request) leaseExists(id int64) bool {
-	if there, ok := r.leases[id]; ok {
-		return there
+	if exists, ok := r.leases[id]; ok {
+		return exists
 	}
 	return r.s.leaseExists(id)
 }

@@ -132,12 +132,12 @@ func (r *request) deleteRange(d *DeleteRange, res *Result) error {
 // list returns the keys of a range, or errTooManyKeys if there are too many to delete one by one.
 func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	span := mvcc.SpanOf(d.Key, d.End)
-	if most := r.listAllowance(); most >= 0 && !d.PrevKV {
-		// Try to list the keys, and give up with errTooManyKeys if there are too many. Skip this scan if the context carries
-		// key counts, because that means an earlier attempt of this request already found too many keys.
+	if maxKeys := r.listAllowance(); maxKeys >= 0 && !d.PrevKV {
+		// Try to list the keys, and give up with errTooManyKeys if there are too many. Skip this scan if the context
+		// carries key counts, because that means an earlier attempt of this request already found too many keys.
 		kvs, err := []*mvccpb.KeyValue(nil), errTooManyKeys
 		if countsOf(r.ctx) == nil {
-			kvs, err = r.listWithLimit(&boundedContext{r.scanContext(), maxRangeScanChecks}, d, span, most)
+			kvs, err = r.listWithLimit(&boundedContext{r.scanContext(), maxRangeScanChecks}, d, span, maxKeys)
 		}
 		if !errors.Is(err, errTooManyKeys) || !r.needsListing(span) {
 			return kvs, err
@@ -146,7 +146,7 @@ func (r *request) list(d *DeleteRange) ([]*mvccpb.KeyValue, error) {
 	return r.listWithLimit(r.scanContext(), d, span, math.MaxInt)
 }
 
-func (r *request) listWithLimit(ctx context.Context, d *DeleteRange, span mvcc.Span, most int) (kvs []*mvccpb.KeyValue, err error) {
+func (r *request) listWithLimit(ctx context.Context, d *DeleteRange, span mvcc.Span, maxKeys int) (kvs []*mvccpb.KeyValue, err error) {
 	cur, err := r.s.w.scan(ctx, span)
 	if err != nil {
 		return nil, err
@@ -154,7 +154,7 @@ func (r *request) listWithLimit(ctx context.Context, d *DeleteRange, span mvcc.S
 	defer func() { _ = cur.Close() }()
 	size, answer := r.size, r.answer
 	for cur.Next() {
-		if len(kvs) == most {
+		if len(kvs) == maxKeys {
 			return nil, errTooManyKeys
 		}
 		kv, err := readKV(ctx, cur, !d.PrevKV)
@@ -257,18 +257,18 @@ type deferredFilter struct {
 	res *Result
 }
 
-// relaxFilters returns a copy of g with relaxed MinMod and MinCreate filters, which let through the keys that this request
-// has written. Those keys cannot be filtered yet, because their final revision is unknown. [deferredFilter.finish]
-// filters them later.
+// relaxFilters returns a copy of g with relaxed MinMod and MinCreate filters, which let through the keys that this
+// request has written. Those keys cannot be filtered yet, because their final revision is unknown.
+// [deferredFilter.finish] filters them later.
 func (r *request) relaxFilters(g *Range) *Range {
-	loose := *g
-	loose.MinMod, loose.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
+	relaxed := *g
+	relaxed.MinMod, relaxed.MinCreate = min(g.MinMod, r.main), min(g.MinCreate, r.main)
 	if g.Limit > 0 {
 		// The keys that this request has written might be filtered out later. Read one extra key for each of them, so
 		// that enough keys remain to fill g.Limit.
-		loose.Limit += int64(len(r.changes))
+		relaxed.Limit += int64(len(r.changes))
 	}
-	return &loose
+	return &relaxed
 }
 
 // finish filters the Range's result, and then enforces the Range's limit. The filters compare revisions, so finish must
@@ -276,8 +276,8 @@ func (r *request) relaxFilters(g *Range) *Range {
 func (f *deferredFilter) finish() {
 	res := f.res
 	res.KVs = slices.DeleteFunc(res.KVs, func(kv *mvccpb.KeyValue) bool { return !matchesFilters(f.op, kv) })
-	if most := f.op.Limit; most > 0 && int64(len(res.KVs)) > most {
-		res.KVs, res.More = res.KVs[:most], true
+	if limit := f.op.Limit; limit > 0 && int64(len(res.KVs)) > limit {
+		res.KVs, res.More = res.KVs[:limit], true
 	}
 }
 
@@ -354,15 +354,15 @@ func (r *request) revoke(g *LeaseRevoke, res *Result) error {
 
 // boundedLeaseKeys is like leaseKeys, but returns errTooManyKeys if there are too many keys to delete one by one.
 func (r *request) boundedLeaseKeys(id int64) ([][]byte, error) {
-	most := r.listAllowance()
+	maxKeys := r.listAllowance()
 	switch {
-	case most < 0:
-		return r.leaseKeys(r.scanContext(), id, most)
+	case maxKeys < 0:
+		return r.leaseKeys(r.scanContext(), id, maxKeys)
 	case countsOf(r.ctx) != nil:
 		// The context carries key counts only if an earlier attempt at this request found too many keys.
 		return nil, errTooManyKeys
 	default:
-		return r.leaseKeys(&boundedContext{r.scanContext(), maxScanChecks}, id, most)
+		return r.leaseKeys(&boundedContext{r.scanContext(), maxScanChecks}, id, maxKeys)
 	}
 }
 
@@ -383,15 +383,15 @@ func (r *request) leaseKeys(ctx context.Context, id int64, limit int) ([][]byte,
 		if len(w.overlay.bulk) == 0 || err != nil {
 			return false
 		}
-		var there bool
-		_, there, err = w.head(k)
-		return !there
+		var exists bool
+		_, exists, err = w.head(k)
+		return !exists
 	})
 	if err != nil {
 		return nil, err
 	}
 	for k := range r.s.overlay.keysByLease[id] {
-		if _, own := w.own[k]; !own && (!w.hasBulk() || !w.unapplied([]byte(k)).deleted) {
+		if _, isOwn := w.own[k]; !isOwn && (!w.hasBulk() || !w.unapplied([]byte(k)).deleted) {
 			keys = append(keys, []byte(k))
 		}
 	}

@@ -16,7 +16,8 @@ type Reader interface {
 	// Get returns the key at revision rev, or nil if it does not exist.
 	Get(key []byte, rev int64) (*mvccpb.KeyValue, error)
 	Scan(ctx context.Context, span mvcc.Span, rev int64) (mvcc.Cursor, error)
-	// CachedCount returns the cached number of keys in span. With the cache, a paginated list counts its keys only once.
+	// CachedCount returns the cached number of keys in span. With the cache, a paginated list counts its keys only
+	// once.
 	CachedCount(span mvcc.Span, rev int64) (int64, bool)
 	// SetCachedCount caches n as the number of keys in span at revision rev.
 	SetCachedCount(span mvcc.Span, rev, n int64)

@@ -14,9 +14,9 @@ type TableVersion struct {
 //
 // The version must be checked here, and not when the request is queued. Otherwise a waiting request could read data
 // that was written after its user lost read permission.
-func (s *stage) DoIfCurrent(ctx context.Context, op Op, checked TableVersion) (Result, error) {
-	if checked.Table != "" {
-		if err := s.cfg.CheckVersion(checked); err != nil {
+func (s *stage) DoIfCurrent(ctx context.Context, op Op, tableVersion TableVersion) (Result, error) {
+	if tableVersion.Table != "" {
+		if err := s.cfg.CheckVersion(tableVersion); err != nil {
 			return Result{}, err
 		}
 	}

@@ -98,12 +98,12 @@ func (w *workingState) scan(ctx context.Context, span mvcc.Span) (mvcc.Cursor, e
 	}
 	// Merge the keys that have unapplied changes with the keys in the store. A change that is applied concurrently
 	// cannot be missed, because it stays in the overlay until this goroutine removes it.
-	over := w.keysIn(span)
+	unappliedKeys := w.keysIn(span)
 	base, err := w.state.ScanLatest(ctx, span)
 	if err != nil {
 		return nil, err
 	}
-	return &mergedCursor{w: w, base: base, unappliedKeys: over}, nil
+	return &mergedCursor{w: w, base: base, unappliedKeys: unappliedKeys}, nil
 }
 
 // cachedCount and setCachedCount do nothing, because cached counts do not cover unapplied changes.

@@ -160,8 +160,8 @@ func (a *applier) do(t task) error {
 // but those entries can be much larger once they are decompressed.
 const maxBatchBytes = 16 << 20
 
-// applyBatch applies as many entries as fit in one batch, answers their requests, and returns how many it applied. If it
-// has applied all the entries, it acknowledges them by sending the response message to raft.
+// applyBatch applies as many entries as fit in one batch, answers their requests, and returns how many it applied. If
+// it has applied all the entries, it acknowledges them by sending the response message to raft.
 func (a *applier) applyBatch(entries []*raftpb.Entry, response *raftpb.Message) (n int, err error) {
 	if first, before := entries[0].GetIndex(), a.index.Load(); first != before+1 {
 		return 0, fmt.Errorf("entry %d is out of order: the last applied entry is %d", first, before)
@@ -207,20 +207,20 @@ func (a *applier) applyBatch(entries []*raftpb.Entry, response *raftpb.Message) 
 		a.g.cfg.Observer.Compacted(rev)
 	}
 	answered := 0
-	var later []*Proposal
+	var deferred []*Proposal
 	// Answer the requests only after the entries' effects are readable, so that a client can always read its own
 	// writes. Requests that wrote nothing also wait, because their evaluation may have seen these effects. The client's
 	// next read must not see older data.
 	for _, e := range a.entries {
-		f, own := a.inflight.take(e.epoch, e.number, e.piece)
-		if !own {
+		f, isOwn := a.inflight.take(e.epoch, e.number, e.piece)
+		if !isOwn {
 			continue
 		}
 		for _, p := range f.waiting {
 			p.trace.MarkAt(tracing.Committed, began)
 			p.trace.Mark(tracing.Applied)
 		}
-		later = finishNow(later, f.waiting)
+		deferred = finishNow(deferred, f.waiting)
 		answered += len(f.waiting)
 		note.epoch = e.epoch
 		note.own++
@@ -238,11 +238,12 @@ func (a *applier) applyBatch(entries []*raftpb.Entry, response *raftpb.Message) 
 	if out.ConfChanged {
 		a.g.cfg.Observer.Configured()
 	}
-	notify(later) // Call the proposals' listeners last, so that the group's loop can continue while they run.
+	notify(deferred) // Call the proposals' listeners last, so that the group's loop can continue while they run.
 	return n, nil
 }
 
-// needsNewBatch reports whether data is a very large entry, or the last piece of one. Such an entry must start a new batch.
+// needsNewBatch reports whether data is a very large entry, or the last piece of one. Such an entry must start a new
+// batch.
 func (a *applier) needsNewBatch(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }
@@ -275,14 +276,14 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) er
 		}
 		return batch.Add(index, term, nil)
 	}
-	cut := e.kind == KindPiece || e.kind == KindEnd
-	if e.epoch != epoch || e.number != number+1 || cut && e.id != uint64(len(batch.Staged())) {
+	isPiece := e.kind == KindPiece || e.kind == KindEnd
+	if e.epoch != epoch || e.number != number+1 || isPiece && e.id != uint64(len(batch.Staged())) {
 		return batch.Add(index, term, nil) // The entry is a duplicate, is out of order, or belongs to an ended epoch.
 	}
 	applied := appliedEntry{epoch: e.epoch, number: e.number, index: index}
-	if cut {
+	if isPiece {
 		applied.piece = e.id
-		whole, ok, err := addPiece(batch, e)
+		assembled, ok, err := addPiece(batch, e)
 		if err != nil {
 			return fmt.Errorf("cannot store a piece of a large entry (log index %d): %w", index, err)
 		}
@@ -290,7 +291,7 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) er
 			a.entries = append(a.entries, applied)
 			return batch.Add(index, term, nil)
 		}
-		e = whole
+		e = assembled
 	}
 	a.entries = append(a.entries, applied)
 	batch.SetEpochPosition(e.epoch, e.number)

@@ -56,8 +56,8 @@ func (l *Log) IsUnused() bool {
 
 // Bootstrap makes an empty log begin after the entry with the given index and term.
 func (l *Log) Bootstrap(index, term uint64) error {
-	begins := &raftlog.Position{Index: index, Term: term}
-	if err := l.logs.Write([]raftlog.Change{{Group: l.group, Restart: begins}}, true); err != nil {
+	truncated := &raftlog.Position{Index: index, Term: term}
+	if err := l.logs.Write([]raftlog.Change{{Group: l.group, Restart: truncated}}, true); err != nil {
 		return fmt.Errorf("group: cannot initialize the raft log: %w", err)
 	}
 	l.bootstrapped = true

@@ -92,14 +92,14 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 			Completes: e.id, Effects: e.effects, Others: e.others,
 		})
 	}
-	var bad error
+	var entryErr error
 	_, err := l.readEntries(applied.Index+1, last+1, func(re *raftpb.Entry) (done bool) {
 		if re.GetType() == raftpb.EntryNormal && len(re.GetData()) > 0 {
-			bad = visit(re)
+			entryErr = visit(re)
 		}
-		return bad != nil
+		return entryErr != nil
 	})
-	return errors.Join(err, bad)
+	return errors.Join(err, entryErr)
 }
 
 // MakeSole durably makes the given member the group's only replica, by removing the other members. It commits the log
@@ -163,26 +163,26 @@ func (l *Log) possibleReplicas(store *mvcc.Store, member uint64) (map[uint64]boo
 	if err != nil {
 		return nil, err
 	}
-	var bad error
+	var entryErr error
 	_, err = l.readEntries(lower, upper, func(e *raftpb.Entry) (done bool) {
 		if e.GetType() != raftpb.EntryConfChange {
 			return false
 		}
 		cc, guard, _, err := decodeConf(e)
 		if err != nil {
-			bad = fmt.Errorf("group: %w", err)
+			entryErr = fmt.Errorf("group: %w", err)
 			return true
 		}
 		switch removes := cc.GetType() == raftpb.ConfChangeRemoveNode; {
 		case removes && cc.GetNodeId() == member:
-			bad = ErrNoReplica
+			entryErr = ErrNoReplica
 		case removes && guard == forcedGuard:
 			delete(all, cc.GetNodeId())
 		case !removes:
 			// This change adds a member and might have taken effect, so count the member as a possible replica.
 			all[cc.GetNodeId()] = true
 		}
-		return bad != nil
+		return entryErr != nil
 	})
-	return all, errors.Join(err, bad)
+	return all, errors.Join(err, entryErr)
 }

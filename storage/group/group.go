@@ -112,7 +112,7 @@ type Config struct {
 	Store   *mvcc.Store
 	// Line hands out revisions, and tracks the closed revision.
 	Line *revline.Line
-	// Evaluation configures the evaluator. The group itself sets Evaluation.Next and Evaluation.Meanwhile.
+	// Evaluation configures the evaluator. The group itself sets Evaluation.Next and Evaluation.OnYield.
 	Evaluation evaluate.Config
 	Observer   Observer
 	// PieceBytes is the uncompressed size of a piece. The default is 1 MiB.
@@ -170,8 +170,8 @@ type Group struct {
 	realDataTerm uint64
 	// realDataSize is the total size in bytes of the entry data in Group.realData.
 	realDataSize int
-	// placeholderThreshold is a size in bytes. For entries at least this large, raft is given a short placeholder instead of
-	// the data.
+	// placeholderThreshold is a size in bytes. For entries at least this large, raft is given a short placeholder
+	// instead of the data.
 	placeholderThreshold int
 	role                 raft.StateType
 	// leaderlessTicks counts the ticks for which no leader has been known.
@@ -588,8 +588,8 @@ func (g *Group) log(m *raftpb.Message) {
 	g.write(m)
 }
 
-// addCommit piggybacks the unsaved commit index (g.unwritten) on the log write m, if m appends entries. If m already
-// carries a hard state, addCommit discards g.unwritten as outdated.
+// addCommit piggybacks the unsaved commit index (g.deferredHardState) on the log write m, if m appends entries. If m
+// already carries a hard state, addCommit discards g.deferredHardState as outdated.
 func (g *Group) addCommit(m *raftpb.Message) {
 	switch {
 	case m.Term != nil:

@@ -62,7 +62,8 @@ type inbox struct {
 	wake chan struct{}
 	// queued counts the requests that await evaluation, either in the inbox or in Group.queue.
 	queued atomic.Int64
-	// pendingReads counts the reads that await confirmation of leadership, either in the inbox or in the loop's [readQueue].
+	// pendingReads counts the reads that await confirmation of leadership, either in the inbox or in the loop's
+	// [readQueue].
 	pendingReads atomic.Int64
 
 	mu     sync.Mutex // guards the fields below. No other lock is taken while it is held

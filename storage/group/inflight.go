@@ -9,7 +9,7 @@ type inflightQueue struct {
 	bytes   int
 	// numProposed is the number of entries, from the front, that have been proposed to raft.
 	numProposed int
-	// proposedBytes is the total size of the entries that have been proposed to raft, entries[:fed].
+	// proposedBytes is the total size of the entries that have been proposed to raft, entries[:numProposed].
 	proposedBytes int
 }
 
@@ -73,8 +73,8 @@ func (q *inflightQueue) rewind() {
 	q.numProposed, q.proposedBytes = 0, 0
 }
 
-// attachToNewest attaches the proposals to the newest entry in flight, so that they are answered once that entry is applied. It
-// returns false if no entry is in flight.
+// attachToNewest attaches the proposals to the newest entry in flight, so that they are answered once that entry is
+// applied. It returns false if no entry is in flight.
 func (q *inflightQueue) attachToNewest(ps []*Proposal) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -125,7 +125,7 @@ func (q *inflightQueue) takeUpTo(epoch, number uint64, stagedPieces int) (inflig
 }
 
 // fail drops all entries, fails their requests, and returns the number of callers that were still waiting.
-func (q *inflightQueue) fail(err error) (waited int) {
+func (q *inflightQueue) fail(err error) (numWaiting int) {
 	q.mu.Lock()
 	entries := q.entries
 	q.entries, q.bytes, q.numProposed, q.proposedBytes = nil, 0, 0, 0
@@ -133,10 +133,10 @@ func (q *inflightQueue) fail(err error) (waited int) {
 	for _, e := range entries {
 		for _, p := range e.waiting {
 			if p.ctx.Err() == nil {
-				waited++
+				numWaiting++
 			}
 			p.fail(err)
 		}
 	}
-	return waited
+	return numWaiting
 }

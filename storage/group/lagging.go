@@ -20,14 +20,14 @@ func (g *Group) isNearlyCaughtUp(id uint64) bool {
 	if !ok || pr.State == tracker.StateSnapshot {
 		return false
 	}
-	has := pr.Match
-	if has == 0 {
+	reachedIndex := pr.Match
+	if reachedIndex == 0 {
 		// The replica has not acknowledged any entry yet, so use raft's guess of its position.
-		has = pr.Next - 1
+		reachedIndex = pr.Next - 1
 	}
 	first, _ := g.cfg.Log.FirstIndex()
 	last, _ := g.cfg.Log.LastIndex()
-	return has+1 >= first && has+MaxLeadLag >= last
+	return reachedIndex+1 >= first && reachedIndex+MaxLeadLag >= last
 }
 
 // yieldsElection reports whether this replica should hold off campaigning, so that another replica can win. A replica

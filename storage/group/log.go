@@ -102,11 +102,11 @@ func OpenLog(logs Logs, group mvcc.GroupID) (*Log, error) {
 	l := &Log{logs: logs, group: group, hard: &raftpb.HardState{}, conf: &raftpb.ConfState{}}
 	var entries []raftlog.Position
 	var sizes []int
-	stored, begun, err := logs.Load(group, func(p raftlog.Position, bytes int) error {
+	stored, bootstrapped, err := logs.Load(group, func(p raftlog.Position, bytes int) error {
 		entries, sizes = append(entries, p), append(sizes, bytes)
 		return nil
 	})
-	if err != nil || !begun {
+	if err != nil || !bootstrapped {
 		return l, err
 	}
 	l.bootstrapped = true
@@ -231,11 +231,11 @@ func (l *Log) stable(m *raftpb.Message) {
 	for _, e := range m.GetEntries() {
 		l.put(e)
 	}
-	most := tailBytes
+	maxBytes := tailBytes
 	if l.alone {
-		most = 0
+		maxBytes = 0
 	}
-	for l.tailSize > most && l.tail[0].GetIndex() <= l.applied {
+	for l.tailSize > maxBytes && l.tail[0].GetIndex() <= l.applied {
 		l.tailSize -= len(l.tail[0].GetData())
 		l.tail[0] = nil
 		l.tail = l.tail[1:]

@@ -45,8 +45,8 @@ type appendRequest struct {
 
 // NewLogWriter starts a LogWriter. It reports the duration of each synced write to the given observer, which may be
 // nil.
-func NewLogWriter(logs Logs, clk clock.Clock, seconds prometheus.Observer) *LogWriter {
-	w := &LogWriter{logs: logs, clock: clk, syncSeconds: seconds, wake: make(chan struct{}, 1), stopped: make(chan struct{})}
+func NewLogWriter(logs Logs, clk clock.Clock, syncSeconds prometheus.Observer) *LogWriter {
+	w := &LogWriter{logs: logs, clock: clk, syncSeconds: syncSeconds, wake: make(chan struct{}, 1), stopped: make(chan struct{})}
 	go w.run()
 	return w
 }

@@ -11,16 +11,16 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// A very large entry is cut into pieces, because it might not fit in a message, and would delay other groups. Each
+// A very large entry is split into pieces, because it might not fit in a message, and would delay other groups. Each
 // piece carries the entry's epoch and number. The changes take effect with the last piece (docs/protocol.md, 2).
 
 const (
-	// defaultPieceBytes is the default uncompressed size of the pieces into which a very large log entry is cut.
+	// defaultPieceBytes is the default uncompressed size of the pieces into which a very large log entry is split.
 	defaultPieceBytes = 1 << 20
-	// splitThresholdPieces sets the threshold for splitting: an entry is split if it exceeds splitThresholdPieces * Config.PieceBytes.
+	// An entry is split if it exceeds splitThresholdPieces * Config.PieceBytes.
 	splitThresholdPieces = 4
-	// maxProposedBytes limits the total size of the pieces that are proposed to raft but not yet applied. It keeps one huge
-	// entry from delaying the writes of other groups.
+	// maxProposedBytes limits the total size of the pieces that are proposed to raft but not yet applied. It keeps one
+	// huge entry from delaying the writes of other groups.
 	maxProposedBytes = 4 << 20
 	// maxChangeBytes limits the size of one request's changes. Several copies of the changes stay in memory until they
 	// are applied.
@@ -54,12 +54,12 @@ func Limits(formats Formats) evaluate.Limits {
 // milliseconds. A larger deletion becomes a bulk delete.
 const maxListedKeys = 2048
 
-// needsSplit reports whether an entry of the given size is cut into pieces.
+// needsSplit reports whether an entry of the given size must be split into pieces.
 func (g *Group) needsSplit(bytes int) bool {
 	return bytes > splitThresholdPieces*g.cfg.PieceBytes && g.cfg.Formats() >= PieceFormats
 }
 
-// split splits an entry into pieces. It proposes all pieces except the last, which it returns.
+// split divides an entry into pieces. It proposes all pieces except the last, which it returns.
 func (g *Group) split(e inflightEntry) inflightEntry {
 	g.cfg.Logger.Info("splitting a large request into several raft entries", "bytes", len(e.data), "pieces", 1+(len(e.data)-1)/g.cfg.PieceBytes)
 	rest := e.data
@@ -113,20 +113,20 @@ func joinPieces(pieces [][]byte) (entry, error) {
 
 // addPiece handles one piece of a split entry. If more pieces will follow, it saves e in batch and returns false. If e
 // is the last piece, it joins all the pieces, and returns the whole entry and true.
-func addPiece(batch *mvcc.Batch, e entry) (whole entry, ok bool, err error) {
+func addPiece(batch *mvcc.Batch, e entry) (assembled entry, ok bool, err error) {
 	if e.kind == KindPiece {
 		return e, false, batch.Stage(e.effects)
 	}
-	whole, err = joinPieces(append(slices.Clip(batch.Staged()), e.effects))
-	if err == nil && (whole.kind == KindFence || whole.kind >= KindPiece || whole.epoch != e.epoch || whole.number != e.number) {
+	assembled, err = joinPieces(append(slices.Clip(batch.Staged()), e.effects))
+	if err == nil && (assembled.kind == KindFence || assembled.kind >= KindPiece || assembled.epoch != e.epoch || assembled.number != e.number) {
 		err = fmt.Errorf("the pieces of a large raft entry (epoch %d, number %d) were joined, "+
 			"but the result has the wrong header: got kind %d, epoch %d, number %d",
-			e.epoch, e.number, whole.kind, whole.epoch, whole.number)
+			e.epoch, e.number, assembled.kind, assembled.epoch, assembled.number)
 	}
 	if err != nil {
-		return whole, false, err
+		return assembled, false, err
 	}
-	return whole, true, batch.Unstage()
+	return assembled, true, batch.Unstage()
 }
 
 // isEnd reports whether data is the last piece of a split entry.

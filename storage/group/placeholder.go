@@ -11,7 +11,8 @@ import (
 // placeholder instead. Group.resolvePlaceholders puts the real data back when raft returns the entry in a Ready.
 
 const (
-	// defaultPlaceholderThreshold is the minimum entry size for using a placeholder. Smaller entries are cheap enough to copy.
+	// defaultPlaceholderThreshold is the minimum entry size for using a placeholder. Smaller entries are cheap enough
+	// to copy.
 	defaultPlaceholderThreshold = 1 << 10
 	// placeholderFormat is the first byte of every placeholder, and distinguishes it from a real entry. The other four
 	// bytes are an index into Group.realData.

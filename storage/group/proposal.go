@@ -17,7 +17,8 @@ type Proposal struct {
 	Executor Executor
 	// Op is the request.
 	Op evaluate.Op
-	// TableVersion identifies the table version that was used to authorize the request. The table holds users and roles.
+	// TableVersion identifies the table version that was used to authorize the request. The table holds users and
+	// roles.
 	TableVersion evaluate.TableVersion
 
 	ctx  context.Context
@@ -113,23 +114,23 @@ func (g *Group) DoAsync(ps []*Proposal) {
 			p.trace.Mark(tracing.Submitted)
 		}
 	}
-	taken := 0
+	numAccepted := 0
 	err := g.inbox.enqueue(false, func(box *inputs) error {
-		taken = min(len(ps), max(maxQueued-int(g.inbox.queued.Load()), 0))
-		g.inbox.queued.Add(int64(taken))
-		box.proposals = append(box.proposals, ps[:taken]...)
+		numAccepted = min(len(ps), max(maxQueued-int(g.inbox.queued.Load()), 0))
+		g.inbox.queued.Add(int64(numAccepted))
+		box.proposals = append(box.proposals, ps[:numAccepted]...)
 		return nil
 	})
-	if taken == len(ps) {
+	if numAccepted == len(ps) {
 		return
 	}
 	if err == nil {
 		err = ErrTooManyRequests
 	}
-	for _, p := range ps[taken:] {
+	for _, p := range ps[numAccepted:] {
 		p.err = err
 	}
-	Finish(ps[taken:]...)
+	Finish(ps[numAccepted:]...)
 }
 
 // Finish delivers the outcomes of proposals: it wakes their waiting callers, or calls their listeners.

@@ -97,9 +97,9 @@ func (g *Group) proposeAgain() {
 		return
 	}
 	s := g.rn.BasicStatus()
-	moved := s.Lead != g.seq.lead || s.GetTerm() != g.seq.term
-	silent := s.Lead != g.cfg.Replica && g.seq.stalledTicks > reproposeTicks
-	if s.Lead == raft.None || !moved && !silent && !g.seq.dropped {
+	leaderChanged := s.Lead != g.seq.lead || s.GetTerm() != g.seq.term
+	stalled := s.Lead != g.cfg.Replica && g.seq.stalledTicks > reproposeTicks
+	if s.Lead == raft.None || !leaderChanged && !stalled && !g.seq.dropped {
 		return
 	}
 	g.seq.lead, g.seq.term, g.seq.stalledTicks, g.seq.dropped = s.Lead, s.GetTerm(), 0, false
@@ -107,8 +107,8 @@ func (g *Group) proposeAgain() {
 	g.proposePending()
 }
 
-// reproposeTicks is a timeout for entries that were forwarded to the leader. They are presumed lost after this many ticks
-// without progress.
+// reproposeTicks is a timeout for entries that were forwarded to the leader. They are presumed lost after this many
+// ticks without progress.
 const reproposeTicks = 3
 
 // Limits on the entries in flight per group.
@@ -190,7 +190,7 @@ func (g *Group) evaluateEntry() {
 	data := appendHeader(g.compressor.buffer(room), g.seq.epoch, number)
 	prefix := len(data)
 	g.eval.Begin(data)
-	taken := 0
+	numTaken := 0
 	var changed []*Proposal
 	for i, p := range g.queue[:n] {
 		if g.eval.Len() > maxEntryBytes {
@@ -201,7 +201,7 @@ func (g *Group) evaluateEntry() {
 			// The caller has given up, and the request has had no effect.
 			g.queue[i] = nil // If the group stops mid-batch, failAll must not answer p again.
 			p.fail(p.ctx.Err())
-			taken++
+			numTaken++
 			continue
 		}
 		p.trace.Mark(tracing.Evaluating)
@@ -211,7 +211,7 @@ func (g *Group) evaluateEntry() {
 			g.seq.drain = true
 			break
 		}
-		taken++
+		numTaken++
 		// Return the error at once if it is only a signal to retry the request (see isRedirect). Any other error is
 		// meant for the client, and might reveal uncommitted writes. So it is held back, like a result, until those
 		// writes commit.
@@ -223,11 +223,11 @@ func (g *Group) evaluateEntry() {
 		p.res, p.err = res, err
 		changed = append(changed, p)
 	}
-	g.queue = slices.Delete(g.queue, 0, taken)
-	g.inbox.queued.Add(-int64(taken))
+	g.queue = slices.Delete(g.queue, 0, numTaken)
+	g.inbox.queued.Add(-int64(numTaken))
 
-	g.counts.evaluated.Add(int64(taken))
-	g.lastBatchLen = taken
+	g.counts.evaluated.Add(int64(numTaken))
+	g.lastBatchLen = numTaken
 
 	sealed, ok := g.eval.Seal(prefix)
 	if !ok {

@@ -58,9 +58,9 @@ func (q *readQueue) confirmed(g *Group, ctx []byte) {
 	if len(ctx) != 8 || binary.BigEndian.Uint64(ctx) != q.number {
 		return
 	}
-	asked := q.inflight
+	reads := q.inflight
 	q.inflight = nil
-	for _, r := range asked {
+	for _, r := range reads {
 		r.finish(g, nil)
 	}
 }

@@ -39,7 +39,7 @@ func entryKey(dst []byte, g mvcc.GroupID, index uint64) []byte {
 }
 
 // Load implements Logs.
-func (r RowLogs) Load(g mvcc.GroupID, entry func(raftlog.Position, int) error) (s raftlog.LogState, begun bool, err error) {
+func (r RowLogs) Load(g mvcc.GroupID, entry func(raftlog.Position, int) error) (s raftlog.LogState, bootstrapped bool, err error) {
 	row, err := r.get(g, tableTruncated)
 	if err != nil || row == nil {
 		return s, false, err

@@ -199,9 +199,9 @@ func (k *call) checkMember() {
 		violated("call %d at member %d, %s, shows revision %d, and the member had answered with %d before",
 			k.n, m.id, sim.FormatOp(k.op), rev, k.memberAnswered)
 	}
-	if present := m.line.Current(); present < rev {
+	if current := m.line.Current(); current < rev {
 		violated("call %d at member %d, %s, is answered with revision %d, and the member shows %d",
-			k.n, m.id, sim.FormatOp(k.op), rev, present)
+			k.n, m.id, sim.FormatOp(k.op), rev, current)
 	}
 	m.answered = max(m.answered, rev)
 	if r, ok := k.op.(*evaluate.Compact); ok && m.space.Compacted() < r.Revision {

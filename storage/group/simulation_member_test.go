@@ -446,8 +446,8 @@ func (m *member) check() {
 		}
 		m.shown = m.shown[:0]
 	}
-	if present := m.line.Current(); present > m.c.truth.shown {
-		m.c.truth.expose(present, fmt.Sprintf("the line of member %d", m.id))
+	if current := m.line.Current(); current > m.c.truth.shown {
+		m.c.truth.expose(current, fmt.Sprintf("the line of member %d", m.id))
 	}
 	m.checkDense()
 	m.checkOwn()

@@ -66,7 +66,8 @@ func (d *dialer) waitConnected(ctx context.Context, l *link) error {
 	return preferContextErr(ctx, err)
 }
 
-// preferContextErr returns ctx.Err() if ctx is done and err is gRPC's Canceled or DeadlineExceeded. Otherwise it returns err.
+// preferContextErr returns ctx.Err() if ctx is done and err is gRPC's Canceled or DeadlineExceeded. Otherwise it
+// returns err.
 func preferContextErr(ctx context.Context, err error) error {
 	if c := status.Code(err); err != nil && ctx.Err() != nil && (c == codes.Canceled || c == codes.DeadlineExceeded) {
 		return ctx.Err()

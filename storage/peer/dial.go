@@ -95,9 +95,9 @@ type countingConn struct {
 	read atomic.Int64
 }
 
-func (m *countingConn) Read(b []byte) (int, error) {
-	n, err := m.Conn.Read(b)
-	m.read.Add(int64(n))
+func (c *countingConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.read.Add(int64(n))
 	return n, err
 }
 
@@ -148,12 +148,12 @@ func (d *dialer) open(rawURL string) (*link, error) {
 			l.refused.Store(errors.Is(err, syscall.ECONNREFUSED) || network == "unix" && errors.Is(err, syscall.ENOENT))
 			return nil, err
 		}
-		m := &countingConn{Conn: nonblock.Wrap(c)}
-		l.conn.Store(m)
+		counted := &countingConn{Conn: nonblock.Wrap(c)}
+		l.conn.Store(counted)
 		if config == nil {
-			return m, nil
+			return counted, nil
 		}
-		t := tls.Client(m, config)
+		t := tls.Client(counted, config)
 		if err := t.HandshakeContext(ctx); err != nil {
 			l.handshakeErr.Store(&err)
 			_ = c.Close()
@@ -257,16 +257,16 @@ type unreachableError struct{ error }
 func (e *unreachableError) Unwrap() error { return e.error }
 
 // watch sends pings to the other side, and closes the connection after several ping intervals of silence.
-func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Duration)) {
+func (l *link) watch(ctx context.Context, cfg *Config, onPingReply func(time.Duration)) {
 	c := cfg.Clock
 	ticker := c.NewTicker(cfg.PingInterval)
 	defer ticker.Stop()
 	ctx, cancel := context.WithCancel(ctx)
 	var (
-		pinging = make(chan struct{}, 1)
-		conn    = l.conn.Load()
-		last    = conn.read.Load()
-		silent  int
+		pinging     = make(chan struct{}, 1)
+		conn        = l.conn.Load()
+		last        = conn.read.Load()
+		silentTicks int
 	)
 	defer func() {
 		cancel()
@@ -278,7 +278,7 @@ func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Durati
 			go func() {
 				start := c.Now()
 				if l.cc.Invoke(ctx, pingMethod, &message{}, &message{}) == nil {
-					answered(c.Since(start))
+					onPingReply(c.Since(start))
 				}
 				<-pinging
 			}()
@@ -291,11 +291,11 @@ func (l *link) watch(ctx context.Context, cfg *Config, answered func(time.Durati
 		}
 		// Any input counts as a sign of life, because a long message may delay the answer to a ping.
 		if now := conn.read.Load(); now != last {
-			last, silent = now, 0
+			last, silentTicks = now, 0
 			continue
 		}
 		// Count ticks rather than elapsed time, so that a pause of this process does not count as silence.
-		if silent++; silent >= cfg.silentPings() {
+		if silentTicks++; silentTicks >= cfg.silentPings() {
 			l.cut()
 			return
 		}

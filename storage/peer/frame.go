@@ -108,18 +108,18 @@ func encode(records []record, pool *bufferpool.Pool) mem.BufferSlice {
 		}
 	}
 	*buf = b
-	whole := mem.NewBuffer(buf, pool)
-	defer whole.Free()
+	frameBuf := mem.NewBuffer(buf, pool)
+	defer frameBuf.Free()
 	frame := make(mem.BufferSlice, 0, 2*large+1)
 	start := 0
 	for i := range records {
 		if p := records[i].payload; len(p) >= zeroCopyThreshold {
-			frame = append(frame, whole.Slice(start, ends[0]), mem.SliceBuffer(p))
+			frame = append(frame, frameBuf.Slice(start, ends[0]), mem.SliceBuffer(p))
 			start, ends = ends[0], ends[1:]
 		}
 	}
 	if start < len(b) {
-		frame = append(frame, whole.Slice(start, len(b)))
+		frame = append(frame, frameBuf.Slice(start, len(b)))
 	}
 	return frame
 }
@@ -180,9 +180,9 @@ func (d *decoder) next(r *record) bool {
 	return d.err == nil
 }
 
-func (d *decoder) fail(what string) {
+func (d *decoder) fail(reason string) {
 	if d.err == nil {
-		d.err = fmt.Errorf("%w: %s", ErrProtocol, what)
+		d.err = fmt.Errorf("%w: %s", ErrProtocol, reason)
 	}
 	d.rest, d.cur, d.remaining = nil, nil, 0
 }

@@ -12,8 +12,8 @@ type inbound struct {
 	session
 	// ctx is canceled when the connection closes.
 	ctx context.Context
-	// supportsCallback is set if the peer supports callbacks: this member can ask the peer, over this connection, to open a
-	// new connection (see callback.go).
+	// supportsCallback is set if the peer supports callbacks: this member can ask the peer, over this connection, to
+	// open a new connection (see callback.go).
 	supportsCallback bool
 	// finished is closed when the connection delivers no more input.
 	finished chan struct{}

@@ -32,19 +32,19 @@ type snapshotMetrics struct {
 }
 
 func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
-	with := promauto.With(reg)
+	factory := promauto.With(reg)
 	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return with.NewCounterVec(prometheus.CounterOpts{
+		return factory.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "etcd", Subsystem: "network", Name: name, Help: help,
 		}, labels)
 	}
 	gauge := func(name, help string, labels ...string) *prometheus.GaugeVec {
-		return with.NewGaugeVec(prometheus.GaugeOpts{
+		return factory.NewGaugeVec(prometheus.GaugeOpts{
 			Namespace: "etcd", Subsystem: "network", Name: name, Help: help,
 		}, labels)
 	}
 	histogram := func(name, help, label string, buckets []float64) *prometheus.HistogramVec {
-		return with.NewHistogramVec(prometheus.HistogramOpts{
+		return factory.NewHistogramVec(prometheus.HistogramOpts{
 			Namespace: "etcd", Subsystem: "network", Name: name, Help: help, Buckets: buckets,
 		}, []string{label})
 	}
@@ -73,22 +73,22 @@ func newMetrics(reg prometheus.Registerer, t *Transport) *metrics {
 			seconds: histogram("snapshot_receive_total_duration_seconds",
 				"Total latency distributions of v3 snapshot receives", "From", snapshotBuckets),
 		},
-		busyCalls: with.NewCounter(prometheus.CounterOpts{
+		busyCalls: factory.NewCounter(prometheus.CounterOpts{
 			Name: "pebbledash_peer_refused_calls_total",
 			Help: "Calls from other members that were refused because too many calls were in progress.",
 		}),
-		dropped: with.NewCounterVec(prometheus.CounterOpts{
+		dropped: factory.NewCounterVec(prometheus.CounterOpts{
 			Namespace: "pebbledash", Subsystem: "peer", Name: "dropped_messages_total",
 			Help: "Raft messages to a member that were dropped, by reason.",
 		}, []string{"To", "why"}),
 	}
-	with.NewGaugeFunc(prometheus.GaugeOpts{
+	factory.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_peer_connections", Help: "Accepted connections that are open.",
 	}, func() float64 { return float64(t.entrance.NumOpen()) })
-	with.NewGauge(prometheus.GaugeOpts{
+	factory.NewGauge(prometheus.GaugeOpts{
 		Name: "pebbledash_peer_connections_limit", Help: "Maximum number of accepted connections.",
 	}).Set(float64(t.cfg.MaxConnections))
-	with.NewCounterFunc(prometheus.CounterOpts{
+	factory.NewCounterFunc(prometheus.CounterOpts{
 		Namespace: "pebbledash", Subsystem: "peer", Name: "closed_connections_total",
 		Help: "Accepted connections that were closed because there were too many.",
 	}, func() float64 { return float64(t.entrance.Refused() + t.entrance.Dropped()) })

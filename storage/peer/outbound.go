@@ -13,8 +13,8 @@ type outbound struct {
 	url   string
 	since time.Time
 	calls callTable
-	// finishedCalls holds the asynchronous calls whose replies arrived in the current gRPC message. Only the reader goroutine
-	// uses it.
+	// finishedCalls holds the asynchronous calls whose replies arrived in the current gRPC message. Only the reader
+	// goroutine uses it.
 	finishedCalls []*AsyncCall
 }
 

@@ -20,7 +20,7 @@ type peer struct {
 	id      uint64
 	log     *slog.Logger
 	dropped prometheus.Counter
-	// dropLogThrottle is the rate limiter for log lines about dropped messages.
+	// dropLogThrottle limits the rate of log lines about dropped messages.
 	dropLogThrottle throttle.Throttle
 	ctx             context.Context
 	cancel          context.CancelFunc
@@ -29,7 +29,7 @@ type peer struct {
 	// If this member cannot dial the peer, askForCallback asks the peer to dial instead. The resulting stream arrives
 	// on this channel.
 	callbacks chan *callback
-	// callbackSem is a semaphore. It limits the connections that this member opens at the peer's request.
+	// callbackSem limits the connections that this member opens at the peer's request.
 	callbackSem chan struct{}
 
 	// session is the current connection, or nil if there is none. It is written under mu.
@@ -57,8 +57,8 @@ func newPeer(t *Transport, id uint64, urls []string) *peer {
 		urls:        urls,
 		failures:    map[string]string{},
 	}
-	for _, why := range [...]string{dropUnconnected, dropFull, dropLong} {
-		t.metrics.dropped.WithLabelValues(formatID(id), why) // Create the series now, so that it is exported as 0.
+	for _, reason := range [...]string{dropUnconnected, dropFull, dropLong} {
+		t.metrics.dropped.WithLabelValues(formatID(id), reason) // Create the series now, so that it is exported as 0.
 	}
 	p.ctx, p.cancel = context.WithCancel(t.ctx)
 	return p
@@ -72,14 +72,14 @@ const (
 )
 
 // drop is called when n raft messages are dropped. It updates the metrics, and logs a warning.
-func (p *peer) drop(why string, n int) {
+func (p *peer) drop(reason string, n int) {
 	p.dropped.Add(float64(n))
-	p.t.metrics.dropped.WithLabelValues(formatID(p.id), why).Add(float64(n))
-	if why == dropUnconnected {
+	p.t.metrics.dropped.WithLabelValues(formatID(p.id), reason).Add(float64(n))
+	if reason == dropUnconnected {
 		return // The missing connection is logged elsewhere.
 	}
 	if skipped, ok := p.dropLogThrottle.Allow(p.t.clock.Now()); ok {
-		p.log.Warn("dropped messages that were addressed to another member; raft will resend them", slog.String("why", why), slog.Int("suppressed", skipped))
+		p.log.Warn("dropped messages that were addressed to another member; raft will resend them", slog.String("why", reason), slog.Int("suppressed", skipped))
 	}
 }
 
@@ -166,15 +166,15 @@ func (p *peer) sleep(d time.Duration) bool {
 	default:
 	}
 	// Ignore wake-up signals until RedialMin has passed, so that frequent signals cannot cause a tight redial loop.
-	least := min(d, p.t.cfg.RedialMin)
-	timer := p.t.clock.NewTimer(least)
+	minDelay := min(d, p.t.cfg.RedialMin)
+	timer := p.t.clock.NewTimer(minDelay)
 	defer timer.Stop()
 	select {
 	case <-timer.C():
 	case <-p.ctx.Done():
 		return false
 	}
-	timer.Reset(d - least)
+	timer.Reset(d - minDelay)
 	select {
 	case <-timer.C():
 	case <-p.kicks:

@@ -30,17 +30,17 @@ type refusal struct{ host, reason string }
 // allow reports whether to log a refusal, and how many refusals were suppressed since the last logged one.
 func (r *refusals) allow(now time.Time, from net.Addr, reason error) (skipped int, ok bool) {
 	host, _, _ := net.SplitHostPort(from.String()) // host is empty for a Unix socket.
-	this := refusal{host, reason.Error()}
+	key := refusal{host, reason.Error()}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if now.Sub(r.began) >= refusalPeriod {
 		r.began, r.logged = now, nil
 	}
-	if len(r.logged) == maxRefusals || slices.Contains(r.logged, this) {
+	if len(r.logged) == maxRefusals || slices.Contains(r.logged, key) {
 		r.skipped++
 		return 0, false
 	}
-	r.logged = append(r.logged, this)
+	r.logged = append(r.logged, key)
 	skipped, r.skipped = r.skipped, 0
 	return skipped, true
 }

@@ -31,7 +31,7 @@ type session struct {
 }
 
 // write is the writer's loop. It sends the queued records until the outbox is closed or the connection is lost.
-func (s *session) write(taken func(batch []record)) {
+func (s *session) write(onBatch func(batch []record)) {
 	var (
 		batch []record
 		frame message
@@ -43,8 +43,8 @@ func (s *session) write(taken func(batch []record)) {
 		if len(batch) == 0 {
 			continue
 		}
-		if taken != nil {
-			taken(batch)
+		if onBatch != nil {
+			onBatch(batch)
 		}
 		frame.buffers = encode(batch, &s.t.buffers)
 		clear(batch)

@@ -102,7 +102,7 @@ func (r *rig) apply(g int, revisions ...int64) {
 
 func (r *rig) next(g int) int64 { return r.Next(mvcc.GroupID(g + 1)) }
 
-// at returns the results of Present and Closed.
+// at returns the results of Current and Closed.
 func (r *rig) at() [2]int64 { return [2]int64{r.Current(), r.Closed()} }
 
 func TestNew(t *testing.T) {
@@ -192,7 +192,7 @@ func TestMultiGroup(t *testing.T) {
 	require.True(t, r.IsSettled(0b0100, 7))
 }
 
-// TestPresent checks that Present never decreases, and rises only to revisions that clients may see.
+// TestPresent checks that Current never decreases, and rises only to revisions that clients may see.
 func TestPresent(t *testing.T) {
 	r := newRig(2, nil)
 	r.apply(0, 9)
@@ -460,8 +460,8 @@ func TestOpenedAgain(t *testing.T) {
 	require.Equal(t, []string{"restored 8", "publish 9: b@9"}, r.hear())
 }
 
-// TestWhoIsTold checks the order of notifications: Config.Sink, Config.OnAdvance, waiting goroutines, Config.OnPromise. It
-// also checks that Advanced and Tell can call the Line without a deadlock.
+// TestWhoIsTold checks the order of notifications: Config.Sink, Config.OnAdvance, waiting goroutines, Config.OnPromise.
+// It also checks that OnAdvance and OnPromise can call the Line without a deadlock.
 func TestWhoIsTold(t *testing.T) {
 	var r *rig
 	r = newRig(1, func(c *Config) {

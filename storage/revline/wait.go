@@ -61,7 +61,8 @@ func (l *Line) abandon(w *waiter) {
 	}
 }
 
-// addWaiter(isReady, fn) schedules fn to run once isReady returns true. If isReady is already true, fn runs immediately.
+// addWaiter(isReady, fn) schedules fn to run once isReady returns true. If isReady is already true, fn runs
+// immediately.
 func (l *Line) addWaiter(isReady func(w *waiter) bool, fn func(error)) *waiter {
 	w := &waiter{ready: isReady, fn: fn}
 	l.mu.Lock()

@@ -41,7 +41,7 @@ type Findings struct {
 // NB: an entry is reported only if there is proof that it was abandoned. Even an entry above the stored commit index
 // might have been committed, because that index can be stale after a crash.
 func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, error) {
-	s := evidence{
+	ev := evidence{
 		replicas: replicas, decidedBy: map[int64]uint64{},
 		coreCommitted: replicas[0].Store.Applied().Index, parts: map[partID]loggedPart{},
 	}
@@ -49,44 +49,44 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 	if err != nil {
 		return Findings{}, err
 	}
-	s.decisionID = id
-	if s.decision, err = revisionsByGroup(others); err != nil {
+	ev.decisionID = id
+	if ev.decision, err = revisionsByGroup(others); err != nil {
 		return Findings{}, err
 	}
-	for _, revisions := range s.decision {
-		s.noteDecided(id, revisions)
+	for _, revisions := range ev.decision {
+		ev.noteDecided(id, revisions)
 	}
 	candidates := make([][]loggedWrite, len(replicas))
 	for i, r := range replicas {
-		if candidates[i], err = s.readLog(r); err != nil {
+		if candidates[i], err = ev.readLog(r); err != nil {
 			return Findings{}, fmt.Errorf("sequencer: cannot read the log of raft group %d: %w", r.Store.Group(), err)
 		}
-		if err := s.checkAppliedCompletion(ctx, r.Store); err != nil {
+		if err := ev.checkAppliedCompletion(ctx, r.Store); err != nil {
 			return Findings{}, fmt.Errorf("sequencer: cannot read the state of raft group %d: %w", r.Store.Group(), err)
 		}
 	}
-	s.FirstAbandoned = make([]uint64, len(replicas))
+	ev.FirstAbandoned = make([]uint64, len(replicas))
 	for i, writes := range candidates {
 		for _, w := range writes {
-			abandoned, err := s.isAbandoned(ctx, w)
+			abandoned, err := ev.isAbandoned(ctx, w)
 			if err != nil {
 				return Findings{}, err
 			}
 			if abandoned {
-				s.FirstAbandoned[i] = w.index
+				ev.FirstAbandoned[i] = w.index
 				break
 			}
 		}
 	}
 	// Core's log will be cut off at its first abandoned entry. If another group relies on a decision beyond the cut,
 	// report that decision as missing.
-	if first := s.FirstAbandoned[0]; first > 0 && s.lastCompleted >= first {
-		s.noteMismatch(s.lastCompleted)
+	if first := ev.FirstAbandoned[0]; first > 0 && ev.lastCompleted >= first {
+		ev.noteMismatch(ev.lastCompleted)
 	}
-	return s.Findings, nil
+	return ev.Findings, nil
 }
 
-// evidence holds the evidence that FindAbandoned collects from the logs and states of one member's replicas.
+// evidence holds what FindAbandoned collects from the logs and states of one member's replicas.
 type evidence struct {
 	Findings
 	replicas []StoredReplica
@@ -124,32 +124,32 @@ type loggedPart struct {
 }
 
 // noteCoreEntry records an unapplied entry of core's log. If the entry is a decision that may be uncommitted, its
-// effects are saved in s.parts, to be compared with the completions in the other groups.
-func (s *evidence) noteCoreEntry(e group.Unapplied) error {
+// effects are saved in ev.parts, to be compared with the completions in the other groups.
+func (ev *evidence) noteCoreEntry(e group.Unapplied) error {
 	if e.Committed {
-		s.coreCommitted = e.Index
+		ev.coreCommitted = e.Index
 		return nil
 	}
 	parts, err := decodeEffects(bytes.Clone(e.Others))
 	for _, p := range parts {
-		s.parts[partID{e.Index, p.Group}] = loggedPart{e.Epoch, p.Effects}
+		ev.parts[partID{e.Index, p.Group}] = loggedPart{e.Epoch, p.Effects}
 	}
 	return err
 }
 
 // noteMismatch records that this member lacks the decision at index id of core's log. It ignores indexes in the
 // committed part of the log, which is known to be correct.
-func (s *evidence) noteMismatch(id uint64) {
-	if id > s.coreCommitted && (s.MissingDecision == 0 || id < s.MissingDecision) {
-		s.MissingDecision = id
+func (ev *evidence) noteMismatch(id uint64) {
+	if id > ev.coreCommitted && (ev.MissingDecision == 0 || id < ev.MissingDecision) {
+		ev.MissingDecision = id
 	}
 }
 
 // checkAppliedCompletion checks that core's log has the decision for the store's last multi-group change. A missing
-// decision is recorded in s.MissingDecision.
-func (s *evidence) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
+// decision is recorded in ev.MissingDecision.
+func (ev *evidence) checkAppliedCompletion(ctx context.Context, store *mvcc.Store) (err error) {
 	applied := store.Applied()
-	part, matches := s.parts[partID{applied.Completed, store.Group()}]
+	part, matches := ev.parts[partID{applied.Completed, store.Group()}]
 	// Decisions are identified by their log index, and a newer sequencer can reuse an index for a different decision.
 	// So if the store's epoch is newer than the decision's, check that the store has applied the decision's effects.
 	if matches && applied.Epoch > part.epoch {
@@ -157,18 +157,18 @@ func (s *evidence) checkAppliedCompletion(ctx context.Context, store *mvcc.Store
 	}
 	switch {
 	case errors.Is(err, mvcc.ErrCompacted):
-		s.Unverified = true
+		ev.Unverified = true
 	case err != nil:
 		return err
 	case !matches:
-		s.noteMismatch(applied.Completed)
+		ev.noteMismatch(applied.Completed)
 	}
 	return nil
 }
 
-func (s *evidence) noteDecided(id uint64, revisions []int64) {
+func (ev *evidence) noteDecided(id uint64, revisions []int64) {
 	for _, revision := range revisions {
-		s.decidedBy[revision] = id
+		ev.decidedBy[revision] = id
 	}
 }
 
@@ -185,31 +185,31 @@ type loggedWrite struct {
 	revisions []int64
 }
 
-// readLog scans the unapplied entries of r's raft log, and records its findings in s. It returns the writes that are
+// readLog scans the unapplied entries of r's raft log, and records its findings in ev. It returns the writes that are
 // not known to be committed.
 //
 // REQUIRES: the first call is for core's replica.
-func (s *evidence) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
+func (ev *evidence) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error) {
 	applied := r.Store.Applied()
 	completed, lastWriteEpoch := applied.Completed, uint64(0)
-	s.NewestEpoch = max(s.NewestEpoch, applied.Epoch)
+	ev.NewestEpoch = max(ev.NewestEpoch, applied.Epoch)
 	err := r.Log.EachUnapplied(r.Store, func(e group.Unapplied) error {
-		s.NewestEpoch = max(s.NewestEpoch, e.Epoch)
+		ev.NewestEpoch = max(ev.NewestEpoch, e.Epoch)
 		if r.Store.Group() == mvcc.CoreGroup {
-			if err := s.noteCoreEntry(e); err != nil {
+			if err := ev.noteCoreEntry(e); err != nil {
 				return err
 			}
 		}
-		own, err := mvcc.RevisionsOf(e.Effects)
+		ownRevisions, err := mvcc.RevisionsOf(e.Effects)
 		if err != nil {
 			return err
 		}
 		// A completion is always safe to keep, because it is written only after core has committed its decision.
 		if e.Kind == group.KindCompletion {
 			completed = max(completed, e.Completes)
-			s.noteDecided(e.Completes, own)
-			if !bytes.Equal(e.Effects, s.parts[partID{e.Completes, r.Store.Group()}].effects) {
-				s.noteMismatch(e.Completes)
+			ev.noteDecided(e.Completes, ownRevisions)
+			if !bytes.Equal(e.Effects, ev.parts[partID{e.Completes, r.Store.Group()}].effects) {
+				ev.noteMismatch(e.Completes)
 			}
 			return nil
 		}
@@ -217,7 +217,7 @@ func (s *evidence) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error)
 		if w.byGroup, err = revisionsByGroup(e.Others); err != nil {
 			return err
 		}
-		w.byGroup[w.group] = own
+		w.byGroup[w.group] = ownRevisions
 		for _, revisions := range w.byGroup {
 			w.revisions = append(w.revisions, revisions...)
 		}
@@ -226,26 +226,26 @@ func (s *evidence) readLog(r StoredReplica) (uncommitted []loggedWrite, _ error)
 		}
 		slices.Sort(w.revisions)
 		if w.epoch > lastWriteEpoch {
-			s.firstWrites, lastWriteEpoch = append(s.firstWrites, w), w.epoch
+			ev.firstWrites, lastWriteEpoch = append(ev.firstWrites, w), w.epoch
 		}
 		if !e.Committed {
 			uncommitted = append(uncommitted, w)
 		}
 		return nil
 	})
-	s.lastCompleted = max(s.lastCompleted, completed)
+	ev.lastCompleted = max(ev.lastCompleted, completed)
 	return uncommitted, err
 }
 
 // isAbandoned reports whether this member's data proves that the candidate entry was never committed. See "Members" in
 // docs/protocol.md.
-func (s *evidence) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
+func (ev *evidence) isAbandoned(ctx context.Context, cand loggedWrite) (bool, error) {
 	highest := cand.revisions[len(cand.revisions)-1]
 	// A new sequencer first completes all committed changes, and then assigns only higher revisions. So the candidate
 	// is abandoned if a later sequencer:
 	//   - assigned a revision at or below the candidate's highest revision, or
 	//   - wrote to another group that the candidate changes, without first completing the candidate in that group.
-	for _, first := range s.firstWrites {
+	for _, first := range ev.firstWrites {
 		_, isPart := cand.byGroup[first.group]
 		isUncompleted := isPart && first.group != cand.group && first.completed < cand.index
 		if first.epoch > cand.epoch && (first.revisions[0] <= highest || isUncompleted) {
@@ -255,17 +255,17 @@ func (s *evidence) isAbandoned(ctx context.Context, cand loggedWrite) (bool, err
 	// The candidate is also abandoned if it skips a committed change to its group. For example, core has committed a
 	// multi-group change that affects the group at revision 8, but the group's log jumps from revision 7 to the
 	// candidate at revision 9.
-	if part := s.decision[cand.group]; cand.completed < s.decisionID && len(part) > 0 && part[0] <= highest {
+	if part := ev.decision[cand.group]; cand.completed < ev.decisionID && len(part) > 0 && part[0] <= highest {
 		return true, nil
 	}
 	// Each revision belongs to only one committed change. So the candidate is abandoned if a different committed change
 	// has one of the candidate's revisions. Check the multi-group changes first.
 	for _, revision := range cand.revisions {
-		if id, decided := s.decidedBy[revision]; decided && (cand.group != mvcc.CoreGroup || id != cand.index) {
+		if id, decided := ev.decidedBy[revision]; decided && (cand.group != mvcc.CoreGroup || id != cand.index) {
 			return true, nil
 		}
 	}
-	for _, r := range s.replicas {
+	for _, r := range ev.replicas {
 		if conflicts, err := cand.conflictsWith(ctx, r.Store); conflicts || err != nil {
 			return conflicts, err
 		}

@@ -84,8 +84,8 @@ func (rd *round) answer() {
 
 // Do runs a multi-group request that may write. It returns once all the groups involved have applied the request on
 // this member. Its errors are those of group.Group.Do.
-func (s *Sequencer) Do(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (evaluate.Result, error) {
-	c, err := s.enqueue(ctx, op, checked)
+func (s *Sequencer) Do(ctx context.Context, op evaluate.Op, tableVersion evaluate.TableVersion) (evaluate.Result, error) {
+	c, err := s.enqueue(ctx, op, tableVersion)
 	if err != nil {
 		return evaluate.Result{}, err
 	}
@@ -97,8 +97,8 @@ func (s *Sequencer) Do(ctx context.Context, op evaluate.Op, checked evaluate.Tab
 	}
 }
 
-func (s *Sequencer) enqueue(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (*call, error) {
-	c := &call{ctx: ctx, op: op, tableVersion: checked, size: evaluate.Size(op), done: make(chan struct{})}
+func (s *Sequencer) enqueue(ctx context.Context, op evaluate.Op, tableVersion evaluate.TableVersion) (*call, error) {
+	c := &call{ctx: ctx, op: op, tableVersion: tableVersion, size: evaluate.Size(op), done: make(chan struct{})}
 	if s.cfg.Traced {
 		c.trace = tracing.From(ctx)
 		c.trace.Mark(tracing.Submitted)

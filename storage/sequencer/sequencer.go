@@ -22,7 +22,8 @@ type Config struct {
 	// MultiGroup evaluates the requests that concern several groups.
 	MultiGroup *evaluate.MultiGroup
 	Logger     *slog.Logger
-	// OnEpochBegin is an optional callback for the start of an epoch. It must not block, and must not call the Sequencer.
+	// OnEpochBegin is an optional callback for the start of an epoch. It must not block, and must not call the
+	// Sequencer.
 	OnEpochBegin func(epoch uint64)
 	// OnEpochEnd is an optional callback for the end of an epoch. It must not block, and must not call the Sequencer.
 	OnEpochEnd func()

@@ -53,8 +53,8 @@ func (b bounds) revisionRange(c *Call) (low, high int64) {
 // newestBefore returns the call with the highest revision among those that ended before c began.
 func (b bounds) newestBefore(c *Call) *Call { return lastBoundBefore(b.byEnd, c.Begin).call }
 
-func lastBoundBefore(bs []bound, moment int64) bound {
-	i, _ := slices.BinarySearchFunc(bs, moment, func(b bound, m int64) int { return cmp.Compare(b.logicalTime, m) })
+func lastBoundBefore(bs []bound, logicalTime int64) bound {
+	i, _ := slices.BinarySearchFunc(bs, logicalTime, func(b bound, t int64) int { return cmp.Compare(b.logicalTime, t) })
 	if i == 0 {
 		return bound{}
 	}

@@ -13,12 +13,12 @@ import (
 // Collect runs a streaming read of the range r, and gathers all keys into one result. A stream announces its size
 // before the first key, and Collect checks that the announcement was right.
 func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, error)) (evaluate.Result, error) {
-	var said *evaluate.Extent
+	var announced *evaluate.Extent
 	var kvs []*mvccpb.KeyValue
 	var size int64
 	res, err := stream(&evaluate.Walk{
 		Begin: func(e evaluate.Extent) error {
-			said = &e
+			announced = &e
 			return nil
 		},
 		Take: func(kv *mvccpb.KeyValue) error {
@@ -27,16 +27,16 @@ func Collect(r *evaluate.Range, stream func(*evaluate.Walk) (evaluate.Result, er
 			return nil
 		},
 	})
-	if err != nil || said == nil {
+	if err != nil || announced == nil {
 		return res, err
 	}
-	// The announced size may be too high by up to MaxExcess per key. Keys-only ranges are exempt from this limit,
-	// because their announced size may include the values.
+	// The announced size may be too high by up to MaxOverestimatePerKey per key. Keys-only ranges are exempt from this
+	// limit, because their announced size may include the values.
 	n := int64(len(kvs))
-	if said.Revision != res.Revision || said.Keys != n || said.Count != res.Count || size > said.Bytes ||
-		said.Bytes > size+evaluate.MaxOverestimatePerKey*n && !r.KeysOnly {
+	if announced.Revision != res.Revision || announced.Keys != n || announced.Count != res.Count || size > announced.Bytes ||
+		announced.Bytes > size+evaluate.MaxOverestimatePerKey*n && !r.KeysOnly {
 		return res, fmt.Errorf("sim: a streamed range does not match its announced totals: "+
-			"got keys=%d count=%d bytes=%d revision=%d, announced %+v", n, res.Count, size, res.Revision, *said)
+			"got keys=%d count=%d bytes=%d revision=%d, announced %+v", n, res.Count, size, res.Revision, *announced)
 	}
 	res.KVs = kvs
 	return res, nil

@@ -104,7 +104,7 @@ type groupsTarget struct {
 	space *keyspace.Space
 	// applyAtOnce is set if each request is applied before it is answered.
 	applyAtOnce bool
-	// maxListed is the evaluators' Limits.Listed.
+	// maxListed is the evaluators' Limits.MaxListedKeys.
 	maxListed int
 	groups    map[mvcc.GroupID]*groupTarget
 	multi     *evaluate.MultiGroup

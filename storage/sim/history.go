@@ -34,13 +34,13 @@ type Target interface {
 	Crash(rng *rand.Rand) error
 }
 
-// ActionIntervals sets how often a random test performs each action between requests: a check, a restart or a crash. For
-// example, if Crash is 120, there is one crash per 120 requests on average. 0 means never.
+// ActionIntervals sets how often a random test performs each action between requests: a check, a restart or a crash.
+// For example, if Crash is 120, there is one crash per 120 requests on average. 0 means never.
 type ActionIntervals struct {
 	Stream, Pages, Changes, Hash, Leases, Restart, Crash int
 }
 
-// DefaultActionIntervals returns the default Chances. Restarts are rare, because they are slow.
+// DefaultActionIntervals returns the default intervals. Restarts are rare, because they are slow.
 func DefaultActionIntervals() ActionIntervals {
 	return ActionIntervals{Stream: 15, Pages: 40, Changes: 15, Hash: 30, Leases: 50, Restart: 250, Crash: 120}
 }
@@ -127,21 +127,21 @@ func (h *History) Run(n int) error {
 }
 
 func (h *History) step() error {
-	c := h.ActionIntervals
-	for _, beside := range []struct {
+	intervals := h.ActionIntervals
+	for _, action := range []struct {
 		chance int
 		do     func() error
 	}{
-		{c.Stream, h.stream},
-		{c.Pages, h.pages},
-		{c.Changes, h.changes},
-		{c.Hash, h.hash},
-		{c.Leases, h.leases},
-		{c.Restart, h.restart},
-		{c.Crash, h.crash},
+		{intervals.Stream, h.stream},
+		{intervals.Pages, h.pages},
+		{intervals.Changes, h.changes},
+		{intervals.Hash, h.hash},
+		{intervals.Leases, h.leases},
+		{intervals.Restart, h.restart},
+		{intervals.Crash, h.crash},
 	} {
-		if beside.chance > 0 && h.rng.IntN(beside.chance) == 0 {
-			if err := beside.do(); err != nil {
+		if action.chance > 0 && h.rng.IntN(action.chance) == 0 {
+			if err := action.do(); err != nil {
 				return err
 			}
 		}

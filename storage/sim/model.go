@@ -162,8 +162,8 @@ func (m *Model) live(key, end []byte, revision int64) []*mvccpb.KeyValue {
 	return kvs
 }
 
-// readRevision returns the revision at which the running transaction reads. This is m.revision at first. After the transaction's
-// first write it is m.revision+1, so that the transaction sees its own writes.
+// readRevision returns the revision at which the running transaction reads. This is m.revision at first. After the
+// transaction's first write it is m.revision+1, so that the transaction sees its own writes.
 func (m *Model) readRevision() int64 {
 	if n := len(m.history); n > 0 {
 		return max(m.revision, m.history[n-1].kv.ModRevision)
@@ -533,8 +533,8 @@ func (m *Model) History() []*mvccpb.Event {
 	return events
 }
 
-// NumRetainedVersions returns the number of versions that survive the last compaction. These are the versions that were current at the
-// compacted revision, and all later ones.
+// NumRetainedVersions returns the number of versions that survive the last compaction. These are the versions that were
+// current at the compacted revision, and all later ones.
 func (m *Model) NumRetainedVersions() int {
 	n := 0
 	for _, changes := range m.keys {
@@ -576,8 +576,8 @@ func (m *Model) Previous(key []byte, revision int64) *mvccpb.KeyValue {
 	return m.at(string(key), revision-1)
 }
 
-// savepoint returns a function that rolls the model back to the state that it had when mark was called.
-func (m *Model) savepoint() (back func()) {
+// savepoint returns a function that rolls the model back to its present state.
+func (m *Model) savepoint() (rollBack func()) {
 	n, revision, compacted, leases := len(m.history), m.revision, m.compacted, maps.Clone(m.leases)
 	compactions := m.compactions
 	return func() {

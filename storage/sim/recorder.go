@@ -14,7 +14,7 @@ type Call struct {
 	Worker int
 	Op     evaluate.Op
 	Result evaluate.Result
-	// Err is an error that etcd's API defines (see Semantic), or nil.
+	// Err is an error that etcd's API defines (see APIError), or nil.
 	Err error
 	// Unknown is set if the call failed, but might have taken effect. The worker then makes no further calls.
 	Unknown bool

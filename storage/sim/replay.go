@@ -22,7 +22,7 @@ type Replay struct {
 	// UpTo is the last revision to replay, or 0 for no limit.
 	UpTo int64
 	// EventsAt returns the store's events at a revision. The replay uses them to find out which unanswered call created
-	// that revision. Witness may be nil if every write was answered and Crash is 0.
+	// that revision. EventsAt may be nil if every write was answered and Crash is 0.
 	EventsAt func(revision int64) ([]*mvccpb.Event, error)
 	// Crash is the logical time at which the store crashed, or 0 if it did not.
 	//
@@ -84,7 +84,8 @@ func (r *Replay) Run() error {
 	return r.checkAllReplayed()
 }
 
-// enqueueCalls appends each call to its worker's queue in r.queues. It records in r.changed which call created each revision.
+// enqueueCalls appends each call to its worker's queue in r.queues. It records in r.callByRevision which call created
+// each revision.
 func (r *Replay) enqueueCalls() error {
 	r.callByRevision = map[int64]*Call{}
 	for _, c := range r.Calls {
@@ -174,8 +175,8 @@ func (r *Replay) advance() (done bool, err error) {
 	return r.replayUnanswered(revision)
 }
 
-// skipIfLost reports whether the store lost the given revision in a crash (see Replay.Crash). If so, it advances the model
-// past that revision.
+// skipIfLost reports whether the store lost the given revision in a crash (see Replay.Crash). If so, it advances the
+// model past that revision.
 func (r *Replay) skipIfLost(revision int64) (bool, error) {
 	if r.Crash == 0 || revision >= r.UpTo {
 		return false, nil
@@ -212,8 +213,8 @@ func (r *Replay) confirmRevision(c *Call, revision int64) error {
 	return nil
 }
 
-// replayUnanswered finds the unanswered call that created the given revision, and runs that call on the model. If the store
-// has no such revision, the replay is over, and done is true.
+// replayUnanswered finds the unanswered call that created the given revision, and runs that call on the model. If the
+// store has no such revision, the replay is over, and done is true.
 func (r *Replay) replayUnanswered(revision int64) (done bool, err error) {
 	events, err := r.EventsAt(revision)
 	if err != nil || len(events) == 0 {
@@ -225,28 +226,28 @@ func (r *Replay) replayUnanswered(revision int64) (done bool, err error) {
 		if len(q) == 0 || !q[0].Unknown {
 			continue
 		}
-		back := r.Model.savepoint()
+		rollBack := r.Model.savepoint()
 		if _, err := r.Model.Do(q[0].Op); err == nil && r.Model.revision == revision {
 			got, err := r.Model.Changes([]byte{0}, []byte{0}, revision, revision)
 			if err == nil && FormatEvents(got, false) == want {
 				return false, r.confirmRevision(q[0], revision)
 			}
 		}
-		back()
+		rollBack()
 	}
 	return false, fmt.Errorf("sim: no recorded call produces these events of revision %d:\n%s", revision, want)
 }
 
-// replayReadOnly replays the calls that ran at the model's current revision and created no new revision, such as reads. It
-// removes these calls from the front of each queue.
+// replayReadOnly replays the calls that ran at the model's current revision and created no new revision, such as reads.
+// It removes these calls from the front of each queue.
 func (r *Replay) replayReadOnly() error {
 	for w := range r.queues {
 		for len(r.queues[w]) > 0 {
-			placed, err := r.replayReadOnlyCall(r.queues[w][0])
+			replayed, err := r.replayReadOnlyCall(r.queues[w][0])
 			if err != nil {
 				return err
 			}
-			if !placed {
+			if !replayed {
 				break
 			}
 			r.queues[w] = r.queues[w][1:]
@@ -298,12 +299,12 @@ func (r *Replay) try(c *Call) error {
 		if last.supersededAt < c.Begin || compacts && last.revision != latest {
 			break
 		}
-		back := r.Model.savepoint()
+		rollBack := r.Model.savepoint()
 		r.Model.compacted = last.revision
 		res, err := r.Model.Do(c.Op)
 		if d := checkSameAnswer(FormatResult(c.Op, c.Result, c.Err), FormatResult(c.Op, res, err)); d != nil {
 			diff = fmt.Errorf("%w\n%s", d, c)
-			back()
+			rollBack()
 			continue
 		}
 		if r.Model.compacted = latest; compacts && err == nil {

@@ -57,7 +57,7 @@ type storeTarget struct {
 	proposed int64
 	// leases maps the applied leases to their TTLs.
 	leases map[int64]int64
-	// maxListed is the evaluator's Limits.Listed.
+	// maxListed is the evaluator's Limits.MaxListedKeys.
 	maxListed int
 	// bulk counts how often a request ended while a bulk delete still had tombstones to write.
 	bulk int

@@ -67,9 +67,9 @@ func newDecoder(b []byte) *decoder {
 	return d
 }
 
-func (d *decoder) fail(what string) {
+func (d *decoder) fail(reason string) {
 	if d.err == nil {
-		d.err = fmt.Errorf("%w: %s", ErrMalformed, what)
+		d.err = fmt.Errorf("%w: %s", ErrMalformed, reason)
 	}
 	d.b = nil
 }

@@ -123,9 +123,9 @@ func (d *decoder) kvs() []*mvccpb.KeyValue {
 	list := make([]*mvccpb.KeyValue, 0, min(n, maxPrealloc))
 	// Allocate the KeyValues in blocks. This saves allocations, and a corrupt n cannot cause a huge allocation.
 	var block []mvccpb.KeyValue
-	for left := n; left > 0 && d.err == nil; left-- {
+	for remaining := n; remaining > 0 && d.err == nil; remaining-- {
 		if len(block) == 0 {
-			block = make([]mvccpb.KeyValue, min(left, kvBlock))
+			block = make([]mvccpb.KeyValue, min(remaining, kvBlock))
 		}
 		kv := &block[0]
 		block = block[1:]
