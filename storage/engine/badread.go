@@ -22,11 +22,11 @@ type rereadFile struct {
 // Read implements File.
 func (f *rereadFile) Read(p []byte) (int, error) {
 	n, err := f.File.Read(p)
-	again := make([]byte, n)
-	if _, err := f.ReadAt(again, f.offset); err != nil && !errors.Is(err, io.EOF) {
+	reread := make([]byte, n)
+	if _, err := f.ReadAt(reread, f.offset); err != nil && !errors.Is(err, io.EOF) {
 		return 0, err
 	}
-	if !bytes.Equal(p[:n], again) {
+	if !bytes.Equal(p[:n], reread) {
 		return 0, fmt.Errorf("engine: two reads of %s at byte %d returned different data", f.name, f.offset)
 	}
 	f.offset += int64(n)
@@ -55,7 +55,7 @@ func (f *scannedTable) ReadAt(p []byte, offset int64) (int, error) {
 func (f *scannedTable) Close() error {
 	err := cmp.Or(f.readErr, f.File.Close())
 	if err == nil && f.corrupt.Load() {
-		// Wrap ErrCorruption, because any other error would stop the database after some retries. Fuse.Open cannot
+		// Wrap ErrCorruption, because any other error would stop the database after some retries. Breaker.Open cannot
 		// close a database that has stopped.
 		return fmt.Errorf("engine: the database has a corrupt block: %w", pebble.ErrCorruption)
 	}

@@ -50,16 +50,16 @@ func TestBadReadDuringCompaction(t *testing.T) {
 			for read, spoiled := int64(1), true; spoiled; read++ {
 				mem := engine.NewCrashableMem()
 				fs := &badReadFS{FS: mem, files: ".sst", corrupts: corrupts}
-				fuse := engine.NewBreaker(func(err error) error { return err })
+				breaker := engine.NewBreaker(func(err error) error { return err })
 				cfg := config(fs, false)
-				cfg.CacheBytes, cfg.Fatal = 1, fuse.Fatal
+				cfg.CacheBytes, cfg.Fatal = 1, breaker.Fatal
 				db, err := engine.Open(cfg)
 				require.NoError(t, err)
 				flushVersions(t, db)
 				lower, upper := spanBounds('a')
 
 				fs.countdown.Store(read)
-				err = fuse.Do(func() error { return errors.Join(db.Compact(t.Context(), lower, upper, false), db.Close()) })
+				err = breaker.Do(func() error { return errors.Join(db.Compact(t.Context(), lower, upper, false), db.Close()) })
 				spoiled = fs.countdown.Load() <= 0
 				require.True(t, spoiled || read > 1 && err == nil)
 				// After a failure Do returns early. Give Pebble a chance to do harm.
@@ -73,8 +73,8 @@ func TestBadReadDuringCompaction(t *testing.T) {
 	}
 }
 
-// TestBadReadDuringFuseOpen is like TestBadReadDuringCompaction, but runs during Fuse.Open, where a corrupt block does
-// not stop the database. Fuse.Open must close the database, however often the LSM compaction is retried.
+// TestBadReadDuringFuseOpen is like TestBadReadDuringCompaction, but runs during Breaker.Open, where a corrupt block
+// does not stop the database. Breaker.Open must close the database, however often the LSM compaction is retried.
 func TestBadReadDuringFuseOpen(t *testing.T) {
 	for read, spoiled := int64(1), true; spoiled; read++ {
 		mem := engine.NewMem()

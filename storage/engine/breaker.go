@@ -18,8 +18,8 @@ const closeTimeout = 10 * time.Second
 var ErrStillOpen = errors.New("engine: the damaged database did not close, so it cannot be replaced; restart the member")
 
 // Breaker keeps the process running if a non-essential database, such as the history, fails. Callers run
-// all database operations through [Breaker.Do], which returns an error once the database has failed. A Fuse is safe for
-// concurrent use.
+// all database operations through [Breaker.Do], which returns an error once the database has failed. A Breaker is safe
+// for concurrent use.
 type Breaker struct {
 	onFailure func(error) error
 	failed    atomic.Bool
@@ -27,33 +27,34 @@ type Breaker struct {
 	err       error // valid once the channel Breaker.failedCh is closed
 }
 
-// NewBreaker returns a new [Breaker]. onFailure converts the database's first failure into the error that Do and Err return.
+// NewBreaker returns a new [Breaker]. onFailure converts the database's first failure into the error that Do and Err
+// return.
 func NewBreaker(onFailure func(error) error) *Breaker {
 	return &Breaker{onFailure: onFailure, failedCh: make(chan struct{})}
 }
 
 // Fatal records a failure of the database. Use this method as the callback Config.Fatal or ReadConfig.Fatal.
-func (f *Breaker) Fatal(err error) {
-	if f.failed.CompareAndSwap(false, true) {
-		f.err = f.onFailure(err)
-		close(f.failedCh)
+func (b *Breaker) Fatal(err error) {
+	if b.failed.CompareAndSwap(false, true) {
+		b.err = b.onFailure(err)
+		close(b.failedCh)
 	}
 }
 
 // Err returns the failure of the database, or nil.
-func (f *Breaker) Err() error {
-	if !f.failed.Load() {
+func (b *Breaker) Err() error {
+	if !b.failed.Load() {
 		return nil
 	}
-	<-f.failedCh
-	return f.err
+	<-b.failedCh
+	return b.err
 }
 
 // Do calls fn and returns its error. If the database fails before or during the call, Do returns that failure at once.
 //
 // NB: Do does not wait for fn in that case, so fn may keep running after Do has returned.
-func (f *Breaker) Do(fn func() error) error {
-	if err := f.Err(); err != nil {
+func (b *Breaker) Do(fn func() error) error {
+	if err := b.Err(); err != nil {
 		return err
 	}
 	done := make(chan error, 1)
@@ -62,7 +63,7 @@ func (f *Breaker) Do(fn func() error) error {
 		err := errors.New("engine: the database has failed")
 		defer func() {
 			if p := recover(); p != nil {
-				f.Fatal(fmt.Errorf("engine: %v", p))
+				b.Fatal(fmt.Errorf("engine: %v", p))
 			}
 			done <- err
 		}()
@@ -70,49 +71,49 @@ func (f *Breaker) Do(fn func() error) error {
 	}()
 	select {
 	case err := <-done:
-		if failure := f.Err(); failure != nil {
+		if failure := b.Err(); failure != nil {
 			return failure
 		}
 		return err
-	case <-f.failedCh:
-		return f.err
+	case <-b.failedCh:
+		return b.err
 	}
 }
 
-// Open opens a database whose fatal errors are reported to f. It then calls load with the database, and closes the
+// Open opens a database whose fatal errors are reported to b. It then calls load with the database, and closes the
 // database if load returns an error.
 //
 // A damaged database is closed before Open returns, so that the caller can safely replace its directory. If closing
 // times out, the returned error wraps ErrStillOpen.
-func (f *Breaker) Open(cfg Config, load func(*DB) error) error {
-	cfg.Fatal = f.Fatal
-	// Use no blob files. Pebble 2.1.7 panics if it opens a corrupt one, and a Fuse cannot recover from a panic in an
+func (b *Breaker) Open(cfg Config, load func(*DB) error) error {
+	cfg.Fatal = b.Fatal
+	// Use no blob files. Pebble 2.1.7 panics if it opens a corrupt one, and a Breaker cannot recover from a panic in an
 	// LSM compaction.
 	cfg.noBlobFiles = true
-	// Until Fuse.Open returns, keep the database running even if Pebble finds corrupt data. Stopping the database could
-	// block Pebble's goroutines, and Fuse.Open could then hang.
-	var returned atomic.Bool
-	defer returned.Store(true)
+	// Until Breaker.Open returns, keep the database running even if Pebble finds corrupt data. Stopping the database
+	// could block Pebble's goroutines, and Breaker.Open could then hang.
+	var openReturned atomic.Bool
+	defer openReturned.Store(true)
 	cfg.handleCorruption = func(err error) bool {
-		f.Fatal(err)
-		return !returned.Load()
+		b.Fatal(err)
+		return !openReturned.Load()
 	}
 	loaded := make(chan error, 1)
-	err := f.Do(func() error {
+	err := b.Do(func() error {
 		db, err := Open(cfg)
 		if err != nil {
 			return err
 		}
-		if err = errors.Join(load(db), f.Err()); err != nil {
+		if err = errors.Join(load(db), b.Err()); err != nil {
 			err = errors.Join(err, db.Close())
 		}
 		loaded <- err
 		return err
 	})
-	if err == nil || !IsBroken(f.Err()) {
+	if err == nil || !IsBroken(b.Err()) {
 		return err
 	}
-	// f.Do returns as soon as the database fails, so the function passed to it may still be running. Wait for that
+	// b.Do returns as soon as the database fails, so the function passed to it may still be running. Wait for that
 	// function to close the database.
 	timer := cmp.Or[clock.Clock](cfg.Clock, clock.Real{}).NewTimer(closeTimeout)
 	defer timer.Stop()

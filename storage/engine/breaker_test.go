@@ -15,18 +15,18 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
-// If Fuse.Open finds a database damaged, its caller will replace the directory. So Open must close the database first,
-// or return ErrStillOpen.
+// If Breaker.Open finds a database damaged, its caller will replace the directory. So Open must close the database
+// first, or return ErrStillOpen.
 func TestFuseOpenWaitsForDamagedDatabase(t *testing.T) {
 	for name, hangs := range map[string]bool{"closes": false, "hangs": true} {
 		t.Run(name, func(t *testing.T) {
 			clk := clock.NewManual(time.Unix(0, 0))
 			cfg := Config{Dir: "db", FS: vfs.NewMem(), Clock: clk, Logger: slog.New(slog.DiscardHandler)}
-			fuse := NewBreaker(func(err error) error { return err })
+			breaker := NewBreaker(func(err error) error { return err })
 			release, result := make(chan struct{}), make(chan error, 1)
 			go func() {
-				result <- fuse.Open(cfg, func(*DB) error {
-					fuse.Fatal(fs.ErrNotExist)
+				result <- breaker.Open(cfg, func(*DB) error {
+					breaker.Fatal(fs.ErrNotExist)
 					<-release
 					return nil
 				})
@@ -49,13 +49,14 @@ func TestFuseOpenWaitsForDamagedDatabase(t *testing.T) {
 	}
 }
 
-// Pebble can find damage before its Open has returned. Fuse.Open must close the database in this case too.
+// Pebble can find damage before its Open has returned. Breaker.Open must close the database in this case too.
 func TestFuseOpenClosesDatabaseDamagedDuringOpen(t *testing.T) {
 	cfg := Config{
 		Dir: filepath.Join(t.TempDir(), "db"), EnableWAL: true,
 		Clock: clock.NewManual(time.Unix(0, 0)), Logger: slog.New(slog.DiscardHandler),
 	}
-	// Leave many overlapping tables and an unflushed row. The next Open flushes the row, which starts an LSM compaction.
+	// Leave many overlapping tables and an unflushed row. The next Open flushes the row, which starts an LSM
+	// compaction.
 	opts := &pebble.Options{FormatMajorVersion: formatVersion, DisableAutomaticCompactions: true, L0StopWritesThreshold: 1000}
 	setTableOptions(opts)
 	db, err := pebble.Open(cfg.Dir, opts)
@@ -79,7 +80,7 @@ func TestFuseOpenClosesDatabaseDamagedDuringOpen(t *testing.T) {
 	require.NoError(t, lock.Close())
 }
 
-// A database behind a Fuse must have no blob files, because Pebble panics if it opens a corrupt one.
+// A database behind a Breaker must have no blob files, because Pebble panics if it opens a corrupt one.
 func TestFuseOpenWritesNoBlobFiles(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), EnableWAL: true, Logger: slog.New(slog.DiscardHandler)}
 	var db *DB

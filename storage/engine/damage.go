@@ -50,7 +50,8 @@ func checkManifest(f File, name string, size int64) (err error) {
 	if !record.IsInvalidRecord(err) {
 		return err
 	}
-	// A header holds a checksum (4 bytes), a length (2) and a type (1). A record of type fullType lies within one block.
+	// A header holds a checksum (4 bytes), a length (2) and a type (1). A record of type fullType lies within one
+	// block.
 	const blockBytes, headerBytes, fullType = 32 << 10, 7, 1
 	tail := make([]byte, min(size, blockBytes))
 	if _, err := f.ReadAt(tail, size-int64(len(tail))); err != nil {

@@ -109,7 +109,7 @@ type Config struct {
 	handleCorruption func(err error) bool
 	// noBlobFiles keeps all values next to their keys.
 	noBlobFiles bool
-	// manifestBytes and longManifest, if not 0, override the constants of the same names. Only tests set them.
+	// manifestBytes and longManifestBytes, if not 0, override the constants of the same names. Only tests set them.
 	manifestBytes, longManifestBytes int64
 }
 
@@ -122,7 +122,7 @@ func Open(cfg Config) (*DB, error) {
 		return nil, errors.New("engine: Config.Fatal must be set")
 	}
 	stop := newFailStop(cfg.Fatal)
-	stop.walErrorsFatal = cfg.handleCorruption != nil // A Fuse must survive a failure of the write-ahead log.
+	stop.walErrorsFatal = cfg.handleCorruption != nil // A Breaker must survive a failure of the write-ahead log.
 	cfg.Fatal = func(err error) {
 		if pebble.IsCorruptionError(err) {
 			stop.corrupt.Store(true)

@@ -69,9 +69,9 @@ func TestBadReadDuringExcise(t *testing.T) {
 			for read, spoiled := int64(1), true; spoiled; read++ {
 				mem := engine.NewCrashableMem()
 				fs := &badReadFS{FS: mem, files: ".sst", corrupts: c.corrupts}
-				fuse := engine.NewBreaker(func(err error) error { return err })
+				breaker := engine.NewBreaker(func(err error) error { return err })
 				cfg := config(fs, !c.replaces)
-				cfg.CacheBytes, cfg.MemTableBytes, cfg.Fatal = 1, 1<<20, fuse.Fatal
+				cfg.CacheBytes, cfg.MemTableBytes, cfg.Fatal = 1, 1<<20, breaker.Fatal
 				db, err := engine.Open(cfg)
 				require.NoError(t, err)
 				for _, span := range []byte("abc") {
@@ -85,7 +85,7 @@ func TestBadReadDuringExcise(t *testing.T) {
 				lower, upper := spanBounds('b')
 
 				fs.countdown.Store(read)
-				err = fuse.Do(func() error {
+				err = breaker.Do(func() error {
 					if c.replaces {
 						return errors.Join(engine.Replace(t.Context(), db, lower, upper, []string{table}), db.Close())
 					}

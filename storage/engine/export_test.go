@@ -11,7 +11,7 @@ type (
 // ListenerOf returns the listener for a database's events.
 func ListenerOf(cfg Config) *pebble.EventListener { return listener(cfg) }
 
-// WithManifests returns cfg with overrides for the constants manifestBytes and longManifest.
+// WithManifests returns cfg with overrides for the constants manifestBytes and longManifestBytes.
 func WithManifests(cfg Config, manifestBytes, longManifest int64) Config {
 	cfg.manifestBytes, cfg.longManifestBytes = manifestBytes, longManifest
 	return cfg

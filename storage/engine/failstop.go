@@ -20,8 +20,8 @@ const blobSuffix = ".blob"
 //   - A failed sync of a directory causes a panic.
 //   - A failed switch to a new write-ahead log crashes the process, even if the caller recovers from panics.
 //   - A failed write during Open makes Pebble tear down state that its background jobs still use.
-//   - A failed read of a table during [DB.Excise] or [Replace] counts as "no more rows". Pebble then deletes the table's
-//     rows outside the given range too, and reports success (see TestBadReadDuringExcise).
+//   - A failed read of a table during [DB.Excise] or [Replace] counts as "no more rows". Pebble then deletes the
+//     table's rows outside the given range too, and reports success (see TestBadReadDuringExcise).
 //
 // failStop reports such an error (see [failStop.fail]), and then blocks the calling goroutine forever. No result
 // is safe to return: Pebble would mishandle an error, and nil would claim that the data is on disk.
@@ -127,11 +127,11 @@ func (fs *failStop) ReuseForWrite(oldname, newname string, category vfs.DiskWrit
 
 // wrapNew handles the result of opening a file for writing.
 func (fs *failStop) wrapNew(f vfs.File, name string, err error) (vfs.File, error) {
-	guardedLog := fs.walErrorsFatal && strings.HasSuffix(name, logSuffix)
-	if err := fs.check(err, guardedLog); err != nil {
+	isFatalWAL := fs.walErrorsFatal && strings.HasSuffix(name, logSuffix)
+	if err := fs.check(err, isFatalWAL); err != nil {
 		return nil, err
 	}
-	if alwaysFatal := guardedLog || strings.HasSuffix(name, blobSuffix); alwaysFatal || fs.opening.Load() {
+	if alwaysFatal := isFatalWAL || strings.HasSuffix(name, blobSuffix); alwaysFatal || fs.opening.Load() {
 		return &failStopFile{f, fs, alwaysFatal}, nil
 	}
 	return f, nil

@@ -38,14 +38,14 @@ func TestFuseSurvivesFailedLog(t *testing.T) {
 			}
 			return nil
 		}))
-		fuse := engine.NewBreaker(func(err error) error { return err })
+		breaker := engine.NewBreaker(func(err error) error { return err })
 		var db *engine.DB
-		require.NoError(t, fuse.Open(config(reopeningFS{fs}, true), func(opened *engine.DB) error {
+		require.NoError(t, breaker.Open(config(reopeningFS{fs}, true), func(opened *engine.DB) error {
 			db = opened
 			return nil
 		}))
 		armed.Store(true)
-		err := fuse.Do(func() error { return errors.Join(db.Flush(), db.Flush(), db.Flush()) })
+		err := breaker.Do(func() error { return errors.Join(db.Flush(), db.Flush(), db.Flush()) })
 		require.ErrorIs(t, err, syscall.ENOSPC, "operation %d", kind)
 	}
 }

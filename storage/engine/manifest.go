@@ -79,7 +79,7 @@ type (
 // shortManifest reads a manifest, and returns an equivalent one that lists only the live files. This saves memory in
 // Open: to load a manifest, Pebble allocates ten times the file's size.
 func shortManifest(in io.Reader) ([]byte, error) {
-	l := manifestState{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
+	m := manifestState{tables: map[uint64]tableField{}, backings: map[uint64]uint64{}, blobs: map[uint64]blobField{}}
 	records := record.NewReader(in, 0)
 	var buf bytes.Buffer
 	for {
@@ -94,15 +94,15 @@ func shortManifest(in io.Reader) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := l.applyRecord(buf.Bytes()); err != nil {
+		if err := m.applyRecord(buf.Bytes()); err != nil {
 			return nil, err
 		}
 	}
-	if len(l.comparer) == 0 {
+	if len(m.comparer) == 0 {
 		return nil, fmt.Errorf("%w: the comparer is missing", errUnknownManifest)
 	}
-	for _, t := range l.tables {
-		if !l.backed(t) {
+	for _, t := range m.tables {
+		if !m.backed(t) {
 			return nil, fmt.Errorf("%w: the backing file of virtual sstable %d is not listed", errUnknownManifest, t.number)
 		}
 	}
@@ -110,7 +110,7 @@ func shortManifest(in io.Reader) ([]byte, error) {
 	w := record.NewWriter(&out)
 	r, err := w.Next()
 	if err == nil {
-		_, err = r.Write(l.encode())
+		_, err = r.Write(m.encode())
 	}
 	if err := errors.Join(err, w.Close()); err != nil {
 		return nil, err
@@ -119,33 +119,33 @@ func shortManifest(in io.Reader) ([]byte, error) {
 }
 
 // applyRecord decodes one record of the manifest, and applies it to the list of files.
-func (l *manifestState) applyRecord(row []byte) error {
+func (m *manifestState) applyRecord(row []byte) error {
 	r := fieldReader{rest: row}
 	var e edit
 	for len(r.rest) > 0 {
-		if err := l.decodeField(&r, &e); err != nil {
+		if err := m.decodeField(&r, &e); err != nil {
 			return err
 		}
 	}
 	if r.truncated {
 		return fmt.Errorf("%w: the record is truncated", errUnknownManifest)
 	}
-	return l.apply(&e)
+	return m.apply(&e)
 }
 
 // decodeField decodes the next tagged field of a record in Pebble's manifest.
-func (l *manifestState) decodeField(r *fieldReader, e *edit) error {
-	began := r.rest
+func (m *manifestState) decodeField(r *fieldReader, e *edit) error {
+	start := r.rest
 	switch tag := r.number(); tag {
 	case tagComparer:
 		name := r.string()
-		if l.comparer != nil && !bytes.Equal(l.comparer, name) {
+		if m.comparer != nil && !bytes.Equal(m.comparer, name) {
 			return fmt.Errorf("%w: two records name different key comparers", errUnknownManifest)
 		}
-		l.comparer = bytes.Clone(name)
+		m.comparer = bytes.Clone(name)
 	case tagLog, tagNextFile, tagLastSequence:
 		if n := r.number(); n != 0 {
-			l.numbers[tag] = n
+			m.numbers[tag] = n
 		}
 	case tagDeletedTable:
 		e.deletedTables = append(e.deletedTables, tableField{level: r.number(), number: r.number()})
@@ -161,7 +161,7 @@ func (l *manifestState) decodeField(r *fieldReader, e *edit) error {
 				return err
 			}
 		}
-		t.field = began[:len(began)-len(r.rest)]
+		t.field = start[:len(start)-len(r.rest)]
 		e.newTables = append(e.newTables, t)
 	case tagNewBacking:
 		e.newBackings = append(e.newBackings, backingField{r.number(), r.number()})
@@ -172,7 +172,7 @@ func (l *manifestState) decodeField(r *fieldReader, e *edit) error {
 		r.number()
 		r.number()
 		r.number()
-		b.field = began[:len(began)-len(r.rest)]
+		b.field = start[:len(start)-len(r.rest)]
 		e.newBlobs = append(e.newBlobs, b)
 	case tagDeletedBlob:
 		e.deletedBlobs = append(e.deletedBlobs, blobField{id: r.number(), number: r.number()})
@@ -182,83 +182,83 @@ func (l *manifestState) decodeField(r *fieldReader, e *edit) error {
 	return nil
 }
 
-// apply applies an edit to l. It fails for an edit that Pebble would refuse, or would not write.
-func (l *manifestState) apply(e *edit) error {
-	wrong := func(what string, number uint64) error {
-		return fmt.Errorf("%w: %s %d", errUnknownManifest, what, number)
+// apply applies an edit to m. It fails for an edit that Pebble would refuse, or would not write.
+func (m *manifestState) apply(e *edit) error {
+	invalidEdit := func(problem string, number uint64) error {
+		return fmt.Errorf("%w: %s %d", errUnknownManifest, problem, number)
 	}
 	// Apply the edit's changes grouped by kind, as Pebble does. The order in which they were encoded does not matter.
 	for _, b := range e.newBlobs {
 		b.field = bytes.Clone(b.field)
-		l.blobs[b.id] = b
+		m.blobs[b.id] = b
 	}
 	for _, b := range e.deletedBlobs {
-		have, ok := l.blobs[b.id]
+		existing, ok := m.blobs[b.id]
 		if !ok {
-			return wrong("invalid deletion of blob file", b.id)
+			return invalidEdit("invalid deletion of blob file", b.id)
 		}
 		// When Pebble rewrites a blob file, one edit adds the new file and deletes the old file, both under the same
 		// ID. Compare the file numbers to avoid deleting the new file.
-		if have.number == b.number {
-			delete(l.blobs, b.id)
+		if existing.number == b.number {
+			delete(m.blobs, b.id)
 		}
 	}
 	for _, t := range e.deletedTables {
-		if have, ok := l.tables[t.number]; !ok || have.level != t.level {
-			return wrong("invalid deletion of table", t.number)
+		if existing, ok := m.tables[t.number]; !ok || existing.level != t.level {
+			return invalidEdit("invalid deletion of table", t.number)
 		}
-		delete(l.tables, t.number)
+		delete(m.tables, t.number)
 	}
 	for _, b := range e.newBackings {
-		if _, ok := l.backings[b.number]; ok {
-			return wrong("invalid addition of backing file", b.number)
+		if _, ok := m.backings[b.number]; ok {
+			return invalidEdit("invalid addition of backing file", b.number)
 		}
-		l.backings[b.number] = b.size
+		m.backings[b.number] = b.size
 	}
 	for _, t := range e.newTables {
-		if _, ok := l.tables[t.number]; ok || t.level > bottomLevel || !l.backed(t) {
-			return wrong("invalid addition of table", t.number)
+		if _, ok := m.tables[t.number]; ok || t.level > bottomLevel || !m.backed(t) {
+			return invalidEdit("invalid addition of table", t.number)
 		}
 		t.field = bytes.Clone(t.field)
-		l.tables[t.number] = t
+		m.tables[t.number] = t
 	}
 	for _, b := range e.deletedBackings {
-		if _, ok := l.backings[b.number]; !ok {
-			return wrong("invalid deletion of backing file", b.number)
+		if _, ok := m.backings[b.number]; !ok {
+			return invalidEdit("invalid deletion of backing file", b.number)
 		}
-		delete(l.backings, b.number)
+		delete(m.backings, b.number)
 	}
 	return nil
 }
 
-// backed reports whether l contains the backing file of the virtual table t. It returns true for an ordinary table,
+// backed reports whether m contains the backing file of the virtual table t. It returns true for an ordinary table,
 // which needs no backing file.
-func (l *manifestState) backed(t tableField) bool {
-	_, ok := l.backings[t.backing]
+func (m *manifestState) backed(t tableField) bool {
+	_, ok := m.backings[t.backing]
 	return ok || !t.isVirtual
 }
 
 // encode returns the list of files as a single version edit, in the format of Pebble's MANIFEST file.
-func (l *manifestState) encode() []byte {
+func (m *manifestState) encode() []byte {
 	number := binary.AppendUvarint
 	out := number(nil, tagComparer)
-	out = number(out, uint64(len(l.comparer)))
-	out = append(out, l.comparer...)
-	for tag, n := range l.numbers {
+	out = number(out, uint64(len(m.comparer)))
+	out = append(out, m.comparer...)
+	for tag, n := range m.numbers {
 		if n != 0 {
 			out = number(number(out, uint64(tag)), n)
 		}
 	}
-	for _, n := range slices.Sorted(maps.Keys(l.backings)) {
-		out = number(number(number(out, tagNewBacking), n), l.backings[n])
+	for _, n := range slices.Sorted(maps.Keys(m.backings)) {
+		out = number(number(number(out, tagNewBacking), n), m.backings[n])
 	}
-	for _, n := range slices.SortedFunc(maps.Keys(l.tables), func(a, b uint64) int {
-		return cmp.Or(cmp.Compare(l.tables[a].level, l.tables[b].level), cmp.Compare(a, b))
+	for _, n := range slices.SortedFunc(maps.Keys(m.tables), func(a, b uint64) int {
+		return cmp.Or(cmp.Compare(m.tables[a].level, m.tables[b].level), cmp.Compare(a, b))
 	}) {
-		out = append(out, l.tables[n].field...)
+		out = append(out, m.tables[n].field...)
 	}
-	for _, id := range slices.Sorted(maps.Keys(l.blobs)) {
-		out = append(out, l.blobs[id].field...)
+	for _, id := range slices.Sorted(maps.Keys(m.blobs)) {
+		out = append(out, m.blobs[id].field...)
 	}
 	return out
 }

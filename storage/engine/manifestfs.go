@@ -52,12 +52,12 @@ func (fs *shortManifestFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, 
 	if err != nil || info.Size() < fs.minBytes {
 		return f, nil
 	}
-	short, err := shortManifest(f)
+	shortened, err := shortManifest(f)
 	if cerr := f.Close(); cerr != nil {
 		return nil, cerr
 	}
 	if err != nil { // Shortening failed, so give Pebble the original manifest. Pebble will report any damage.
 		return fs.FS.Open(name, opts...)
 	}
-	return vfs.NewMemFile(short), nil
+	return vfs.NewMemFile(shortened), nil
 }

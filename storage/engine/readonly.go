@@ -26,7 +26,7 @@ type ReadConfig struct {
 	// Fatal must be set. It is called on an unrecoverable error, and the calling goroutine then exits.
 	Fatal func(err error)
 
-	longManifestBytes int64 // if not 0, overrides the constant longManifest; only tests set it
+	longManifestBytes int64 // if not 0, overrides the constant longManifestBytes; only tests set it
 }
 
 // OpenReadOnly opens a database without changing its files. It replays the write-ahead log into memory. The database

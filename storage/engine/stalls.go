@@ -24,11 +24,11 @@ func (s *Stalls) begin(clk clock.Clock) {
 		return
 	}
 	s.count.Add(1)
-	began := clk.Now()
+	start := clk.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.current == nil {
-		s.current = func() time.Duration { return clk.Since(began) }
+		s.current = func() time.Duration { return clk.Since(start) }
 	}
 }
 

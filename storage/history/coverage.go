@@ -74,8 +74,8 @@ func readIntervals(db *engine.DB) (intervals, error) {
 	return all, err
 }
 
-// mergeInterval merges newInterval into the sorted intervals of group g. It writes the change to the given batch, and returns
-// the merged list.
+// mergeInterval merges newInterval into the sorted intervals of group g. It writes the change to the given batch, and
+// returns the merged list.
 func mergeInterval(batch *engine.Batch, g mvcc.GroupID, existing []Interval, newInterval Interval) ([]Interval, error) {
 	var before, after []Interval
 	for _, i := range existing {

@@ -31,7 +31,7 @@ type cut struct {
 	// class is the index of the [class] to which the cut is restricted, or -1 if the cut applies to all keys. A class
 	// is a set of keys that share age and size limits.
 	class int
-	// targetBytes is the target size: the cut shrinks the selected data to roughly this many bytes on disk.
+	// targetBytes is the approximate size on disk to which the cut shrinks the selected data.
 	targetBytes int64
 }
 
@@ -54,7 +54,7 @@ func (c *cut) bounds(st *Store) (all []engine.Range) {
 // cut deletes the old versions that c selects. It returns (false, nil) if the deletion is not possible, for example for
 // lack of disk space.
 func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
-	sizes, disk, all := sizeHistogram{buckets: map[int64]int64{}}, int64(0), c.bounds(st)
+	histogram, disk, all := sizeHistogram{buckets: map[int64]int64{}}, int64(0), c.bounds(st)
 	err = st.do(func() error {
 		for _, r := range all {
 			n, err := st.db.EstimateDiskUsage(r.Lower, r.Upper)
@@ -68,7 +68,7 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	for _, r := range all {
 		if err == nil {
 			err = st.forEachRow(ctx, r, func(row *replacedRow) error {
-				sizes.add(row.replacedBy, row.size)
+				histogram.add(row.replacedBy, row.size)
 				return nil
 			})
 		}
@@ -80,7 +80,7 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 	if !st.hasSpace(uint64(disk)) {
 		return false, nil
 	}
-	rev := sizes.cutRevision(1 - float64(c.targetBytes)/float64(max(disk, 1)))
+	rev := histogram.cutRevision(1 - float64(c.targetBytes)/float64(max(disk, 1)))
 	if rev > st.cfg.Closed() {
 		return false, errBehind
 	}
@@ -140,14 +140,14 @@ func (st *Store) deleteReplaced(ctx context.Context, in engine.Range, rev int64)
 		}
 		// Delete each key's newest row last, because it may be a tombstone. If we removed the tombstone first and then
 		// crashed, the deleted key would seem to exist again.
-		goes := row.key
+		keyToDelete := row.key
 		if !row.sameUserKey(&newest) {
-			goes, newest = newest.key, *row
+			keyToDelete, newest = newest.key, *row
 		}
-		if goes == nil {
+		if keyToDelete == nil {
 			return nil
 		}
-		if keys = append(keys, goes); len(keys) < rowsPerRead {
+		if keys = append(keys, keyToDelete); len(keys) < rowsPerRead {
 			return nil
 		}
 		err := deleteAll(keys)
@@ -254,7 +254,7 @@ func (st *Store) rows(lower, upper []byte) (rows []replacedRow, next []byte, err
 // fillReplacedBy fills in the replacedBy field of each row. prev is the last row of the previous batch.
 func (st *Store) fillReplacedBy(prev *replacedRow, rows []replacedRow) error {
 	var newest []mvcc.KeyRevision
-	var of []*replacedRow
+	var newestRows []*replacedRow
 	var before []byte
 	if prev.key != nil {
 		before, _ = prev.userKey()
@@ -274,7 +274,7 @@ func (st *Store) fillReplacedBy(prev *replacedRow, rows []replacedRow) error {
 			// Ask the member's state which revision replaced this row. If the key's next version has been compacted,
 			// the answer may be too high. That is safe: a cut deletes the rows with the lowest replacedBy first, so
 			// this row is merely kept longer.
-			newest, of = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(of, row)
+			newest, newestRows = append(newest, mvcc.KeyRevision{Key: key, Rev: row.rev}), append(newestRows, row)
 		}
 		prev, before = row, key
 	}
@@ -283,7 +283,7 @@ func (st *Store) fillReplacedBy(prev *replacedRow, rows []replacedRow) error {
 			return err
 		}
 	}
-	for i, row := range of {
+	for i, row := range newestRows {
 		if row.replacedBy = newest[i].Newer; row.replacedBy == 0 {
 			row.replacedBy = math.MaxInt64
 		}
@@ -326,7 +326,7 @@ func (st *Store) latestTimeUpTo(rev int64) (t time.Time, err error) {
 	return t, nil
 }
 
-// sizeHistogram is a histogram that sums the sizes of versions, grouped by the revision that overwrote or deleted them.
+// sizeHistogram sums the sizes of versions, grouped by the revision that overwrote or deleted them.
 type sizeHistogram struct {
 	buckets map[int64]int64 // bytes per bucket, keyed by revision >> shift
 	// total is the size of all versions. It can exceed the sum of the buckets, because a version is in no bucket if we
@@ -339,34 +339,34 @@ type sizeHistogram struct {
 
 const maxBuckets = 1 << 14
 
-func (s *sizeHistogram) add(rev, size int64) {
-	s.total += size
+func (h *sizeHistogram) add(rev, size int64) {
+	h.total += size
 	if rev == math.MaxInt64 {
 		return // The revision is unknown, so count the size only in the total.
 	}
-	s.maxRev = max(s.maxRev, rev)
-	if s.buckets[rev>>s.shift] += size; len(s.buckets) <= maxBuckets {
+	h.maxRev = max(h.maxRev, rev)
+	if h.buckets[rev>>h.shift] += size; len(h.buckets) <= maxBuckets {
 		return
 	}
-	s.shift++
-	coarse := make(map[int64]int64, len(s.buckets)/2)
-	for at, n := range s.buckets {
+	h.shift++
+	coarse := make(map[int64]int64, len(h.buckets)/2)
+	for at, n := range h.buckets {
 		coarse[at>>1] += n
 	}
-	s.buckets = coarse
+	h.buckets = coarse
 }
 
-// cutRevision returns a cutoff revision that frees at least the given fraction of s.total. A cutoff frees the versions
+// cutRevision returns a cutoff revision that frees at least the given fraction of h.total. A cutoff frees the versions
 // that were replaced at or before it. The result is 0 if there is no such cutoff, or if the cutoff would free all
 // versions.
-func (s *sizeHistogram) cutRevision(fraction float64) int64 {
-	sum, needed := int64(0), int64(fraction*float64(s.total))
-	for _, at := range slices.Sorted(maps.Keys(s.buckets)) {
-		if sum += s.buckets[at]; sum == s.total {
+func (h *sizeHistogram) cutRevision(fraction float64) int64 {
+	sum, needed := int64(0), int64(fraction*float64(h.total))
+	for _, at := range slices.Sorted(maps.Keys(h.buckets)) {
+		if sum += h.buckets[at]; sum == h.total {
 			break
 		}
 		if sum >= needed {
-			return min((at+1)<<s.shift-1, s.maxRev)
+			return min((at+1)<<h.shift-1, h.maxRev)
 		}
 	}
 	return 0

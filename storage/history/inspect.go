@@ -106,11 +106,11 @@ func (st *Store) verifyTables(report func(damage string)) (err error) {
 		}
 		ok = table < 0xff && it.SeekGE(engine.AppendPrefix([]byte{table + 1}))
 	}
-	for g, of := range st.covered {
-		for i := 1; i < len(of); i++ {
-			if of[i].From <= of[i-1].To {
+	for g, covered := range st.covered {
+		for i := 1; i < len(covered); i++ {
+			if covered[i].From <= covered[i-1].To {
 				report(fmt.Sprintf("two of the history's revision intervals overlap or touch at revisions %d to %d "+
-					"of group %d", of[i].From, of[i-1].To, g))
+					"of group %d", covered[i].From, covered[i-1].To, g))
 			}
 		}
 	}

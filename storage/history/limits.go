@@ -49,11 +49,11 @@ type classes struct {
 // compactRevKey is the key that kube-apiservers use to coordinate compactions. The history does not keep it.
 const compactRevKey = "compact_rev_key"
 
-func newClasses(prefix route.Prefix, common Limits, own map[string]Limits) *classes {
+func newClasses(prefix route.Prefix, common Limits, byResource map[string]Limits) *classes {
 	c := &classes{prefix: prefix, all: []class{{"", common}}, byName: map[string]int{}}
-	for _, name := range slices.Sorted(maps.Keys(own)) {
+	for _, name := range slices.Sorted(maps.Keys(byResource)) {
 		c.byName[name] = len(c.all)
-		c.all = append(c.all, class{name, own[name]})
+		c.all = append(c.all, class{name, byResource[name]})
 	}
 	root := strings.TrimSuffix(string(prefix), "/") + "/"
 	// Keys outside the root prefix use the limits of the resource named [Other]. If no such limits are configured, the
@@ -147,9 +147,9 @@ func (st *Store) MaxBytes() (n int64) {
 	if n = st.classes.all[0].MaxBytes; n > 0 {
 		return n
 	}
-	for _, own := range st.classes.all[1:] {
-		if own.keeps() {
-			n += min(own.MaxBytes, math.MaxInt64-n)
+	for _, c := range st.classes.all[1:] {
+		if c.keeps() {
+			n += min(c.MaxBytes, math.MaxInt64-n)
 		}
 	}
 	return n

@@ -28,8 +28,8 @@ func (st *Store) Read(ctx context.Context, span mvcc.Span, from, to time.Time, f
 	return st.do(func() error { return st.read(ctx, span, slotOf(from), slotOf(to), fn) })
 }
 
-// clockSkewMargin is a safety margin that ReadSince subtracts from its start time. If the sequencer's clock was behind, versions
-// have timestamps that are too early, and ReadSince would otherwise miss them.
+// clockSkewMargin is a safety margin that ReadSince subtracts from its start time. If the sequencer's clock was behind,
+// versions have timestamps that are too early, and ReadSince would otherwise miss them.
 const clockSkewMargin = time.Hour + slotSpan
 
 // ReadSince is like [Store.Read], but reads from the given time to the present. It starts somewhat earlier to allow for

@@ -83,9 +83,9 @@ func (w *runWriter) add(s slot, key []byte, rev mvcc.Revision, record []byte) er
 	if isNew {
 		w.slots = append(w.slots, s)
 	}
-	if of := w.history.classes.resource(key); isNew || !bytes.Equal(of, w.resource) {
-		w.resource = append(w.resource[:0], of...)
-		at := usageKey{s, string(of)}
+	if resource := w.history.classes.resource(key); isNew || !bytes.Equal(resource, w.resource) {
+		w.resource = append(w.resource[:0], resource...)
+		at := usageKey{s, string(resource)}
 		if w.resourceUsage = w.usage[at]; w.resourceUsage == nil {
 			w.resourceUsage = new(Usage)
 			w.usage[at] = w.resourceUsage
@@ -104,8 +104,8 @@ func (st *Store) discardRun(r *run) {
 	}
 }
 
-// ingestRun makes the database ingest r's sstables. Then it records that the history is complete for the given interval of
-// group g's revisions.
+// ingestRun makes the database ingest r's sstables. Then it records that the history is complete for the given interval
+// of group g's revisions.
 func (st *Store) ingestRun(g mvcc.GroupID, done Interval, r *run) error {
 	st.writeMu.Lock()
 	defer st.writeMu.Unlock()

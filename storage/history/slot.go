@@ -37,7 +37,7 @@ func (s slot) versionsKey(dst, key []byte) []byte {
 	return engine.AppendPrefix(append(s.appendPrefix(dst, tableVersions), key...))
 }
 
-// refreshSlots reloads st.present, the cached list of ten-minute periods that contain versions.
+// refreshSlots reloads st.cachedSlots, the cached list of ten-minute periods that contain versions.
 func (st *Store) refreshSlots() error {
 	slots, err := st.slots()
 	if err != nil {
@@ -77,7 +77,7 @@ func (st *Store) rangeBounds(s slot, at int) (lower, upper []byte) {
 	return lower, upper
 }
 
-// addSlots adds newSlots to st.present. Call it before ingesting versions into them.
+// addSlots adds newSlots to st.cachedSlots. Call it before ingesting versions into them.
 func (st *Store) addSlots(newSlots []slot) {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -16,7 +16,7 @@ import (
 //
 // A resource keeps its row when it returns to the default limits, because its deleted versions remain missing.
 
-// readStartTimes loads st.forgotten from tableStartTimes.
+// readStartTimes loads st.startTimes from tableStartTimes.
 func (st *Store) readStartTimes() error {
 	return each(st.db, tableStartTimes, func(key, row []byte) error {
 		if len(row) != 8 {
@@ -47,14 +47,14 @@ const minYear = 2026
 func (st *Store) updateStartTimes() error {
 	now := st.cfg.Clock.Now()
 	after := map[string]time.Time{}
-	keeps := func(class string, does bool) {
+	update := func(class string, enabled bool) {
 		t, known := st.startTimes[class]
 		if !known {
 			// This resource has used the default limits so far, so it inherits the start time of the default class.
 			// That class has the name "".
 			t = st.startTimes[""]
 		}
-		if !does {
+		if !enabled {
 			t = MaxTime
 		} else if t.Equal(MaxTime) || t.After(now) && now.Year() >= minYear {
 			// Either the history was disabled until now, or it was trimmed while the clock was set to a future time.
@@ -63,10 +63,10 @@ func (st *Store) updateStartTimes() error {
 		after[class] = t
 	}
 	for class := range st.startTimes {
-		keeps(class, st.cfg.Limits.keeps())
+		update(class, st.cfg.Limits.keeps())
 	}
 	for _, c := range st.classes.all {
-		keeps(c.name, c.keeps())
+		update(c.name, c.keeps())
 	}
 	batch := st.db.NewBatch()
 	defer func() { _ = batch.Close() }()
@@ -88,17 +88,17 @@ func (st *Store) updateStartTimes() error {
 func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool, rev int64) error {
 	batch := st.db.NewBatch()
 	defer func() { _ = batch.Close() }()
-	noted := map[string]time.Time{}
+	updated := map[string]time.Time{}
 	st.mu.Lock()
 	for name, t := range st.startTimes {
 		// If a resource has been removed from the configuration, byName yields 0, the index of the default retention
 		// limits.
 		if match(st.classes.byName[name]) && t.Before(until) {
-			noted[name] = until
+			updated[name] = until
 		}
 	}
 	st.mu.Unlock()
-	for name, t := range noted {
+	for name, t := range updated {
 		if err := setStartTime(batch, name, t); err != nil {
 			return err
 		}
@@ -110,7 +110,7 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 		return err
 	}
 	st.mu.Lock()
-	maps.Copy(st.startTimes, noted)
+	maps.Copy(st.startTimes, updated)
 	st.mu.Unlock()
 	st.SlotTrims.Add(1)
 	return nil
@@ -120,12 +120,12 @@ func (st *Store) noteMissing(s slot, until time.Time, match func(class int) bool
 // deleted yet. ok is false if the history is turned off for some keys in span.
 func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 	now := st.cfg.Clock.Now()
-	later := func(forgotten time.Time, l Limits) {
-		if forgotten.IsZero() {
+	advanceSince := func(startTime time.Time, l Limits) {
+		if startTime.IsZero() {
 			return
 		}
 		// The history begins at the time up to which it was trimmed, or at the retention cutoff if that is later.
-		for _, t := range []time.Time{forgotten, now.Add(-l.Retention)} {
+		for _, t := range []time.Time{startTime, now.Add(-l.Retention)} {
 			if t.After(since) {
 				since = t
 			}
@@ -140,13 +140,13 @@ func (st *Store) Since(span mvcc.Span) (since time.Time, ok bool) {
 			ok = false
 			continue
 		}
-		later(st.startTimes[c.name], c.Limits)
+		advanceSince(st.startTimes[c.name], c.Limits)
 	}
 	// A resource that now uses the default limits may once have had stricter limits of its own. Its history may
 	// therefore start later than that of the default class.
 	for name, t := range st.startTimes {
-		if _, own := st.classes.byName[name]; !own && name != "" && st.cfg.Limits.keeps() && st.classes.touches(name, span) {
-			later(t, st.cfg.Limits)
+		if _, hasOwnLimits := st.classes.byName[name]; !hasOwnLimits && name != "" && st.cfg.Limits.keeps() && st.classes.touches(name, span) {
+			advanceSince(t, st.cfg.Limits)
 		}
 	}
 	return since, ok
@@ -162,8 +162,8 @@ func (st *Store) Horizon(key []byte) time.Time {
 	horizon := st.cfg.Clock.Now().Add(-c.Retention)
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if forgotten := st.startTimes[c.name]; forgotten.After(horizon) {
-		return forgotten
+	if startTime := st.startTimes[c.name]; startTime.After(horizon) {
+		return startTime
 	}
 	return horizon
 }

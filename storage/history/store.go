@@ -76,8 +76,8 @@ type Store struct {
 	// covered holds, for each group, the revision intervals that were fully copied to the history. An interval stays
 	// listed after its versions expire.
 	covered intervals
-	// startTimes maps a resource name to the time at which its history starts. Older versions may have been deleted. The
-	// entry for "" stands for the resources with default limits.
+	// startTimes maps a resource name to the time at which its history starts. Older versions may have been deleted.
+	// The entry for "" stands for the resources with default limits.
 	startTimes map[string]time.Time
 	// cachedSlots is the list of the ten-minute time slots that may hold versions, oldest first. It is copied on write.
 	cachedSlots []slot
@@ -105,9 +105,9 @@ func Open(cfg Config) (*Store, error) {
 	if !engine.IsBroken(err) && !errors.Is(err, errBadCoverage) {
 		return st, err
 	}
-	aside := cfg.Dir + DamagedSuffix
-	cfg.Logger.Error("the history is damaged; moving it aside and starting a new one", "dir", cfg.Dir, "aside", aside, "error", err)
-	if err := errors.Join(cfg.FS.RemoveAll(aside), cfg.FS.Rename(cfg.Dir, aside)); err != nil {
+	damagedDir := cfg.Dir + DamagedSuffix
+	cfg.Logger.Error("the history is damaged; moving it aside and starting a new one", "dir", cfg.Dir, "aside", damagedDir, "error", err)
+	if err := errors.Join(cfg.FS.RemoveAll(damagedDir), cfg.FS.Rename(cfg.Dir, damagedDir)); err != nil {
 		return nil, fmt.Errorf("history: cannot move the damaged directory aside: %w", err)
 	}
 	if errors.Is(err, engine.ErrStillOpen) {

@@ -84,13 +84,13 @@ func (st *Store) trim(ctx context.Context, skipCut bool) (*cut, error) {
 	return st.trimToTotalLimit(ctx, slots, firstKept, skipCut)
 }
 
-// planClassTrim decides what to delete so that the history of one resource fits into maxBytes. The class argument is the
-// resource's index in st.classes.all.
+// planClassTrim decides what to delete so that the history of one resource fits into maxBytes. The class argument is
+// the resource's index in st.classes.all.
 //
-// shorten sets firstKept[class] to the oldest ten-minute period to keep. If that period can be kept only in part,
-// shorten returns a [cut] that deletes the period's oldest versions.
+// planClassTrim sets firstKept[class] to the oldest ten-minute period to keep. If that period can be kept only in part,
+// planClassTrim returns a [cut] that deletes the period's oldest versions.
 func (st *Store) planClassTrim(slots []slot, firstKept []slot, class int, maxBytes int64) (*cut, error) {
-	left := maxBytes
+	bytesLeft := maxBytes
 	for i := len(slots) - 1; i >= 0 && slots[i] >= firstKept[class]; i-- {
 		n := int64(0)
 		for at, p := range st.classes.ranges {
@@ -103,21 +103,21 @@ func (st *Store) planClassTrim(slots []slot, firstKept []slot, class int, maxByt
 			}
 			n += int64(size)
 		}
-		if n > left {
-			if keep := left - (maxBytes - cutTarget(maxBytes)); isLarge(n, maxBytes) && keep > 0 {
+		if n > bytesLeft {
+			if targetBytes := bytesLeft - (maxBytes - cutTarget(maxBytes)); isLarge(n, maxBytes) && targetBytes > 0 {
 				firstKept[class] = slots[i]
-				return &cut{slots[i], class, keep}, nil
+				return &cut{slots[i], class, targetBytes}, nil
 			}
 			firstKept[class] = slots[i] + 1
 			return nil, nil
 		}
-		left -= n
+		bytesLeft -= n
 	}
 	return nil, nil
 }
 
-// trimSlots deletes old versions from the given slots (ten-minute periods). Each [class] of keys has its own cutoff: the
-// versions of class i are deleted from the slots before firstKept[i].
+// trimSlots deletes old versions from the given slots (ten-minute periods). Each [class] of keys has its own cutoff:
+// the versions of class i are deleted from the slots before firstKept[i].
 func (st *Store) trimSlots(ctx context.Context, slots, firstKept []slot) error {
 	for _, s := range slots {
 		if err := ctx.Err(); err != nil {
@@ -150,8 +150,8 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	if err != nil {
 		return err
 	}
-	there := it.First()
-	if err := errors.Join(it.Error(), it.Close()); err != nil || !there {
+	hasRows := it.First()
+	if err := errors.Join(it.Error(), it.Close()); err != nil || !hasRows {
 		return err
 	}
 	// Record the deletion first, so that the history never looks complete when it is not.
@@ -164,18 +164,18 @@ func (st *Store) excise(ctx context.Context, s slot, firstKept []slot, lower, up
 	return err
 }
 
-// trimToTotalLimit deletes the oldest ten-minute periods until the history fits its total size limit and the disk has enough
-// free space. If trimToTotalLimit reaches a very large period, it may stop and return a [cut]: a plan for the caller to delete
+// trimToTotalLimit deletes the oldest ten-minute periods until the history fits its total size limit and the disk has
+// enough free space. If it reaches a very large period, it may stop and return a [cut]: a plan for the caller to delete
 // only part of that period.
 func (st *Store) trimToTotalLimit(ctx context.Context, slots, firstKept []slot, skipCut bool) (*cut, error) {
-	most := st.MaxBytes()
+	maxBytes := st.MaxBytes()
 	for _, s := range slots {
 		used, err := st.diskUsage()
 		if err != nil {
 			return nil, err
 		}
 		hasSpace := st.hasSpace(0)
-		if int64(used) <= most && hasSpace || used == 0 {
+		if int64(used) <= maxBytes && hasSpace || used == 0 {
 			return nil, nil
 		}
 		if hasSpace && !skipCut {
@@ -183,8 +183,8 @@ func (st *Store) trimToTotalLimit(ctx context.Context, slots, firstKept []slot, 
 			if err != nil {
 				return nil, err
 			}
-			if keep := int64(n) - (int64(used) - cutTarget(most)); isLarge(int64(n), most) && keep > 0 {
-				return &cut{s, -1, keep}, nil
+			if targetBytes := int64(n) - (int64(used) - cutTarget(maxBytes)); isLarge(int64(n), maxBytes) && targetBytes > 0 {
+				return &cut{s, -1, targetBytes}, nil
 			}
 		}
 		// Delete the whole period. Reset skipCut, because it applies only to the first period.
@@ -208,12 +208,12 @@ func (st *Store) Run(ctx context.Context) {
 	defer ticker.Stop()
 	for {
 		for !st.tryTrim(ctx) {
-			soon := st.cfg.Clock.NewTimer(behindRetryDelay)
+			retryTimer := st.cfg.Clock.NewTimer(behindRetryDelay)
 			select {
 			case <-ctx.Done():
-				soon.Stop()
+				retryTimer.Stop()
 				return
-			case <-soon.C():
+			case <-retryTimer.C():
 			}
 		}
 		select {
@@ -243,8 +243,8 @@ func (st *Store) tryTrim(ctx context.Context) bool {
 	return true
 }
 
-// TrimIfOverLimit deletes the oldest versions if the history exceeds its size limit. It is called between the steps of a
-// scrub, so the history never grows far beyond the limit.
+// TrimIfOverLimit deletes the oldest versions if the history exceeds its size limit. It is called between the steps of
+// a scrub, so the history never grows far beyond the limit.
 func (st *Store) TrimIfOverLimit(ctx context.Context) {
 	if !st.grown.Swap(false) {
 		return

@@ -111,7 +111,7 @@ func (st *Store) UsageOverTime(ctx context.Context, fn func(begin time.Time, res
 	})
 }
 
-// UsageResolution is the resolution of UsageOverTime.
+// UsageResolution is the length of the periods that UsageOverTime reports.
 const UsageResolution = slotSpan
 
 // deleteUsage deletes size statistics from the given ten-minute period. Each row of statistics covers one resource and
@@ -124,12 +124,12 @@ func (st *Store) deleteUsage(batch *engine.Batch, s slot, match func(class int) 
 		return err
 	}
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		var of usageKey
-		if of, _, err = splitUsage(it.Key(), it.Value()); err != nil {
+		var at usageKey
+		if at, _, err = splitUsage(it.Key(), it.Value()); err != nil {
 			break
 		}
 		_, to, _, _ := engine.SplitVersion(it.Key())
-		if match(st.classes.byName[cmp.Or(of.resource, Other)]) && to <= rev {
+		if match(st.classes.byName[cmp.Or(at.resource, Other)]) && to <= rev {
 			err = batch.Delete(it.Key(), nil)
 		}
 	}

@@ -180,11 +180,11 @@ func (s *Space) LeaseKeys(id int64) ([][]byte, error) {
 func (s *Space) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte, error) {
 	var keys [][]byte
 	for _, st := range s.all {
-		own, err := st.AttachedKeys(ctx, id, limit)
+		groupKeys, err := st.AttachedKeys(ctx, id, limit)
 		if err != nil {
 			return nil, err
 		}
-		keys = append(keys, own...)
+		keys = append(keys, groupKeys...)
 	}
 	slices.SortFunc(keys, bytes.Compare)
 	if limit > 0 && len(keys) > limit {

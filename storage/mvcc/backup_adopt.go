@@ -14,7 +14,7 @@ type AdoptConfig struct {
 	// BackupRevision is the revision of the backup. Newer versions in the checkpoint are dropped.
 	BackupRevision int64
 	// Revision and Compacted are the restored cluster's initial and compacted revisions.
-	// Invariant: At <= Revision && Compacted <= Revision.
+	// Invariant: BackupRevision <= Revision && Compacted <= Revision.
 	Revision, Compacted int64
 	// Keep selects the rows to restore from the tables of cluster data, such as users and alarms. Keep(table, "")
 	// decides whether the table's version number is restored. If Keep is nil, no rows are restored.
@@ -23,14 +23,15 @@ type AdoptConfig struct {
 
 // AdoptResult is the result of Adopt.
 type AdoptResult struct {
-	// DroppedVersions counts the versions that were discarded because they were written while the backup was being taken.
+	// DroppedVersions counts the versions that were discarded because they were written while the backup was being
+	// taken.
 	DroppedVersions int64
 	// RecreatedLeases counts the revoked leases that Adopt recreated because restored keys use them.
 	RecreatedLeases int64
 }
 
-// recreatedLeaseTTL is the TTL, in seconds, of a lease that Adopt recreates. A restore can bring back keys whose lease was
-// revoked during the backup. The short TTL makes these keys expire promptly.
+// recreatedLeaseTTL is the TTL, in seconds, of a lease that Adopt recreates. A restore can bring back keys whose lease
+// was revoked during the backup. The short TTL makes these keys expire promptly.
 const recreatedLeaseTTL = 1
 
 // adopter holds the state of one call of Adopt. It writes in batches of limited size.
@@ -43,13 +44,13 @@ type adopter struct {
 }
 
 // Adopt turns db, a Pebble checkpoint from a backup, into the initial state of a new cluster. It undoes all changes to
-// keys after revision a.At, and takes time in proportion to these changes. It also drops the old cluster's raft state
-// and members.
+// keys after revision cfg.BackupRevision, and takes time in proportion to these changes. It also drops the old
+// cluster's raft state and members.
 //
 // Leases cannot be rolled back, because they have no old versions. If a restored key refers to a revoked lease, Adopt
 // recreates the lease.
-func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, a AdoptConfig) (AdoptResult, error) {
-	ad := &adopter{AdoptConfig: a, ctx: ctx, db: db, batch: db.NewBatch()}
+func Adopt(ctx context.Context, db *engine.DB, groups []GroupID, cfg AdoptConfig) (AdoptResult, error) {
+	ad := &adopter{AdoptConfig: cfg, ctx: ctx, db: db, batch: db.NewBatch()}
 	defer func() { _ = ad.batch.Close() }()
 	if err := ad.run(groups); err != nil {
 		return AdoptResult{}, fmt.Errorf("mvcc: cannot prepare the backup's data for the restored member: %w", err)
@@ -150,8 +151,8 @@ func (ad *adopter) rollBackGroup(s *Store) error {
 		}
 		// applied.Written includes all of d's tombstones, written or not. The loop over the revision index has already
 		// subtracted the written tombstones, so subtract only the unwritten ones.
-		left := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
-		applied.Written -= left.versionBytes()
+		unwritten := BulkDelete{Keys: d.Keys - d.written, KeyBytes: d.KeyBytes - d.writtenBytes}
+		applied.Written -= unwritten.versionBytes()
 	}
 	for i := range s.staged {
 		if err := ad.batch.Delete(s.group.stagedKey(nil, i), nil); err != nil {
@@ -209,11 +210,11 @@ func (ad *adopter) drop(s *Store, revs, key []byte) (freed int64, err error) {
 		return 0, err
 	}
 	// If the key had a lease at the backup's revision, put the key back into the lease index.
-	stays := Head{}
-	if err := s.lookup(key, ad.BackupRevision, func(h Head, _ []byte) { stays = h }); err != nil || stays.Lease == 0 {
+	restored := Head{}
+	if err := s.lookup(key, ad.BackupRevision, func(h Head, _ []byte) { restored = h }); err != nil || restored.Lease == 0 {
 		return freed, err
 	}
-	return freed, ad.batch.Set(g.attachKey(nil, stays.Lease, key), nil, nil)
+	return freed, ad.batch.Set(g.attachKey(nil, restored.Lease, key), nil, nil)
 }
 
 // adoptCore prepares the core group for the restored cluster. It sets the closed and compacted revisions. It deletes
@@ -244,11 +245,11 @@ func (ad *adopter) adoptCore() error {
 func (ad *adopter) repairLeases(g GroupID) error {
 	s := &Store{db: ad.db, group: g}
 	return s.AttachedLeases(func(id int64) error {
-		there, err := hasLease(ad.db, id)
+		exists, err := hasLease(ad.db, id)
 		if err != nil {
 			return err
 		}
-		if !there {
+		if !exists {
 			// The lease was revoked during the backup, but its keys are being restored. Recreate it with a short TTL,
 			// so that these keys expire.
 			ad.result.RecreatedLeases++

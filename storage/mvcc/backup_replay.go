@@ -60,12 +60,12 @@ func (r *Replay) Retain(ctx context.Context, nextKept func() (Revision, bool, er
 		return err
 	}
 	defer w.close()
-	kept, more, err := nextKept()
+	keptRev, more, err := nextKept()
 	for err == nil && w.next() {
-		for more && err == nil && kept.Compare(w.rev) < 0 {
-			kept, more, err = nextKept()
+		for more && err == nil && keptRev.Compare(w.rev) < 0 {
+			keptRev, more, err = nextKept()
 		}
-		if err == nil && (!more || kept != w.rev) {
+		if err == nil && (!more || keptRev != w.rev) {
 			err = r.remove(w)
 		}
 	}
@@ -180,7 +180,7 @@ func (r *Replay) Finish(ctx context.Context, fallbackLeases []Lease) error {
 				return nil
 			}
 			delete(candidates, id)
-			if there, err := hasLease(s.db, id); err != nil || there {
+			if exists, err := hasLease(s.db, id); err != nil || exists {
 				return err
 			}
 			return r.rows.Lease(l.ID, l.TTL, l.Remaining)

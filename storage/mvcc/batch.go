@@ -347,8 +347,8 @@ func (b *Batch) detach(lease int64, key []byte) error {
 	return b.rows.Delete(b.keyBuf, nil)
 }
 
-// EpochPosition returns [Applied.Epoch], [Applied.EntryNumber] and [Applied.Completed] as they will be once this batch is
-// committed.
+// EpochPosition returns [Applied.Epoch], [Applied.EntryNumber] and [Applied.Completed] as they will be once this batch
+// is committed.
 func (b *Batch) EpochPosition() (epoch, number, completed uint64) {
 	return b.next.Epoch, b.next.EntryNumber, b.next.Completed
 }

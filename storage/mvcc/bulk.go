@@ -105,8 +105,8 @@ func (bd bulkDeletes) deletesHead(key []byte, h Head, maxRev int64) bool {
 	return bd.deletedAt(key, h, maxRev) != 0
 }
 
-// deletedAt returns the revision of the first bulk delete that removes the given version of a key. It ignores bulk deletes
-// after maxRev, and returns 0 if it finds none.
+// deletedAt returns the revision of the first bulk delete that removes the given version of a key. It ignores bulk
+// deletes after maxRev, and returns 0 if it finds none.
 func (bd bulkDeletes) deletedAt(key []byte, h Head, maxRev int64) int64 {
 	for _, d := range bd {
 		if d.Rev.Main > maxRev {
@@ -125,8 +125,8 @@ func (bd bulkDeletes) mayUseRow(lease int64, key []byte) bool {
 	return slices.ContainsFunc(bd, func(d *bulkDelete) bool { return d.Lease == lease && d.spans(key) })
 }
 
-// needsLeaseRow reports whether key must stay in the lease index, because a bulk delete is working through the lease's keys and
-// has not reached this key yet.
+// needsLeaseRow reports whether key must stay in the lease index, because a bulk delete is working through the lease's
+// keys and has not reached this key yet.
 //
 // REQUIRES: Store.commitMu is held.
 func (bd bulkDeletes) needsLeaseRow(lease int64, key []byte) bool {
@@ -142,13 +142,13 @@ func (bd bulkDeletes) mayDetach(lease int64, key []byte) bool {
 }
 
 // overlapping returns the BulkDeletes that might delete keys within span. It ignores BulkDeletes after maxRev.
-func (bd bulkDeletes) overlapping(span Span, maxRev int64) (some bulkDeletes) {
+func (bd bulkDeletes) overlapping(span Span, maxRev int64) (matches bulkDeletes) {
 	for _, d := range bd {
 		if d.Rev.Main <= maxRev && d.Touches(span) {
-			some = append(some, d)
+			matches = append(matches, d)
 		}
 	}
-	return some
+	return matches
 }
 
 // before returns the BulkDeletes whose main revision is less than rev.

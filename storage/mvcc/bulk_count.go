@@ -27,28 +27,28 @@ type SelectionStats struct {
 	First, Last []byte
 }
 
-// ApplyChange adjusts the counts and bounds after a key's version has changed from prev to cur. prevLive and curLive report
-// whether the key existed before and after.
-func (sel *SelectionStats) ApplyChange(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
+// ApplyChange adjusts the counts and bounds after a key's version has changed from prev to cur. prevLive and curLive
+// report whether the key existed before and after.
+func (stats *SelectionStats) ApplyChange(s Selection, key []byte, prev Head, prevLive bool, cur Head, curLive bool) {
 	had, has := s.has(key, prev, prevLive), s.has(key, cur, curLive)
 	switch {
 	case has && !had:
-		sel.Keys++
-		sel.KeyBytes += int64(len(key))
-		sel.add(key)
+		stats.Keys++
+		stats.KeyBytes += int64(len(key))
+		stats.add(key)
 	case had && !has:
-		sel.Keys--
-		sel.KeyBytes -= int64(len(key))
+		stats.Keys--
+		stats.KeyBytes -= int64(len(key))
 	}
 }
 
 // add extends [First, Last] to include key.
-func (sel *SelectionStats) add(key []byte) {
-	if sel.First == nil || bytes.Compare(key, sel.First) < 0 {
-		sel.First = bytes.Clone(key)
+func (stats *SelectionStats) add(key []byte) {
+	if stats.First == nil || bytes.Compare(key, stats.First) < 0 {
+		stats.First = bytes.Clone(key)
 	}
-	if sel.Last == nil || bytes.Compare(key, sel.Last) > 0 {
-		sel.Last = bytes.Clone(key)
+	if stats.Last == nil || bytes.Compare(key, stats.Last) > 0 {
+		stats.Last = bytes.Clone(key)
 	}
 }
 
@@ -83,8 +83,8 @@ func (s *Store) CountSelection(ctx context.Context, sel Selection) (SelectionSta
 	return n, sc.Err()
 }
 
-// fullyAppliedRevision returns the newest revision known to be fully applied in this store. It is never below the compacted
-// revision.
+// fullyAppliedRevision returns the newest revision known to be fully applied in this store. It is never below the
+// compacted revision.
 func (s *Store) fullyAppliedRevision() int64 {
 	// An idle group can be compacted past its last write. The compacted revision counts as applied, because a
 	// compaction waits until all earlier changes are applied.
@@ -113,11 +113,11 @@ func (s *Store) countAttached(ctx context.Context, sel Selection) (n SelectionSt
 		return n, err
 	}
 	// Give up if a very large log entry is only partly written, because the count would include part of its changes.
-	unfinished, err := viewRevision(view, s.group.metaKey(metaPartlyApplied))
+	partlyAppliedRev, err := viewRevision(view, s.group.metaKey(metaPartlyApplied))
 	if err != nil {
 		return n, err
 	}
-	if n.Revision = max(applied.Revision, compacted); unfinished > applied.Revision {
+	if n.Revision = max(applied.Revision, compacted); partlyAppliedRev > applied.Revision {
 		return n, ErrCountBusy
 	}
 	pending, err := s.viewBulk(view)
@@ -186,8 +186,9 @@ func (s *Store) ChangedSince(ctx context.Context, span Span, rev int64, limit in
 	return true, it.Error()
 }
 
-// RecountSelection brings an earlier result of [Store.CountSelection] up to date. It examines only the keys that have changed after
-// revision old.At. If such an update is impossible or too costly, ok is false, and the caller must count from scratch.
+// RecountSelection brings an earlier result of [Store.CountSelection] up to date. It examines only the keys that have
+// changed after revision old.Revision. If such an update is impossible or too costly, ok is false, and the caller must
+// count from scratch.
 func (s *Store) RecountSelection(ctx context.Context, sel Selection, old SelectionStats) (n SelectionStats, ok bool, err error) {
 	n = old
 	// Choose the new revision before listing the changes, so that the list is complete up to that revision.
@@ -208,12 +209,12 @@ func (s *Store) RecountSelection(ctx context.Context, sel Selection, old Selecti
 }
 
 func (s *Store) updateSelectionStats(sel Selection, key []byte, n *SelectionStats, since int64) (ok bool, err error) {
-	before, was, err := s.HeadAt(key, since)
+	prev, prevLive, err := s.HeadAt(key, since)
 	if err == nil {
-		var now Head
-		var is bool
-		if now, is, err = s.HeadAt(key, n.Revision); err == nil {
-			n.ApplyChange(sel, key, before, was, now, is)
+		var cur Head
+		var curLive bool
+		if cur, curLive, err = s.HeadAt(key, n.Revision); err == nil {
+			n.ApplyChange(sel, key, prev, prevLive, cur, curLive)
 			return true, nil
 		}
 	}

@@ -168,29 +168,29 @@ func (s *Store) WriteTombstones(ctx context.Context, n int) (more bool, err erro
 	s.commitMu.Lock()
 	defer s.commitMu.Unlock()
 	if d.Lease != 0 {
-		// NB: hold s.commitMu from the start of this scan until writeTombstones has advanced d.at. Batch.Commit keeps
-		// those of the lease's obsolete index rows that sort after d.at, because it expects a later scan to delete
-		// them. Without the lock, Commit could keep a row that this scan has already passed. That row would never be
-		// deleted.
+		// NB: hold s.commitMu from the start of this scan until writeTombstones has advanced d.lastKey. Batch.Commit
+		// keeps those of the lease's obsolete index rows that sort after d.lastKey, because it expects a later scan to
+		// delete them. Without the lock, Commit could keep a row that this scan has already passed. That row would
+		// never be deleted.
 		keys, exhausted, err = s.nextBulkKeys(ctx, d, n)
 	}
 	if err != nil {
 		return true, err
 	}
-	later := s.pending()[1:]
-	if err := s.writeTombstones(d, later, keys, exhausted); err != nil {
+	laterDeletes := s.pending()[1:]
+	if err := s.writeTombstones(d, laterDeletes, keys, exhausted); err != nil {
 		return true, fmt.Errorf("mvcc: cannot write the tombstones of a bulk delete: %w", err)
 	}
 	if !exhausted {
 		s.setPending(s.pending())
 		return true, nil
 	}
-	s.setPending(later)
+	s.setPending(laterDeletes)
 	if d.written != d.Keys || d.writtenBytes != d.KeyBytes {
 		err = fmt.Errorf("%w: got %d keys (%d bytes) at revision %d.%d, want %d keys (%d bytes)",
 			ErrBulkDiffers, d.written, d.writtenBytes, d.Rev.Main, d.Rev.Sub, d.Keys, d.KeyBytes)
 	}
-	return len(later) > 0, err
+	return len(laterDeletes) > 0, err
 }
 
 // bulkKey is a key and the lease that it was attached to, if any.
@@ -269,8 +269,8 @@ func (s *Store) writeTombstones(d *bulkDelete, laterDeletes bulkDeletes, keys []
 // the row to find a recreated key.
 //
 // REQUIRES: s.scrubMu and s.commitMu are held.
-func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes, keys []bulkKey) (err error) {
-	keys = slices.DeleteFunc(keys, func(k bulkKey) bool { return k.lease == 0 || later.mayUseRow(k.lease, k.key) })
+func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, laterDeletes bulkDeletes, keys []bulkKey) (err error) {
+	keys = slices.DeleteFunc(keys, func(k bulkKey) bool { return k.lease == 0 || laterDeletes.mayUseRow(k.lease, k.key) })
 	if len(keys) == 0 {
 		return nil
 	}
@@ -292,11 +292,11 @@ func (s *Store) detachDeleted(b *engine.Batch, d *bulkDelete, later bulkDeletes,
 	var seek []byte
 	for _, k := range keys {
 		seek = s.group.dataSeek(seek[:0], k.key, maxRevision)
-		again, err := attachedAgain(data, seek, k.lease, d.Rev.Main, applied.Revision)
+		reattached, err := attachedAgain(data, seek, k.lease, d.Rev.Main, applied.Revision)
 		if err != nil {
 			return err
 		}
-		if again {
+		if reattached {
 			continue
 		}
 		if err := b.Delete(s.group.attachKey(nil, k.lease, k.key), nil); err != nil {

@@ -69,9 +69,9 @@ func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 	}
 	defer w.close()
 	var main int64
-	// nextIs advances to the next stored change, and reports whether it is the expected change. The revision and the
+	// nextMatches advances to the next stored change, and reports whether it is the expected one. The revision and the
 	// encoded value must match, and the key must be in [first, last].
-	nextIs := func(first, last, record []byte) bool {
+	nextMatches := func(first, last, record []byte) bool {
 		if !w.next() || w.rev.Main != main || bytes.Compare(w.key, first) < 0 || bytes.Compare(w.key, last) > 0 {
 			return false
 		}
@@ -90,14 +90,14 @@ func (s *Store) HasApplied(ctx context.Context, effects []byte) (bool, error) {
 			_, key := r.num(), r.bytes()
 			h := Head{Create: r.num(), Version: r.num(), Lease: r.num()}
 			_, value := r.num(), r.bytes()
-			same = nextIs(key, key, appendRecord(nil, h, value))
+			same = nextMatches(key, key, appendRecord(nil, h, value))
 		case effectDelete:
 			_, key, _ := r.num(), r.bytes(), r.num()
-			same = nextIs(key, key, nil)
+			same = nextMatches(key, key, nil)
 		case effectBulk:
 			_, keys, _, lease, first, last := r.num(), r.num(), r.num(), r.num(), r.bytes(), r.bytes()
 			for ; same && keys > 0; keys-- {
-				if same = nextIs(first, last, nil); same && lease != 0 {
+				if same = nextMatches(first, last, nil); same && lease != 0 {
 					var deleted Head
 					deleted, _, w.err = s.HeadAt(w.key, main-1)
 					same = w.err == nil && deleted.Lease == lease

@@ -29,8 +29,7 @@ func (s *Store) HeadAt(key []byte, rev int64) (h Head, ok bool, err error) {
 // Latest is like Get, but returns the newest applied version.
 func (s *Store) Latest(key []byte) (*mvccpb.KeyValue, error) { return s.Get(key, maxRevision) }
 
-// lookup is a lookup of one key at rev. If the key existed then, its version is passed to fn. The value is valid only
-// during the call.
+// lookup calls fn with the key's version at rev, if the key existed then. The value is valid only during the call.
 func (s *Store) lookup(key []byte, rev int64, fn func(Head, []byte)) error {
 	if len(key) == 0 {
 		return nil

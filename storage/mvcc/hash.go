@@ -94,9 +94,9 @@ func newHasher() hasher { return hasher{sum: crc32.Checksum([]byte("key"), casta
 func (h *hasher) addAll(w *walk, compacted, liveRev int64) error {
 	for w.next() {
 		if w.rev.Main <= compacted {
-			if kept, err := w.live(liveRev); err != nil {
+			if isLive, err := w.live(liveRev); err != nil {
 				return err
-			} else if !kept {
+			} else if !isLive {
 				continue
 			}
 		}

@@ -106,7 +106,6 @@ func (s *Store) LeaseKeys(id int64) ([][]byte, error) {
 	return s.AttachedKeys(context.Background(), id, 0)
 }
 
-// errStopIteration stops an iteration early.
 var errStopIteration = errors.New("mvcc: the requested number of keys has been read")
 
 // AttachedKeys returns the keys that are attached to a lease, in order. A nonzero limit caps the number of keys.

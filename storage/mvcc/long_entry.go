@@ -28,8 +28,8 @@ func (s *Store) IsLong(bytes int) bool { return bytes > s.longBytes }
 // IsPartlyApplied reports whether an entry that takes several batches (see [Store.IsLong]) has been written only in
 // part.
 func (s *Store) IsPartlyApplied() (bool, error) {
-	unfinished, err := s.readMetaRevision(metaPartlyApplied)
-	return unfinished > s.Revision(), err
+	partlyAppliedRev, err := s.readMetaRevision(metaPartlyApplied)
+	return partlyAppliedRev > s.Revision(), err
 }
 
 func (b *Batch) beginLong() {
@@ -62,8 +62,8 @@ func (b *Batch) writeLong() error {
 	return nil
 }
 
-// endLong writes the remaining rows of a long entry, if b holds such an entry. It also deletes the metaPartlyApplied row
-// once that row is no longer needed.
+// endLong writes the remaining rows of a long entry, if b holds such an entry. It also deletes the metaPartlyApplied
+// row once that row is no longer needed.
 func (b *Batch) endLong() error {
 	if b.long {
 		if err := errors.Join(b.writeLong(), b.rows.Close()); err != nil {

@@ -39,7 +39,7 @@ type Applied struct {
 	Index, Term uint64
 	// Revision is the greatest revision applied.
 	Revision int64
-	// Epoch is the epoch of the group's last fence. Number is the number of the last entry applied in that epoch
+	// Epoch is the epoch of the group's last fence. EntryNumber is the number of the last entry applied in that epoch
 	// (docs/protocol.md, section 2).
 	Epoch, EntryNumber uint64
 	// Completed is the ID of the last decision that this group has completed.

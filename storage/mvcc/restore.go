@@ -36,7 +36,8 @@ func NewRestore(db *engine.DB, groups []GroupID, groupOf func(key []byte) GroupI
 	}
 }
 
-// MaxImportedRevision is the highest revision that a snapshot or a migration may import. It leaves room for later writes.
+// MaxImportedRevision is the highest revision that a snapshot or a migration may import. It leaves room for later
+// writes.
 const MaxImportedRevision = 7 << 60
 
 // Version adds a version of a key.
@@ -121,7 +122,7 @@ func (r *Restore) Finish(revision, compactedRev, scrubbedRev int64) error {
 			revision, compactedRev, scrubbedRev, r.last.Main)
 	}
 	for _, g := range r.groups {
-		// Commit the pending batch first, because r.attach reads the restored rows from the database.
+		// Commit the pending batch first, because r.reconcileLeases reads the restored rows from the database.
 		if err := r.commit(); err != nil {
 			return fmt.Errorf("mvcc: cannot write the restored data: %w", err)
 		}
@@ -153,20 +154,21 @@ func (r *Restore) Finish(revision, compactedRev, scrubbedRev int64) error {
 	return nil
 }
 
-// reconcileLeases removes stale rows from g's lease index. It also adds a row to core for each lease that has keys in g.
+// reconcileLeases removes stale rows from g's lease index. It also adds a row to core for each lease that has keys in
+// g.
 func (r *Restore) reconcileLeases(g GroupID) error {
 	s, err := Open(r.db, g)
 	if err != nil {
 		return err
 	}
-	// joined is the ID of the last lease that was recorded in core. The lease index is sorted by lease, so comparing
-	// with this ID is enough to skip duplicates.
-	var joined int64
+	// lastJoined is the ID of the last lease that was recorded in core. The lease index is sorted by lease, so
+	// comparing with this ID is enough to skip duplicates.
+	var lastJoined int64
 	return r.pruneLeaseIndex(context.Background(), s, func(lease int64) error {
-		if g == CoreGroup || lease == joined || !r.leases[lease] {
+		if g == CoreGroup || lease == lastJoined || !r.leases[lease] {
 			return nil
 		}
-		joined = lease
+		lastJoined = lease
 		return r.set(CoreGroup.joinKey(nil, lease, g), nil)
 	})
 }

@@ -46,7 +46,7 @@ func (s *Store) Scrub(stepRows int, pause func() bool) error {
 // ScrubTo is like Scrub, but stops at revision rev.
 func (s *Store) ScrubTo(rev int64, stepRows int, pause func() bool) error {
 	for limit := s.scrubLimit(rev); s.Scrubbed() < limit || s.Scrubbed() == limit && s.partlyScrubbed.Load(); limit = s.scrubLimit(rev) {
-		if goOn, err := s.scrubSome(rev, stepRows, pause); err != nil || !goOn {
+		if proceed, err := s.scrubSome(rev, stepRows, pause); err != nil || !proceed {
 			return err
 		}
 	}
@@ -68,7 +68,7 @@ func (s *Store) scrubLimit(to int64) int64 {
 const roundSteps = 32
 
 // scrubSome deletes the compacted versions in the next range of revisions.
-func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (goOn bool, err error) {
+func (s *Store) scrubSome(to int64, stepRows int, pause func() bool) (proceed bool, err error) {
 	s.scrubMu.Lock()
 	locked := true
 	defer func() {

@@ -39,7 +39,7 @@ func (r *scrubRound) stopBefore(main int64) {
 
 // scrubLong scrubs revision fromRev+1, which is too large for one [scrubRound]. It returns early if the store ingests a
 // raft snapshot.
-func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause func() bool) (goOn bool, err error) {
+func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause func() bool) (proceed bool, err error) {
 	// Go over the revision twice, so that the history gets the old versions before any is deleted. The first pass hands
 	// the versions to s.keeper. The second pass has no keeper, and deletes the versions.
 	keepers := []Keeper{s.keeper, nil}
@@ -54,11 +54,11 @@ func (s *Store) scrubLong(fromRev, ingestsAtStart int64, stepRows int, pause fun
 				return false, err
 			}
 			for isLast := len(next) == 0; ; {
-				goOn, err = r.scrubLongStep(ingestsAtStart, stepRows, isLast)
+				proceed, err = r.scrubLongStep(ingestsAtStart, stepRows, isLast)
 				if err != nil {
 					return false, fmt.Errorf("mvcc: cannot delete compacted versions: %w", err)
 				}
-				if !goOn {
+				if !proceed {
 					return true, nil // A snapshot has replaced the store's rows, so the scrub starts over.
 				}
 				if !pause() {

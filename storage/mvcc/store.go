@@ -26,8 +26,9 @@ type Store struct {
 	scrubStartedRev atomic.Int64
 	// partlyScrubbed is set while the revision in Store.scrubbed is only partly scrubbed (see scrublong.go).
 	partlyScrubbed atomic.Bool
-	// scrubResumed is set when Scrub makes progress, and cleared by Open and by a raft snapshot. While it is false, Scrub
-	// starts again at the last scrubbed revision, because that revision may be only partly scrubbed (see scrublong.go).
+	// scrubResumed is set when Scrub makes progress, and cleared by Open and by a raft snapshot. While it is false,
+	// Scrub starts again at the last scrubbed revision, because that revision may be only partly scrubbed (see
+	// scrublong.go).
 	// Guarded by scrubMu.
 	scrubResumed bool
 	// roundChanges estimates how many changes fit in [Keeper.MaxRoundBytes]. 0 means no limit.
@@ -59,21 +60,21 @@ type Store struct {
 
 	// applied is the position of the last applied log entry. The applying goroutine owns it.
 	applied Applied
-	// decidedCompaction is the revision of the last compaction in the log. That compaction might not be in effect yet. The
-	// applying goroutine owns this field.
+	// decidedCompaction is the revision of the last compaction in the log. That compaction might not be in effect yet.
+	// The applying goroutine owns this field.
 	decidedCompaction int64
 	// scratch is owned by the applying goroutine.
 	scratch scratch
 	// staged holds the pieces of an incomplete entry. The applying goroutine owns it.
 	staged      [][]byte
 	stagedBytes atomic.Int64
-	// partlyAppliedRev is nonzero while a very large log entry is only partly applied. It is the highest revision of that
-	// entry that has been written to the state. The applying goroutine owns this field.
+	// partlyAppliedRev is nonzero while a very large log entry is only partly applied. It is the highest revision of
+	// that entry that has been written to the state. The applying goroutine owns this field.
 	partlyAppliedRev int64
 	// longBytes is the size above which a log entry's effects are written in several batches. See SetLongBytes.
 	longBytes int
-	// compactionsDeferred is set if a compaction takes effect only when [Store.Compact] is called, rather than when its log entry
-	// is applied.
+	// compactionsDeferred is set if a compaction takes effect only when [Store.Compact] is called, rather than when its
+	// log entry is applied.
 	compactionsDeferred bool
 
 	// bytes is the uncompressed size of the stored versions: all bytes ever written, minus those freed.

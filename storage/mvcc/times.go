@@ -113,7 +113,8 @@ func (s *Store) MomentAfter(t time.Time) (m Moment, ok bool, err error) {
 	return m, ok, errors.Join(err, merr)
 }
 
-// timestampPruneSlack is how long PruneTimestamps lets expired timestamps accumulate, so that it can delete many at once.
+// timestampPruneSlack is how long PruneTimestamps lets expired timestamps accumulate, so that it can delete many at
+// once.
 const timestampPruneSlack = time.Hour
 
 // PruneTimestamps deletes the timestamps that are older than t, whether or not their revisions are compacted.

@@ -81,22 +81,22 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 		v.compacted = core.DecidedCompaction()
 		v.isAheadOfCore = s.applied.Completed > core.applied.Index
 	}
-	revs, attached := int64(0), int64(0)
+	revRows, attachRows := int64(0), int64(0)
 	for _, step := range []func() error{
 		v.checkTableIDs,
 		func() error { return v.table(tableData, v.dataRow) },
-		func() error { return v.table(tableRevs, func(_, _ []byte) error { revs++; return nil }) },
-		func() error { return v.table(tableAttach, func(_, _ []byte) error { attached++; return nil }) },
+		func() error { return v.table(tableRevs, func(_, _ []byte) error { revRows++; return nil }) },
+		func() error { return v.table(tableAttach, func(_, _ []byte) error { attachRows++; return nil }) },
 		func() error {
 			// Look for rows of the revision index that have no stored version. Skip the search if dataRow has already
 			// found a version for every row of the index.
-			if revs == v.revsFound {
+			if revRows == v.revsFound {
 				return nil
 			}
 			return v.table(tableRevs, v.revsRow)
 		},
 		func() error {
-			if attached == v.attachFound {
+			if attachRows == v.attachFound {
 				return nil
 			}
 			return v.table(tableAttach, v.attachRow)
@@ -107,8 +107,8 @@ func (s *Store) Verify(ctx context.Context, ownsKey func(key []byte) bool, onDam
 			return v.rows, err
 		}
 	}
-	if have := s.Bytes(); have != v.rows.Bytes {
-		v.damage("the stored versions total %d bytes, but the group's size counter says %d", v.rows.Bytes, have)
+	if counted := s.Bytes(); counted != v.rows.Bytes {
+		v.damage("the stored versions total %d bytes, but the group's size counter says %d", v.rows.Bytes, counted)
 	}
 	if v.isInconclusive {
 		return v.rows, ErrPartlyApplied
@@ -177,7 +177,7 @@ func (v *verifier) dataRow(key, row []byte) error {
 	if err != nil {
 		return err
 	}
-	this := version{rev: rev, tombstone: len(row) == 0}
+	cur := version{rev: rev, tombstone: len(row) == 0}
 	first := v.rows.Versions == 0 || string(v.key) != string(user)
 	v.rows.Versions++
 	v.rows.Bytes += versionBytes(user, len(row))
@@ -190,24 +190,24 @@ func (v *verifier) dataRow(key, row []byte) error {
 	if rev.Main > v.applied.Revision {
 		v.damage("key %q has a version at revision %d, above the group's revision %d", user, rev.Main, v.applied.Revision)
 	}
-	if this.tombstone {
+	if cur.tombstone {
 		v.rows.Tombstones++
-	} else if this.Head, _, err = splitRecord(row, rev.Main); err != nil {
+	} else if cur.Head, _, err = splitRecord(row, rev.Main); err != nil {
 		v.damage("key %q at revision %d: %v", user, rev.Main, err)
-		this.Head = Head{}
-	} else if !this.consistent() {
-		v.damage("key %q at revision %d has inconsistent metadata: version %d, create revision %d", user, rev.Main, this.Version, this.Create)
+		cur.Head = Head{}
+	} else if !cur.consistent() {
+		v.damage("key %q at revision %d has inconsistent metadata: version %d, create revision %d", user, rev.Main, cur.Version, cur.Create)
 	}
 	switch {
 	case !first:
-		v.checkPredecessor(this)
-	case !this.tombstone:
+		v.checkPredecessor(cur)
+	case !cur.tombstone:
 		v.rows.Keys++
-		if err := v.attachment(user, this.Lease); err != nil {
+		if err := v.attachment(user, cur.Lease); err != nil {
 			return err
 		}
 	}
-	v.newer = this
+	v.newer = cur
 	return v.checkHasRevsRow(user, rev)
 }
 
@@ -223,14 +223,14 @@ func (v *verifier) checkPredecessor(older version) {
 	if older.Mod == 0 && !older.tombstone || newer.Mod == 0 && !newer.tombstone {
 		return // One of the two versions cannot be decoded. dataRow has already reported that.
 	}
-	at := func(what string) {
+	at := func(problem string) {
 		if v.isAheadOfCore {
 			// Core's state is out of date, so it may lack a compaction that covers these versions. Versions up to the
 			// compacted revision may have gaps, so we cannot tell whether this mismatch is damage.
 			v.isInconclusive = true
 			return
 		}
-		v.damage("key %q at revision %d %s (the previous version is at revision %d)", v.key, newer.rev.Main, what, older.rev.Main)
+		v.damage("key %q at revision %d %s (the previous version is at revision %d)", v.key, newer.rev.Main, problem, older.rev.Main)
 	}
 	switch {
 	case newer.rev.Main <= v.compacted:
@@ -332,13 +332,13 @@ func (v *verifier) attachRow(key, _ []byte) error {
 
 // checkSmallTables checks the tables that hold no client keys.
 func (v *verifier) checkSmallTables() error {
-	nothing := func(_, _ []byte) error { return nil }
+	skipRow := func(_, _ []byte) error { return nil }
 	for _, table := range []byte{tableMember, tableJoin, tableMeta, tableStaged} {
-		if err := v.table(table, nothing); err != nil {
+		if err := v.table(table, skipRow); err != nil {
 			return err
 		}
 	}
-	told := func(err error) error {
+	reportDamage := func(err error) error {
 		if err != nil {
 			v.damage("%v", err)
 		}
@@ -346,7 +346,7 @@ func (v *verifier) checkSmallTables() error {
 	}
 	err := v.table(tableTime, func(key, row []byte) error {
 		_, err := splitTime(key, row)
-		return told(err)
+		return reportDamage(err)
 	})
 	if err != nil {
 		return err
@@ -354,11 +354,11 @@ func (v *verifier) checkSmallTables() error {
 	err = v.table(tableLease, func(_, row []byte) error {
 		v.rows.Leases++
 		_, _, err := splitLease(row)
-		return told(err)
+		return reportDamage(err)
 	})
 	if err != nil {
 		return err
 	}
 	err = v.RecordTables(func(t RecordTable) { v.rows.Records += t.Records })
-	return errors.Join(told(err), v.ctx.Err())
+	return errors.Join(reportDamage(err), v.ctx.Err())
 }

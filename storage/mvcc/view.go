@@ -45,8 +45,8 @@ func NewView(ctx context.Context, stores []*Store, rev int64, compactedRev func(
 	return v, nil
 }
 
-// openConsistentIters finishes the bulk deletes up to rev, and returns an iterator over each store's rows. All the iterators see
-// the same state.
+// openConsistentIters finishes the bulk deletes up to rev, and returns an iterator over each store's rows. All the
+// iterators see the same state.
 func openConsistentIters(ctx context.Context, stores []*Store, rev int64) ([]*engine.Iterator, error) {
 	for {
 		replaced := IngestCount(stores)
@@ -131,7 +131,7 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest
 		if err != nil {
 			return err
 		}
-		last, shown := []byte(nil), false
+		last, hasLast := []byte(nil), false
 		for ok := data.First(); ok; ok = data.Next() {
 			if steps++; steps%stepsPerCheck == 0 {
 				if err := ctx.Err(); err != nil {
@@ -152,8 +152,8 @@ func (v *View) VersionsByKey(ctx context.Context, fn func(row *Version, isNewest
 			if err := row.set(rev, key, rec); err != nil {
 				return err
 			}
-			newest := !shown || !bytes.Equal(last, key)
-			last, shown = append(last[:0], key...), true
+			newest := !hasLast || !bytes.Equal(last, key)
+			last, hasLast = append(last[:0], key...), true
 			if err := fn(&row, newest); err != nil {
 				return err
 			}

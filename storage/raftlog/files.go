@@ -152,8 +152,8 @@ func (f *Files) Load(g mvcc.GroupID, fn func(p Position, bytes int) error) (s Lo
 	if l == nil {
 		return LogState{}, false, nil
 	}
-	for i, p := range l.entries {
-		if err := fn(Position{l.Truncated.Index + 1 + uint64(i), p.term}, int(p.length)); err != nil {
+	for i, loc := range l.entries {
+		if err := fn(Position{l.Truncated.Index + 1 + uint64(i), loc.term}, int(loc.length)); err != nil {
 			return LogState{}, false, err
 		}
 	}
@@ -193,7 +193,7 @@ func (f *Files) Read(g mvcc.GroupID, lo, hi uint64, fn func(*raftpb.Entry) bool)
 }
 
 func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
-	s, p, err := f.pin(g, index)
+	s, loc, err := f.pin(g, index)
 	if err != nil {
 		return nil, err
 	}
@@ -202,13 +202,13 @@ func (f *Files) readEntry(g mvcc.GroupID, index uint64) (*raftpb.Entry, error) {
 	if err != nil {
 		return nil, err
 	}
-	row := make([]byte, entryHeaderBytes+int(p.length))
-	if _, err := file.ReadAt(row, p.offset); err != nil && !errors.Is(err, io.EOF) {
+	row := make([]byte, entryHeaderBytes+int(loc.length))
+	if _, err := file.ReadAt(row, loc.offset); err != nil && !errors.Is(err, io.EOF) {
 		return nil, err
 	}
 	e, ok := decodeEntry(g, index, row)
-	if !ok || e.GetTerm() != p.term || byte(e.GetType()) != p.entryType {
-		return nil, fmt.Errorf("%s is damaged at byte %d", f.path(s), p.offset)
+	if !ok || e.GetTerm() != loc.term || byte(e.GetType()) != loc.entryType {
+		return nil, fmt.Errorf("%s is damaged at byte %d", f.path(s), loc.offset)
 	}
 	return e, nil
 }
@@ -222,13 +222,13 @@ func (f *Files) pin(g mvcc.GroupID, index uint64) (*segment, entryLocation, erro
 	if l == nil || !l.has(index) {
 		return nil, entryLocation{}, errors.New("the entry is not in the raft log")
 	}
-	p := l.at(index)
-	i := slices.IndexFunc(f.segments, func(s *segment) bool { return s.number == p.segment })
+	loc := l.at(index)
+	i := slices.IndexFunc(f.segments, func(s *segment) bool { return s.number == loc.segment })
 	if i < 0 {
 		return nil, entryLocation{}, errors.New("the log file that holds the entry is missing")
 	}
 	f.segments[i].readers++
-	return f.segments[i], p, nil
+	return f.segments[i], loc, nil
 }
 
 // reader returns the open file of a segment. The file is valid until unpin is called. REQUIRES: the segment is pinned.

@@ -20,7 +20,6 @@ type groupLog struct {
 	entries []entryLocation
 }
 
-// entryLocation is the location of an entry.
 type entryLocation struct {
 	term    uint64
 	offset  int64
@@ -64,10 +63,10 @@ func (l *groupLog) markWritten() {
 }
 
 // put adds an entry, and drops any old entries at or after its index.
-func (l *groupLog) put(index uint64, p entryLocation) error {
+func (l *groupLog) put(index uint64, loc entryLocation) error {
 	if index <= l.Truncated.Index || index > l.last()+1 {
 		return fmt.Errorf("cannot append entry %d of group %d: the log has entries %d to %d", index, l.id, l.Truncated.Index+1, l.last())
 	}
-	l.entries = append(l.entries[:index-l.Truncated.Index-1], p)
+	l.entries = append(l.entries[:index-l.Truncated.Index-1], loc)
 	return nil
 }

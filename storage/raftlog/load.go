@@ -53,7 +53,7 @@ func (f *Files) load() error {
 		}
 	}
 	for _, l := range f.groups {
-		if i := slices.IndexFunc(l.entries, func(p entryLocation) bool { return p.segment == 0 }); i >= 0 {
+		if i := slices.IndexFunc(l.entries, func(loc entryLocation) bool { return loc.segment == 0 }); i >= 0 {
 			return fmt.Errorf("entry %d of group %d is missing", l.Truncated.Index+1+uint64(i), l.id)
 		}
 		l.markWritten()
@@ -95,21 +95,21 @@ func (f *Files) firstNeeded() (int, error) {
 	// The first record of each file names the oldest file that was needed when the record was written. Find the newest
 	// such record that is intact.
 	for i, s := range slices.Backward(f.segments) {
-		from := uint64(0)
+		oldestNeeded := uint64(0)
 		_, _, err := f.eachRecord(s, func(items []item) error {
 			if len(items) > 0 && items[0].kind == itemOldestNeeded {
-				from = items[0].oldestNeeded
+				oldestNeeded = items[0].oldestNeeded
 			}
 			return errStopIteration
 		})
 		if err != nil && !errors.Is(err, errStopIteration) {
 			return 0, err
 		}
-		if from > 0 {
+		if oldestNeeded > 0 {
 			// Walk back to the oldest needed file, but stop at a gap in the file numbers. Files are deleted oldest
 			// first, so the files before a gap are obsolete. They still exist only because of a crash.
 			first := i
-			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= from {
+			for first > 0 && f.segments[first-1].number == f.segments[first].number-1 && f.segments[first-1].number >= oldestNeeded {
 				first--
 			}
 			return first, nil

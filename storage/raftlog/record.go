@@ -126,7 +126,8 @@ type item struct {
 	position Position
 	// last is the position of the raft log's last entry. It is set only if kind is itemState.
 	last Position
-	// item.oldestNeeded is the number of the oldest log file that is still needed. It is set only if kind is itemOldestNeeded.
+	// oldestNeeded is the number of the oldest log file that is still needed. It is set only if kind is
+	// itemOldestNeeded.
 	oldestNeeded uint64
 	hardState    []byte
 	// entry is the location of the raft entry in the log's files. It is set only if kind is itemEntry.

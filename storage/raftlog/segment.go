@@ -21,7 +21,7 @@ const (
 	maxCopyFraction = 1. / 16
 	// spareSegments limits the obsolete segments that are kept for reuse.
 	spareSegments = 4
-	// preallocateBytes is how much space [Files.preallocate] preallocates at a time.
+	// preallocateBytes is how much space [Files.preallocate] adds to a file at a time.
 	preallocateBytes = 1 << 20
 	// diskWriteCategory labels the writes to the raft log's files in the file system's statistics.
 	diskWriteCategory = "pebbledash-raftlog"
@@ -88,10 +88,10 @@ func (f *Files) beginRecord(bytes int64) (*segment, error) {
 // and then each group's log bounds and raft hard state.
 func (f *Files) writeStates() {
 	f.mu.Lock()
-	from := f.segments[f.countObsolete()].number
+	oldestNeeded := f.segments[f.countObsolete()].number
 	f.mu.Unlock()
 	f.w.item(itemOldestNeeded, 0)
-	f.w.uint64(from)
+	f.w.uint64(oldestNeeded)
 	for _, l := range f.groups {
 		f.w.item(itemState, l.id)
 		f.w.position(l.Truncated)
@@ -100,7 +100,7 @@ func (f *Files) writeStates() {
 	}
 }
 
-// preallocate preallocates space by appending zeros to the file when the next record does not fit. Later records overwrite the
+// preallocate appends zeros to the file when the next record does not fit. Later records overwrite the
 // zeros and leave the file's size unchanged, so syncing these records is twice as fast.
 func (f *Files) preallocate(s *segment, bytes int64) error {
 	zeros := min(preallocateBytes, f.cfg.SegmentBytes/4)
@@ -160,18 +160,18 @@ func (f *Files) beginSegment() error {
 // so a few entries of an idle group can keep an old segment from being freed. Groups with long logs are skipped, to
 // limit the copying.
 func (f *Files) entriesToCopy(to *segment) (changes []Change) {
-	left := int64(float64(f.cfg.SegmentBytes) * maxCopyFraction)
+	bytesLeft := int64(float64(f.cfg.SegmentBytes) * maxCopyFraction)
 	for _, l := range f.groups {
 		if len(l.entries) == 0 || l.entries[0].segment+minCopyAge > to.number {
 			continue
 		}
 		bytes := int64(0)
-		for _, p := range l.entries {
-			if bytes += entryHeaderBytes + int64(p.length); bytes > left {
+		for _, loc := range l.entries {
+			if bytes += entryHeaderBytes + int64(loc.length); bytes > bytesLeft {
 				break
 			}
 		}
-		if bytes > left {
+		if bytes > bytesLeft {
 			continue
 		}
 		c := Change{Group: l.id}
@@ -184,7 +184,7 @@ func (f *Files) entriesToCopy(to *segment) (changes []Change) {
 			continue
 		}
 		changes = append(changes, c)
-		left -= bytes
+		bytesLeft -= bytes
 	}
 	return changes
 }

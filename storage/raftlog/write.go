@@ -68,8 +68,8 @@ func (f *Files) write(changes []Change, sync bool) error {
 	if err != nil {
 		return err
 	}
-	began := f.w.offset
-	if began == 0 {
+	startOffset := f.w.offset
+	if startOffset == 0 {
 		changes = append(f.entriesToCopy(at), changes...)
 	}
 	f.locations = f.locations[:0]
@@ -79,7 +79,7 @@ func (f *Files) write(changes []Change, sync bool) error {
 	if err := f.w.end(); err != nil {
 		return err
 	}
-	f.bytesWritten.Add(f.w.offset - began)
+	f.bytesWritten.Add(f.w.offset - startOffset)
 	if sync {
 		if err := f.w.file.SyncData(); err != nil {
 			return err
@@ -135,7 +135,7 @@ func (f *Files) applyRecord(at *segment, changes []Change) error {
 		f.size.Add(f.w.offset - at.size)
 		at.size = f.w.offset
 	}
-	places := f.locations
+	locations := f.locations
 	for i := range changes {
 		c := &changes[i]
 		l := f.group(c.Group)
@@ -146,11 +146,11 @@ func (f *Files) applyRecord(at *segment, changes []Change) error {
 			l.truncate(*c.Truncate)
 		}
 		for _, e := range c.Entries {
-			if err := l.put(e.GetIndex(), places[0]); err != nil {
+			if err := l.put(e.GetIndex(), locations[0]); err != nil {
 				return err
 			}
 			l.oldestNeeded = min(l.oldestNeeded, at.number)
-			places = places[1:]
+			locations = locations[1:]
 		}
 		if c.HardState != nil {
 			l.HardState = slices.Clone(c.HardState)

@@ -73,11 +73,11 @@ func parseEntries(value, prefix string) (map[string]entry, error) {
 		if err != nil {
 			return nil, err
 		}
-		below, err := PathOf(e.resource)
+		relPath, err := PathOf(e.resource)
 		if err != nil {
 			return nil, err
 		}
-		at := strings.TrimSuffix(prefix, "/") + "/" + below
+		at := strings.TrimSuffix(prefix, "/") + "/" + relPath
 		if other, ok := owners[at]; ok && other.group != e.group {
 			return nil, fmt.Errorf("%s#%s and %s#%s assign the same key prefix %s/ to different groups; remove one of the two entries",
 				other.resource, other.group, e.resource, e.group, at)
@@ -110,8 +110,8 @@ func isLowerAlnum(r rune) bool { return '0' <= r && r <= '9' || 'a' <= r && r <=
 
 // checkLabel returns an error unless s is a lower-case DNS label.
 func checkLabel(s string) error {
-	odd := func(r rune) bool { return !isLowerAlnum(r) && r != '-' }
-	if s == "" || len(s) > maxLabelBytes || strings.IndexFunc(s, odd) >= 0 || s[0] == '-' || s[len(s)-1] == '-' {
+	isInvalid := func(r rune) bool { return !isLowerAlnum(r) && r != '-' }
+	if s == "" || len(s) > maxLabelBytes || strings.IndexFunc(s, isInvalid) >= 0 || s[0] == '-' || s[len(s)-1] == '-' {
 		return fmt.Errorf("%q is not a valid name; use up to %d lower-case letters, digits and hyphens, with no hyphen at either end", s, maxLabelBytes)
 	}
 	return nil

@@ -20,7 +20,7 @@ func ParsePrefix(s string) (Prefix, error) {
 }
 
 // Join appends a path to the prefix. For example, "/registry" and "pods" give "/registry/pods".
-func (p Prefix) Join(below string) string { return path.Join(string(p), below) }
+func (p Prefix) Join(relPath string) string { return path.Join(string(p), relPath) }
 
 // ResourceOf returns the part of a key that names its Kubernetes resource, and reports whether the key continues after
 // that part. It does not allocate. With the prefix /registry:
@@ -57,11 +57,11 @@ func (p Prefix) ResourceOf(key []byte) (path []byte, isObject bool) {
 // ResourcePath returns the leading part of the key, up to and including the resource, such as "/registry/pods/". It
 // returns nil if the key does not name an object. It does not allocate.
 func (p Prefix) ResourcePath(key []byte) []byte {
-	below, isObject := p.ResourceOf(key)
-	if !isObject || len(below) == 0 || below[len(below)-1] == '/' {
+	relPath, isObject := p.ResourceOf(key)
+	if !isObject || len(relPath) == 0 || relPath[len(relPath)-1] == '/' {
 		return nil
 	}
-	n := len(strings.TrimSuffix(string(p), "/")) + 1 + len(below) + 1
+	n := len(strings.TrimSuffix(string(p), "/")) + 1 + len(relPath) + 1
 	return key[:n:n]
 }
 
@@ -70,16 +70,16 @@ func (p Prefix) ResourcePath(key []byte) []byte {
 //
 // REQUIRES: path is a result of ResourcePath.
 func (p Prefix) ResourceName(path string) string {
-	below := strings.Trim(strings.TrimPrefix(path, string(p)), "/")
+	relPath := strings.Trim(strings.TrimPrefix(path, string(p)), "/")
 	for _, b := range builtinPaths {
-		if below == b.path {
-			if strings.HasPrefix(below, b.groups[0]+"/") {
-				return below
+		if relPath == b.path {
+			if strings.HasPrefix(relPath, b.groups[0]+"/") {
+				return relPath
 			}
 			return b.resource
 		}
 	}
-	return below
+	return relPath
 }
 
 // normalizePrefix cleans a prefix as kube-apiserver does. The result starts with a slash, and only "/" ends with one.

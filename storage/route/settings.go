@@ -16,10 +16,10 @@ type ResourceSetting struct {
 	Value int
 }
 
-// String formats n as on the command line, such as pods#5000.
-func (n ResourceSetting) String() string { return n.Resource + "#" + strconv.Itoa(n.Value) }
+// String formats s as on the command line, such as pods#5000.
+func (s ResourceSetting) String() string { return s.Resource + "#" + strconv.Itoa(s.Value) }
 
-// ResourceSettings holds one Number per resource, sorted by resource.
+// ResourceSettings holds one setting per resource, sorted by resource.
 type ResourceSettings []ResourceSetting
 
 // ParseResourceSettings parses a list such as "pods#5000,apps/deployments#100". Each number must be in [minN, maxN].
@@ -27,7 +27,7 @@ func ParseResourceSettings(text string, minN, maxN int) (ResourceSettings, error
 	if strings.TrimSpace(text) == "" {
 		return nil, nil
 	}
-	var numbers ResourceSettings
+	var settings ResourceSettings
 	seen := map[string]string{} // seen maps each path to the entry that named it.
 	for s := range strings.SplitSeq(text, ",") {
 		s = strings.TrimSpace(s)
@@ -47,16 +47,16 @@ func ParseResourceSettings(text string, minN, maxN int) (ResourceSettings, error
 			return nil, fmt.Errorf("both %s and %s refer to the keys under %s/; remove one of the two", before, s, path)
 		}
 		seen[path] = s
-		numbers = append(numbers, ResourceSetting{resource, path + "/", n})
+		settings = append(settings, ResourceSetting{resource, path + "/", n})
 	}
-	slices.SortFunc(numbers, func(a, b ResourceSetting) int { return strings.Compare(a.Resource, b.Resource) })
-	return numbers, nil
+	slices.SortFunc(settings, func(a, b ResourceSetting) int { return strings.Compare(a.Resource, b.Resource) })
+	return settings, nil
 }
 
 // String returns the command-line form.
-func (numbers ResourceSettings) String() string {
-	texts := make([]string, 0, len(numbers))
-	for _, n := range numbers {
+func (settings ResourceSettings) String() string {
+	texts := make([]string, 0, len(settings))
+	for _, n := range settings {
 		texts = append(texts, n.String())
 	}
 	return strings.Join(texts, ",")

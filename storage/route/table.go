@@ -175,8 +175,8 @@ func (t *Table) OwnersOf(span mvcc.Span) mvcc.GroupSet {
 	}
 }
 
-// segmentEnd returns the end of the given span or of the table's i-th key range, whichever comes first. It reports whether
-// the span continues into the next range.
+// segmentEnd returns the end of the given span or of the table's i-th key range, whichever comes first. It reports
+// whether the span continues into the next range.
 func (t *Table) segmentEnd(i int, span mvcc.Span) (end []byte, spanContinues bool) {
 	if i+1 < len(t.borders) {
 		if next := t.borders[i+1]; span.End == nil || string(next) < string(span.End) {

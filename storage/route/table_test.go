@@ -82,7 +82,7 @@ func TestOf(t *testing.T) {
 	require.Equal(t, core, table.Of(nil))
 }
 
-// TestSegments checks how Segments splits spans, and that Touches returns the groups that own the segments.
+// TestSegments checks how Segments splits spans, and that OwnersOf returns the groups that own the segments.
 func TestSegments(t *testing.T) {
 	table := mustParse(t, DefaultResourceGroups)
 	for _, c := range []struct{ key, end, want string }{
