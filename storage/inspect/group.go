@@ -109,9 +109,9 @@ func (d *Dir) log(g mvcc.GroupID, info *Group) error {
 	return nil
 }
 
-// IncompleteGroups checks whether the member stopped halfway through applying a change to several groups. It returns the
-// names of the groups that have not applied their part. Replaying their logs might not help, because the change may be
-// missing from those logs.
+// IncompleteGroups checks whether the member stopped halfway through applying a change to several groups. It returns
+// the names of the groups that have not applied their part. Replaying their logs might not help, because the change may
+// be missing from those logs.
 //
 // NB: only the latest such change is checked, because core keeps no record of earlier ones.
 func (d *Dir) IncompleteGroups() (names []string, err error) {

@@ -573,7 +573,8 @@ func TestDamagedLogFile(t *testing.T) {
 	require.ErrorContains(t, err, path+" is damaged at byte ")
 }
 
-// TestDamagedLogManifest checks that Verify finds a changed byte in the manifest of the old log database, as a start does.
+// TestDamagedLogManifest checks that Verify finds a changed byte in the manifest of the old log database, as a start
+// does.
 func TestDamagedLogManifest(t *testing.T) {
 	fs := filledFS(t, group.LogFileFormats-1)
 	require.NoError(t, openOlder(t, fs, "data", group.LogFileFormats-1).Close()) // A restart adds records to the manifest.

@@ -9,11 +9,11 @@ import (
 
 // openLogs opens the logs, and returns an error if a file is damaged.
 func (d *Dir) openLogs(fs engine.FS) error {
-	dir, there, err := d.dir.LogFiles()
+	dir, exists, err := d.dir.LogFiles()
 	if err != nil {
 		return err
 	}
-	if there {
+	if exists {
 		d.logFiles, err = raftlog.Open(raftlog.Config{Dir: dir, FS: engine.ReadOnlyFS(fs), ReadOnly: true})
 	} else {
 		d.logDB, err = d.open(engine.ReadConfig{Dir: d.dir.LogDir(), FS: fs, HasWAL: true})

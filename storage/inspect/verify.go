@@ -16,7 +16,7 @@ import (
 type Damage struct {
 	// Group names the damaged group. It is empty if the damage is not specific to a group.
 	Group string
-	// Description, the description of the damage, is part of the error message.
+	// Description says what is damaged. It is part of the error message.
 	Description string
 }
 
@@ -196,6 +196,6 @@ const advice = "do not start a member from this directory. If the other members 
 // Advice returns the remedy for a damaged data directory.
 func Advice() string { return advice }
 
-func unknownGroup(what string, g mvcc.GroupID) Damage {
-	return Damage{"", fmt.Sprintf("%s of group %d, but the cluster has no such group", what, g)}
+func unknownGroup(subject string, g mvcc.GroupID) Damage {
+	return Damage{"", fmt.Sprintf("%s of group %d, but the cluster has no such group", subject, g)}
 }

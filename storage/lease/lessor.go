@@ -93,7 +93,7 @@ type Lessor struct {
 	revoking int
 	// waiting holds, by lease ID, the channels on which Renew waits for a revocation or checkpoint.
 	waiting map[int64]chan struct{}
-	// timerDeadline holds the deadline of the timer in [Lessor.Wait], measured from the Lessor's creation.
+	// timerDeadline is when the timer in [Lessor.Wait] fires, measured from the Lessor's creation.
 	timerDeadline time.Duration
 }
 
@@ -116,8 +116,8 @@ type lease struct {
 	// checkpointing is set while a checkpoint of the lease's remaining time is in flight, from DueCheckpoints until
 	// CheckpointDone.
 	checkpointing bool
-	// checkpointUncertain is set if writing a checkpoint of the lease's remaining time returned an error. Raft may still commit
-	// that checkpoint.
+	// checkpointUncertain is set if writing a checkpoint of the lease's remaining time returned an error. Raft may
+	// still commit that checkpoint.
 	checkpointUncertain bool
 }
 

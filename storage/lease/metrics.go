@@ -12,12 +12,12 @@ type metrics struct {
 }
 
 func newMetrics(reg prometheus.Registerer, le *Lessor) metrics {
-	with := promauto.With(reg)
-	with.NewGaugeFunc(prometheus.GaugeOpts{
+	auto := promauto.With(reg)
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_lease_leases",
 		Help: "The number of leases.",
 	}, func() float64 { return float64(le.Len()) })
-	with.NewGaugeFunc(prometheus.GaugeOpts{
+	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_lease_pending_revocations",
 		Help: "The number of leases that have expired and wait for their revocation to be applied.",
 	}, func() float64 {
@@ -26,23 +26,23 @@ func newMetrics(reg prometheus.Registerer, le *Lessor) metrics {
 		return float64(le.revoking)
 	})
 	return metrics{
-		granted: with.NewCounter(prometheus.CounterOpts{
+		granted: auto.NewCounter(prometheus.CounterOpts{
 			Name: "etcd_debugging_lease_granted_total",
 			Help: "The total number of granted leases.",
 		}),
-		revoked: with.NewCounter(prometheus.CounterOpts{
+		revoked: auto.NewCounter(prometheus.CounterOpts{
 			Name: "etcd_debugging_lease_revoked_total",
 			Help: "The total number of revoked leases.",
 		}),
-		renewed: with.NewCounter(prometheus.CounterOpts{
+		renewed: auto.NewCounter(prometheus.CounterOpts{
 			Name: "etcd_debugging_lease_renewed_total",
 			Help: "The number of renewed leases seen by the leader.",
 		}),
-		expired: with.NewCounter(prometheus.CounterOpts{
+		expired: auto.NewCounter(prometheus.CounterOpts{
 			Name: "etcd_debugging_server_lease_expired_total",
 			Help: "The total number of expired leases.",
 		}),
-		ttl: with.NewHistogram(prometheus.HistogramOpts{ //nolint:promlinter // The name is etcd's.
+		ttl: auto.NewHistogram(prometheus.HistogramOpts{ //nolint:promlinter // The name is etcd's.
 			Name: "etcd_debugging_lease_ttl_total",
 			Help: "Bucketed histogram of lease TTLs.",
 			// One second to three months.

@@ -163,20 +163,20 @@ func (c *Checkpoint) loadFiles() error {
 	if err != nil {
 		return fmt.Errorf("member: cannot list the files of the backup checkpoint: %w", err)
 	}
-	there := map[string]bool{}
+	exists := map[string]bool{}
 	for _, name := range names {
 		info, err := c.backups.cfg.FS.Stat(c.backups.cfg.FS.PathJoin(c.dir, name))
 		if err != nil {
 			return fmt.Errorf("member: cannot stat a file of the backup checkpoint: %w", err)
 		}
-		there[name] = true
+		exists[name] = true
 		c.Files = append(c.Files, CheckpointFile{name, info.Size()})
 	}
 	slices.SortFunc(c.Files, func(a, b CheckpointFile) int { return cmp.Compare(a.Name, b.Name) })
 	s := c.backups
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.DeleteFunc(s.sums, func(name string, _ [sha256.Size]byte) bool { return !there[name] })
+	maps.DeleteFunc(s.sums, func(name string, _ [sha256.Size]byte) bool { return !exists[name] })
 	return nil
 }
 

@@ -77,26 +77,26 @@ func (bk *backups) mark(ctx context.Context, rev int64, journalPos leaseCursor) 
 }
 
 // checkMark returns ErrDiverged unless the mark identifies one of this cluster's revisions up to currentRev.
-func (bk *backups) checkMark(ctx context.Context, theirs backup.Mark, currentRev int64) error {
-	if theirs.Revision > currentRev || theirs.Revision < max(mvcc.FirstRevision, bk.backend.origin.Revision) {
+func (bk *backups) checkMark(ctx context.Context, backupMark backup.Mark, currentRev int64) error {
+	if backupMark.Revision > currentRev || backupMark.Revision < max(mvcc.FirstRevision, bk.backend.origin.Revision) {
 		return ErrDiverged
 	}
-	ours, err := bk.mark(ctx, theirs.Revision, leaseCursor{})
+	localMark, err := bk.mark(ctx, backupMark.Revision, leaseCursor{})
 	if errors.Is(err, mvcc.ErrCompacted) {
-		ours.Sum, err = theirs.Sum, nil
+		localMark.Sum, err = backupMark.Sum, nil
 	}
 	if err != nil {
 		return err
 	}
 	var a, b lineage
-	if json.Unmarshal([]byte(ours.Lineage), &a) != nil || json.Unmarshal([]byte(theirs.Lineage), &b) != nil ||
-		ours.Sum != theirs.Sum || a.Cluster != b.Cluster || a.Routes != b.Routes || a.Moment != b.Moment ||
+	if json.Unmarshal([]byte(localMark.Lineage), &a) != nil || json.Unmarshal([]byte(backupMark.Lineage), &b) != nil ||
+		localMark.Sum != backupMark.Sum || a.Cluster != b.Cluster || a.Routes != b.Routes || a.Moment != b.Moment ||
 		bk.backend.origin.admit(string(b.Origin)) != nil {
 		return ErrDiverged
 	}
 	// Detect a restart with --force-new-cluster, which can lose writes that are already in the backup. The flag removes
 	// all voters but one, so check whether most of the backup's voters are gone.
-	if left := slices.DeleteFunc(slices.Clone(b.Voters), bk.membership.isRemoved); 2*len(left) < len(b.Voters) {
+	if remainingVoters := slices.DeleteFunc(slices.Clone(b.Voters), bk.membership.isRemoved); 2*len(remainingVoters) < len(b.Voters) {
 		return ErrDiverged
 	}
 	return nil
@@ -206,11 +206,11 @@ func (bk *backups) writeChanges(ctx context.Context, head backup.ChangesHead, le
 // moments returns the recorded times of the revisions in [from, to], sorted by revision.
 func (bk *backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 	for _, s := range bk.backend.stores() {
-		some, err := s.Moments(from, math.MaxInt)
+		groupMoments, err := s.Moments(from, math.MaxInt)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, slices.DeleteFunc(some, func(at mvcc.Moment) bool { return at.Revision < from || at.Revision > to })...)
+		all = append(all, slices.DeleteFunc(groupMoments, func(at mvcc.Moment) bool { return at.Revision < from || at.Revision > to })...)
 	}
 	slices.SortFunc(all, func(a, b mvcc.Moment) int { return cmp.Compare(a.Revision, b.Revision) })
 	return all, nil

@@ -22,10 +22,10 @@ func bind(ctx context.Context, cfg Config) (*DataDir, Identity, error) {
 
 func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	initial, err := ParseInitialCluster(cfg.InitialCluster, cfg.ClusterToken)
-	if known, isOld := dir.Identity(); isOld {
-		if err == nil && !cfg.InitialClusterIsDefault && !known.Joined && initial.ID != known.ClusterID {
+	if storedID, isOld := dir.Identity(); isOld {
+		if err == nil && !cfg.InitialClusterIsDefault && !storedID.Joined && initial.ID != storedID.ClusterID {
 			cfg.Logger.Warn("--initial-cluster does not match the cluster in the data directory; ignoring the flag",
-				"data_dir", cfg.Dir, "cluster", FormatID(known.ClusterID),
+				"data_dir", cfg.Dir, "cluster", FormatID(storedID.ClusterID),
 				"remedy", "to apply the flag, stop this member and delete its data directory; "+
 					"do so only if the member has never served clients")
 		}
@@ -35,7 +35,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 		if err != nil {
 			return Identity{}, fmt.Errorf("member: %w", err)
 		}
-		return known, nil
+		return storedID, nil
 	}
 	if cfg.ForceNewCluster {
 		// Do not create a new member: if --data-dir is mistyped, clients would be served by an empty cluster.
@@ -90,9 +90,9 @@ func checkNew(ctx context.Context, cfg Config, initial InitialCluster, self Init
 	if len(others) == 0 {
 		return nil
 	}
-	asking, cancel := context.WithTimeout(ctx, checkNewTimeout)
+	askCtx, cancel := context.WithTimeout(ctx, checkNewTimeout)
 	defer cancel()
-	answer, err := fetchMemberList(asking, cfg, others, knownMembers, nil)
+	answer, err := fetchMemberList(askCtx, cfg, others, knownMembers, nil)
 	if err != nil {
 		// No member answered, so assume that the cluster is new. Fail only if ctx has ended.
 		return ctx.Err()
@@ -142,7 +142,8 @@ func checkNotMeantToJoin(running joinResponse, self InitialMember, others []stri
 		cluster, self.Name, strings.Join(self.PeerURLs, ","))
 }
 
-// checkRoutesMatch returns an error if this member's flags assign keys to raft groups differently than the cluster does.
+// checkRoutesMatch returns an error if this member's flags assign keys to raft groups differently than the cluster
+// does.
 func checkRoutesMatch(cfg Config, answer joinResponse) error {
 	if flags := cfg.Routes.String(); answer.Routes != flags {
 		return fmt.Errorf("this member's --resource-groups or --etcd-prefix does not match the cluster: the cluster "+
@@ -172,9 +173,9 @@ func (be *backend) checkRestored(ctx context.Context, core *replica) error {
 		return nil
 	}
 	others := otherPeerURLs(InitialCluster{Members: be.id.Voters}, InitialMember{ID: be.id.MemberID})
-	asking, cancel := context.WithTimeout(ctx, checkNewTimeout)
+	askCtx, cancel := context.WithTimeout(ctx, checkNewTimeout)
 	defer cancel()
-	answer, err := fetchMemberList(asking, be.cfg, others, knownMembers, nil)
+	answer, err := fetchMemberList(askCtx, be.cfg, others, knownMembers, nil)
 	if err != nil {
 		// No member has answered. Assume that the cluster is new and pass the check, unless ctx has ended.
 		return ctx.Err()

@@ -23,14 +23,14 @@ const (
 
 // fitCache adapts the size of the state's block cache until ctx ends.
 func fitCache(ctx context.Context, cache *engine.Cache, memTableBytes uint64, storeSize func() int64) {
-	least := func() int64 { return baseCacheBytes + 2*int64(memTableBytes) + storeSize()/storeSizeDivisor }
-	cache.Fit(0, least())
+	minCapacity := func() int64 { return baseCacheBytes + 2*int64(memTableBytes) + storeSize()/storeSizeDivisor }
+	cache.Fit(0, minCapacity())
 	// Cache sizing depends on real elapsed time, so use the real clock. That also keeps this ticker from disturbing
 	// tests that use a fake clock.
 	c := clock.Real{}
 	ticker := c.NewTicker(fitInterval)
 	defer ticker.Stop()
-	fitted, returned, freed := c.Now(), c.Now(), false
+	lastFit, lastReturn, freed := c.Now(), c.Now(), false
 	for {
 		select {
 		case <-ctx.Done():
@@ -38,11 +38,11 @@ func fitCache(ctx context.Context, cache *engine.Cache, memTableBytes uint64, st
 		case <-ticker.C():
 		}
 		now := c.Now()
-		freed = cache.Fit(max(now.Sub(fitted), fitInterval), least()) || freed
-		fitted = now
-		if freed && now.Sub(returned) >= returnInterval {
+		freed = cache.Fit(max(now.Sub(lastFit), fitInterval), minCapacity()) || freed
+		lastFit = now
+		if freed && now.Sub(lastReturn) >= returnInterval {
 			engine.ReturnMemory()
-			returned, freed = now, false
+			lastReturn, freed = now, false
 		}
 	}
 }

@@ -30,24 +30,24 @@ func (ck *clocks) timeOf(id uint64) (time.Time, bool) {
 		return ck.now(), true
 	}
 	ck.mu.Lock()
-	ahead, ok := ck.offsets[id]
+	offset, ok := ck.offsets[id]
 	ck.mu.Unlock()
-	return ck.now().Add(ahead), ok
+	return ck.now().Add(offset), ok
 }
 
 // fetchOffset asks a connected member for its time, and records the offset.
 func (ck *clocks) fetchOffset(ctx context.Context, id uint64) error {
-	ahead, err := ck.measureOffset(ctx, id)
+	offset, err := ck.measureOffset(ctx, id)
 	if err != nil {
 		return err
 	}
 	ck.mu.Lock()
 	defer ck.mu.Unlock()
-	ck.offsets[id] = ahead
+	ck.offsets[id] = offset
 	return nil
 }
 
-// measureOffset measures the offset of another member's clock. The offset is positive if that clock is ahead of this member's.
+// measureOffset returns how far another member's clock is ahead of this member's.
 func (ck *clocks) measureOffset(ctx context.Context, id uint64) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, ck.cfg.electionTimeout())
 	defer cancel()
@@ -64,8 +64,8 @@ func (ck *clocks) measureOffset(ctx context.Context, id uint64) (time.Duration, 
 		return 0, errors.New("member: another member sent a malformed response when asked for its time")
 	}
 	// Assume that the other member read its clock halfway through the call.
-	between := asked.Add(ck.now().Sub(asked) / 2)
-	return time.Unix(0, int64(binary.BigEndian.Uint64(reply))).Sub(between), nil
+	midpoint := asked.Add(ck.now().Sub(asked) / 2)
+	return time.Unix(0, int64(binary.BigEndian.Uint64(reply))).Sub(midpoint), nil
 }
 
 // serve handles the peer RPC methodTime. It returns this member's encoded time.

@@ -57,8 +57,8 @@ func (m *Member) Close() error {
 }
 
 func (m *Member) awaitClosed(closed *task) error {
-	limit := m.cfg.Clock.NewTimer(closeTimeout)
-	defer limit.Stop()
+	timer := m.cfg.Clock.NewTimer(closeTimeout)
+	defer timer.Stop()
 	failed := m.failed
 	if errors.Is(m.Err(), ErrRemoved) {
 		// A failed member normally gets less time to close, because its disk may hang. Removal from the cluster counts
@@ -67,7 +67,7 @@ func (m *Member) awaitClosed(closed *task) error {
 	}
 	select {
 	case <-closed.done:
-	case <-limit.C():
+	case <-timer.C():
 	case <-failed:
 		m.waitForTask(closed, abortTimeout)
 	}

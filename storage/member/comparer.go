@@ -53,11 +53,11 @@ func (cp *comparer) compare(ctx context.Context) (Comparison, error) {
 		return Comparison{}, err
 	}
 	members := cp.membership.list()
-	c, again, err := cp.compareAt(ctx, rev, members, len(members))
+	c, retry, err := cp.compareAt(ctx, rev, members, len(members))
 	if err != nil {
 		return c, err
 	}
-	return cp.compareLive(ctx, c, slices.Concat(again.otherCompaction, again.compactedPast), again.timeout)
+	return cp.compareLive(ctx, c, slices.Concat(retry.otherCompaction, retry.compactedPast), retry.timeout)
 }
 
 // CompareSelf tries to catch up with the cluster, and then compares this member's checksum with those of the other
@@ -66,12 +66,12 @@ func (m *Member) CompareSelf(ctx context.Context) (Comparison, error) {
 	return m.comparer.compareSelf(ctx)
 }
 
-// maxCompareRetries limits the retries of compareSelf. A retry is needed when this member picks a revision that the other
-// members have already compacted.
+// maxCompareRetries limits the retries of compareSelf. A retry is needed when this member picks a revision that the
+// other members have already compacted.
 const maxCompareRetries = 2
 
 func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
-	for overtaken := 0; ; {
+	for retries := 0; ; {
 		// Try to catch up first, so that this member has applied the same compactions as its peers. Checksums are
 		// comparable only at the same compacted revision.
 		if _, err := cp.reads.readIndex(ctx); err != nil && ctx.Err() == nil {
@@ -81,9 +81,9 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 		if err != nil {
 			return Comparison{}, err
 		}
-		c, again, err := cp.compareSelfAt(ctx, rev)
-		if err == nil && len(c.Compared) == 1 && len(again.compactedPast) > 0 && overtaken < maxCompareRetries {
-			overtaken++
+		c, retry, err := cp.compareSelfAt(ctx, rev)
+		if err == nil && len(c.Compared) == 1 && len(retry.compactedPast) > 0 && retries < maxCompareRetries {
+			retries++
 		} else if !errors.Is(err, mvcc.ErrCompacted) {
 			return c, err
 		}
@@ -94,17 +94,17 @@ func (cp *comparer) compareSelf(ctx context.Context) (Comparison, error) {
 func (cp *comparer) compareSelfAt(ctx context.Context, rev int64) (Comparison, recheck, error) {
 	members := cp.membership.list()
 	for minAgreeing := len(members)/2 + 1; ; minAgreeing = len(members) {
-		c, again, err := cp.compareAt(ctx, rev, members, minAgreeing)
-		if err != nil || len(again.otherCompaction) == 0 {
-			return c, again, err
+		c, retry, err := cp.compareAt(ctx, rev, members, minAgreeing)
+		if err != nil || len(retry.otherCompaction) == 0 {
+			return c, retry, err
 		}
 		// Some members have compacted at a different revision, so their checksums cannot be compared with ours. Check
 		// those members with a second checksum, which covers only the keys that exist at rev.
 		//
 		// If a checksum differs or too few members answer, run the loop one more time, and wait for all members.
-		c, err = cp.compareLive(ctx, c, again.otherCompaction, again.timeout)
+		c, err = cp.compareLive(ctx, c, retry.otherCompaction, retry.timeout)
 		if err != nil || minAgreeing == len(members) || len(c.Compared) >= minAgreeing && len(c.Different) == 0 {
-			return c, again, err
+			return c, retry, err
 		}
 	}
 }
@@ -122,9 +122,9 @@ func (cp *comparer) compareAt(
 ) (Comparison, recheck, error) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
-	asking, cancel := context.WithCancelCause(ctx)
+	askCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	hashing, hashed := context.WithCancel(asking)
+	hashCtx, cancelHash := context.WithCancel(askCtx)
 	c := Comparison{Revision: rev}
 	answers := make(chan hashAnswer, len(members))
 	for _, i := range members {
@@ -135,41 +135,41 @@ func (cp *comparer) compareAt(
 		calls.Go(func() {
 			if !cp.network.isConnected(i.ID) {
 				// The other member is not connected. Give it time to connect while this member computes its own hash.
-				<-hashing.Done()
+				<-hashCtx.Done()
 			}
-			res, err := cp.hashOf(asking, i.ID, rev)
+			res, err := cp.hashOf(askCtx, i.ID, rev)
 			answers <- hashAnswer{res, i.ID, err}
 		})
 	}
 	began := cp.cfg.Clock.Now()
-	own, err := cp.hasher.hashShared(ctx, rev)
-	hashed()
+	local, err := cp.hasher.hashShared(ctx, rev)
+	cancelHash()
 	if err != nil {
 		return Comparison{}, recheck{}, err
 	}
 	// Give the other members twice as long as our own hash took, plus the request timeout. Count from when we began, so
 	// the timer covers only the time that remains.
 	took := cp.cfg.Clock.Since(began)
-	again := recheck{timeout: 2*took + cp.requestTimeout()}
-	limit := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
-	defer limit.Stop()
-	hashes := map[uint64]uint32{cp.id.MemberID: own.Hash}
+	retry := recheck{timeout: 2*took + cp.requestTimeout()}
+	timer := cp.cfg.Clock.NewTimer(took + cp.requestTimeout())
+	defer timer.Stop()
+	hashes := map[uint64]uint32{cp.id.MemberID: local.Hash}
 	// Collect answers until enough members agree with us. If a member has a different compacted revision, assume for
 	// now that it agrees. The caller checks such members separately.
-	for left, equal := len(c.Missing), 1; left > 0 && equal+len(again.otherCompaction) < minAgreeing; {
+	for left, equal := len(c.Missing), 1; left > 0 && equal+len(retry.otherCompaction) < minAgreeing; {
 		select {
-		case <-limit.C():
+		case <-timer.C():
 			// Make the outstanding requests fail, so that the loop ends.
 			cancel(group.ErrTimeout)
 		case a := <-answers:
 			left--
-			if a.err != nil || a.CompactRevision != own.CompactRevision {
+			if a.err != nil || a.CompactRevision != local.CompactRevision {
 				cp.cfg.Logger.Info("cannot compare checksums with another member", "member", FormatID(a.id),
 					"error", cmp.Or(a.err, errOtherCompaction))
-				again.note(a)
+				retry.note(a)
 				continue
 			}
-			if hashes[a.id] = a.Hash; a.Hash == own.Hash {
+			if hashes[a.id] = a.Hash; a.Hash == local.Hash {
 				equal++
 			}
 		}
@@ -177,7 +177,7 @@ func (cp *comparer) compareAt(
 	c.Compared, c.Different = slices.Sorted(maps.Keys(hashes)), outvoted(hashes)
 	c.Missing = slices.DeleteFunc(c.Missing, func(id uint64) bool { return slices.Contains(c.Compared, id) })
 	slices.Sort(c.Missing)
-	return c, again, ctx.Err()
+	return c, retry, ctx.Err()
 }
 
 // outvoted returns the members whose hash is not the majority's.

@@ -60,21 +60,21 @@ func (cp *comparer) compareLive(
 	if len(answers) == 0 {
 		return c, nil
 	}
-	own, err := cp.hasher.hashLive(ctx, c.Revision)
-	if err != nil || own.CompactRevision > c.Revision {
+	local, err := cp.hasher.hashLive(ctx, c.Revision)
+	if err != nil || local.CompactRevision > c.Revision {
 		return c, err
 	}
 	hashes := map[uint64]uint32{}
 	for _, id := range agreeing {
-		hashes[id] = own.Hash
+		hashes[id] = local.Hash
 	}
-	for id, theirs := range answers {
-		if theirs.CompactRevision <= c.Revision {
-			hashes[id] = theirs.Hash
-		} else if now, err := cp.reads.readIndex(ctx); err == nil && theirs.CompactRevision > now {
+	for id, remote := range answers {
+		if remote.CompactRevision <= c.Revision {
+			hashes[id] = remote.Hash
+		} else if now, err := cp.reads.readIndex(ctx); err == nil && remote.CompactRevision > now {
 			// The other member has compacted at a revision that the cluster has not reached, so its data is wrong.
 			// Record a checksum for it that cannot match ours.
-			hashes[id] = ^own.Hash
+			hashes[id] = ^local.Hash
 		}
 	}
 	different := outvoted(hashes)
@@ -91,8 +91,8 @@ func (cp *comparer) compareLive(
 
 // askLive asks the given members for their checksums of the keys that exist at rev. The result omits members that fail
 // or time out.
-func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, limit time.Duration) map[uint64]HashResult {
-	ctx, cancel := context.WithTimeout(ctx, limit)
+func (cp *comparer) askLive(ctx context.Context, ids []uint64, rev int64, timeout time.Duration) map[uint64]HashResult {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var mu sync.Mutex
 	var calls sync.WaitGroup

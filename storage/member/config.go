@@ -88,15 +88,15 @@ type Config struct {
 	MaxMessageBytes int
 	// MaxAnswerBytes bounds the answer to a forwarded request. It defaults to peer.MaxPayloadBytes.
 	MaxAnswerBytes int
-	// MaxListedKeys is the number of keys above which a deletion is logged as a bulk delete. [group.Limits] supplies the
-	// default.
+	// MaxListedKeys is the number of keys above which a deletion is logged as a bulk delete. [group.Limits] supplies
+	// the default.
 	MaxListedKeys int
 	// Formats is the newest format level that this member can read. It defaults to group.NewestFormats.
 	Formats group.Formats
 	// Events receives the watch events of all groups, in revision order. May be nil.
 	Events revline.Sink
-	// WrapReader, if set, wraps the Reader that serves client reads, so that the caller can add a cache. The wrapper must
-	// give the same results as the original Reader.
+	// WrapReader, if set, wraps the Reader that serves client reads, so that the caller can add a cache. The wrapper
+	// must give the same results as the original Reader.
 	WrapReader func(evaluate.Reader) evaluate.Reader
 	// RecordsChanged is called after a table of cluster data, such as users or alarms, has changed. It runs while the
 	// log is being applied, so it must not wait for a request to this member. May be nil.
@@ -127,9 +127,9 @@ const (
 	// logCacheBytes sizes the block cache of the Pebble database that holds raft logs in the old format. The cache is
 	// small, because the logs are rarely read.
 	logCacheBytes = 8 << 20
-	// logMemTableFactor sizes the memtable of the old raft log format, as a multiple of Config.MemTableBytes. Log entries
-	// can be deleted only after the state has been flushed. If the log's memtable is larger than the state's, most
-	// entries are still in memory when they are deleted, so Pebble never writes them to an sstable.
+	// logMemTableFactor sizes the memtable of the old raft log format, as a multiple of Config.MemTableBytes. Log
+	// entries can be deleted only after the state has been flushed. If the log's memtable is larger than the state's,
+	// most entries are still in memory when they are deleted, so Pebble never writes them to an sstable.
 	logMemTableFactor = 2
 )
 

@@ -239,7 +239,7 @@ func (d *DataDir) LogDir() string { return d.path(logName) }
 
 // LogFiles returns the directory for the raft log files. The boolean is false if the logs are still in the old Pebble
 // database, [DataDir.LogDir].
-func (d *DataDir) LogFiles() (dir string, there bool, err error) {
+func (d *DataDir) LogFiles() (dir string, exists bool, err error) {
 	dir = d.path(logFilesName)
 	switch _, err := d.fs.Stat(dir); {
 	case errors.Is(err, fs.ErrNotExist) || err == nil && d.Formats() < group.LogFileFormats:
@@ -354,7 +354,7 @@ func cantSync(err error) bool {
 func (d *DataDir) create(v *versionFile) error {
 	content := v.encode()
 	// Check that the file decodes back to v.
-	if again, err := decodeVersion(content, d.maxFormats); err != nil || !reflect.DeepEqual(again, v) {
+	if decoded, err := decodeVersion(content, d.maxFormats); err != nil || !reflect.DeepEqual(decoded, v) {
 		return fmt.Errorf("cannot write the %s file: a member name is not valid UTF-8, or the list of members is too long", versionName)
 	}
 	logDir := logFilesName

@@ -32,9 +32,9 @@ func HoldsMember(dir string) (bool, error) {
 // check returns an error if the directory's identity differs from want. Unset fields of want are ignored.
 func (d *DataDir) check(want Identity) error {
 	have := d.version.identity
-	mismatch := func(what, have, want string) error {
+	mismatch := func(field, have, want string) error {
 		return fmt.Errorf("data directory %s belongs to another member: its %s is %s, but the flags specify %s; "+
-			"correct the flags, or use a different data directory", d.dir, what, have, want)
+			"correct the flags, or use a different data directory", d.dir, field, have, want)
 	}
 	switch {
 	case want.Name != "" && want.Name != have.Name:

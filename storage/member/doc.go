@@ -122,7 +122,7 @@
 // Monitoring:
 //
 //	health.go                health: checks for stalled groups, a stalled closed revision and the disk
-//	pauses.go                pauses: detects that the process was suspended
+//	pauses.go                pauseDetector: detects that the process was suspended
 //	report.go                fetches another member's health report
 //	hasher.go                hasher: checksums of this member
 //	comparer.go              comparer: compares the members' checksums

@@ -131,14 +131,14 @@ func (e *env) cause(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// await waits until the channel is closed or the time limit is reached. It returns an error if ctx ends first.
-func (e *env) await(ctx context.Context, news <-chan struct{}, limit time.Duration) error {
-	return e.awaitEither(ctx, news, nil, limit)
+// await waits until the channel is closed or the timeout has passed. It returns an error if ctx ends first.
+func (e *env) await(ctx context.Context, changed <-chan struct{}, timeout time.Duration) error {
+	return e.awaitEither(ctx, changed, nil, timeout)
 }
 
 // awaitEither is like await, but returns when either channel is closed.
-func (e *env) awaitEither(ctx context.Context, a, b <-chan struct{}, limit time.Duration) error {
-	timer := e.cfg.Clock.NewTimer(limit)
+func (e *env) awaitEither(ctx context.Context, a, b <-chan struct{}, timeout time.Duration) error {
+	timer := e.cfg.Clock.NewTimer(timeout)
 	defer timer.Stop()
 	select {
 	case <-a:

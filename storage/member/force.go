@@ -25,7 +25,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	}
 	others := make([][]uint64, len(be.replicas))
 	stored := make([]sequencer.StoredReplica, len(be.replicas))
-	alone := true
+	isOnlyMember := true
 	for i, r := range be.replicas {
 		stored[i] = sequencer.StoredReplica{Log: r.log, Store: r.store}
 		others[i], err = r.log.OtherReplicas(be.id.MemberID, r.store)
@@ -35,7 +35,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		alone = alone && len(others[i]) == 0
+		isOnlyMember = isOnlyMember && len(others[i]) == 0
 	}
 	found, err := sequencer.FindAbandoned(ctx, stored)
 	if err != nil {
@@ -55,7 +55,7 @@ func (be *backend) forceNewCluster(ctx context.Context) error {
 	// core's term here may be lower than the newest epoch in another group. Raise the term in that case.
 	hard, _, _ := be.core.log.InitialState()
 	mustRaiseTerm := hard.GetTerm() < newestEpoch
-	if alone && !mustRaiseTerm {
+	if isOnlyMember && !mustRaiseTerm {
 		be.cfg.Logger.Warn("--force-new-cluster has no effect, because the cluster has no other members; remove the flag")
 		return nil
 	}
@@ -106,10 +106,10 @@ func (be *backend) checkNotHalfRestored() error {
 		return err
 	}
 	for _, r := range be.replicas {
-		switch partly, err := r.store.IsPartlyApplied(); {
+		switch partlyApplied, err := r.store.IsPartlyApplied(); {
 		case err != nil:
 			return err
-		case partly || r.completed.Load() > decided:
+		case partlyApplied || r.completed.Load() > decided:
 			return errHalfRestored
 		}
 	}

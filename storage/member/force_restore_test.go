@@ -120,8 +120,9 @@ func TestForceNewClusterWithCoreAhead(t *testing.T) {
 	}
 }
 
-// A lagging group recovers the last multi-group change from core, but lacks the writes before it. That damages its lease
-// index, and makes a bulk delete use a sub-revision twice. The repair in docs/operations/lost-quorum.md must work.
+// A lagging group recovers the last multi-group change from core, but lacks the writes before it. That damages its
+// lease index, and makes a bulk delete use a sub-revision twice. The repair in docs/operations/lost-quorum.md must
+// work.
 func TestForceNewClusterRepairsLastChange(t *testing.T) {
 	const key, many = "/registry/pods/leased", "/registry/pods/many/"
 	n := halfRestored(t, "pods", "core", restoreSteps{

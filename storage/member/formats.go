@@ -23,8 +23,8 @@ import (
 // Membership changes are blocked during steps 2 and 3, so that no member misses step 2. Backups omit formatsTable, so a
 // restored cluster starts again at the first level.
 
-// formatsTable stores the format level, in decimal, under the key formatsLevelKey. A missing row means group.FirstFormats.
-// The strings below are part of the file format, and should not be changed.
+// formatsTable stores the format level, in decimal, under the key formatsLevelKey. A missing row means
+// group.FirstFormats. The strings below are part of the file format, and should not be changed.
 const (
 	formatsTable    = "formats"
 	formatsLevelKey = "level"
@@ -98,13 +98,13 @@ func (fm *formats) persistLevel(level group.Formats) error {
 // sequencer.
 func (fm *formats) raise(ctx context.Context) {
 	for fm.level() < fm.cfg.Formats {
-		news, changed := fm.seq.changed.wait(), fm.membership.changed.wait()
+		seqChanged, membersChanged := fm.seq.changed.wait(), fm.membership.changed.wait()
 		if fm.seq.isLocal.Load() {
 			if err := fm.maybeRaise(ctx); err != nil {
 				fm.cfg.Logger.Debug("cannot switch to a newer data format yet", "formats", fm.level(), "error", err)
 			}
 		}
-		if fm.awaitEither(ctx, news, changed, fm.cfg.electionTimeout()) != nil {
+		if fm.awaitEither(ctx, seqChanged, membersChanged, fm.cfg.electionTimeout()) != nil {
 			return
 		}
 	}
@@ -114,11 +114,11 @@ func (fm *formats) raise(ctx context.Context) {
 func (fm *formats) maybeRaise(ctx context.Context) error {
 	level := fm.cfg.Formats
 	for _, i := range fm.membership.list() {
-		theirs, err := fm.ask(ctx, i.ID, 0)
+		peerLevel, err := fm.ask(ctx, i.ID, 0)
 		if err != nil {
 			return fmt.Errorf("member %s: %w", FormatID(i.ID), err)
 		}
-		level = min(level, theirs)
+		level = min(level, peerLevel)
 	}
 	if level <= fm.level() {
 		return fmt.Errorf("cannot raise the format level: at least one member supports only levels up to %d", level)
@@ -161,11 +161,11 @@ func (fm *formats) ask(ctx context.Context, id uint64, newLevel group.Formats) (
 	if err != nil {
 		return 0, err
 	}
-	theirs, n := binary.Uvarint(reply)
+	peerLevel, n := binary.Uvarint(reply)
 	if n <= 0 {
 		return 0, errors.New("member: cannot decode the format level in another member's answer")
 	}
-	return group.Formats(theirs), nil
+	return group.Formats(peerLevel), nil
 }
 
 // serve handles the sequencer's request about formats. If the payload announces a new format level, serve records it in
@@ -182,14 +182,14 @@ func (fm *formats) serve(payload []byte) ([]byte, error) {
 }
 
 // checkJoiner refuses a joining member that cannot read the cluster's formats.
-func (fm *formats) checkJoiner(ctx context.Context, theirs group.Formats) error {
+func (fm *formats) checkJoiner(ctx context.Context, peerLevel group.Formats) error {
 	level := fm.level()
 	if _, _, err := fm.records.getLatest(ctx, formatsTable); err == nil {
 		level = fm.level()
 	}
-	if theirs < level {
+	if peerLevel < level {
 		return fmt.Errorf("the cluster uses data format %d, but this binary supports only formats up to %d; upgrade "+
-			"this member to the same version as the others", level, theirs)
+			"this member to the same version as the others", level, peerLevel)
 	}
 	return nil
 }

@@ -42,22 +42,22 @@ func (f *forwarded) Abandoned() {
 }
 
 // appendWrite encodes a write for the sequencer. The encoding is part of the protocol between members.
-func appendWrite(dst []byte, op evaluate.Op, checked evaluate.TableVersion) (method byte, _ []byte) {
-	if checked.Table == "" {
+func appendWrite(dst []byte, op evaluate.Op, tableVersion evaluate.TableVersion) (method byte, _ []byte) {
+	if tableVersion.Table == "" {
 		return methodDo, codec.AppendOp(dst, op)
 	}
-	return methodDoChecked, codec.AppendOp(appendTableVersion(dst, checked), op)
+	return methodDoChecked, codec.AppendOp(appendTableVersion(dst, tableVersion), op)
 }
 
 // decodeWrite reverses appendWrite.
-func decodeWrite(method byte, payload []byte) (op evaluate.Op, checked evaluate.TableVersion, err error) {
+func decodeWrite(method byte, payload []byte) (op evaluate.Op, tableVersion evaluate.TableVersion, err error) {
 	if method == methodDoChecked {
-		if checked, payload, err = decodeTableVersion(payload); err != nil {
-			return nil, checked, err
+		if tableVersion, payload, err = decodeTableVersion(payload); err != nil {
+			return nil, tableVersion, err
 		}
 	}
 	op, err = codec.DecodeOp(payload)
-	return op, checked, err
+	return op, tableVersion, err
 }
 
 // forward sends writes to the sequencer. The transport delivers the answers to writePath.onAnswers.

@@ -31,7 +31,7 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	if !isWrite || !wp.seq.isLocal.Load() || len(c.Payload()) > maxInlineBytes {
 		return false
 	}
-	op, checked, err := decodeWrite(c.Method(), c.Payload())
+	op, tableVersion, err := decodeWrite(c.Method(), c.Payload())
 	if err != nil || !isShort(op) {
 		return false
 	}
@@ -39,18 +39,18 @@ func (b *WriteBatch) addIncoming(c *peer.Incoming) bool {
 	if _, ok := op.(*evaluate.Put); !ok { // A put needs no limit: its answer has at most one key and value.
 		ctx = evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes)
 	}
-	p := &group.Proposal{UserData: c, TableVersion: checked}
+	p := &group.Proposal{UserData: c, TableVersion: tableVersion}
 	p.Set(ctx, op, peerReplier{})
 	return b.addLocal(p)
 }
 
 // serveWrite is the blocking path for forwarded writes that serveBatch cannot complete.
 func (wp *writePath) serveWrite(ctx context.Context, method byte, payload []byte) ([]byte, error) {
-	op, checked, err := decodeWrite(method, payload)
+	op, tableVersion, err := decodeWrite(method, payload)
 	if err != nil {
 		return nil, err
 	}
-	res, err := wp.doLocal(evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes), op, checked)
+	res, err := wp.doLocal(evaluate.WithMaxAnswer(ctx, wp.cfg.MaxAnswerBytes), op, tableVersion)
 	if err != nil {
 		return nil, err
 	}

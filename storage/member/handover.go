@@ -32,12 +32,12 @@ func (ho *handover) beforeStop() {
 	ctx, cancel := context.WithTimeout(ho.stopCtx, handoverTimeout)
 	defer cancel()
 	others := ho.backend.core.Replicas().Without(ho.id.MemberID)
-	heard := slices.DeleteFunc(slices.Concat(others.Voters, others.Learners), ho.network.isUnreachable)
+	reachable := slices.DeleteFunc(slices.Concat(others.Voters, others.Learners), ho.network.isUnreachable)
 	if ho.backend.leads(ho.backend.core) {
 		ho.resignSequencer(ctx)
 	}
 	if !ho.backend.leads(ho.backend.core) {
-		ho.announceStop(ctx, heard)
+		ho.announceStop(ctx, reachable)
 		ho.transferGroupLeadership(ctx)
 	}
 }
@@ -85,10 +85,10 @@ func (ho *handover) moveLeader(ctx context.Context, to uint64) error {
 // sequencer resumes. Once the transfer has begun, ctx is ignored, because raft cannot cancel a transfer.
 func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 	// Raft abandons a leadership transfer after one election timeout, so allow twice that time.
-	limit := 2 * ho.cfg.electionTimeout()
-	pauseCtx, cancelPause := context.WithTimeoutCause(ctx, limit, group.ErrTimeout)
+	timeout := 2 * ho.cfg.electionTimeout()
+	pauseCtx, cancelPause := context.WithTimeoutCause(ctx, timeout, group.ErrTimeout)
 	defer cancelPause()
-	transferCtx, cancelTransfer := context.WithTimeoutCause(context.WithoutCancel(ctx), limit, group.ErrTimeout)
+	transferCtx, cancelTransfer := context.WithTimeoutCause(context.WithoutCancel(ctx), timeout, group.ErrTimeout)
 	defer cancelTransfer()
 	// Let the writes in flight finish first. Otherwise their outcome would be unknown, because the transfer ends this
 	// sequencer's epoch.
@@ -105,7 +105,7 @@ func (ho *handover) pauseAndTransfer(ctx context.Context, to uint64) error {
 // the voter cannot take over, and group.ErrTimeout if a different member becomes the leader.
 func (ho *handover) transferCoreLeadership(ctx context.Context, to uint64) error {
 	for {
-		news := ho.seq.changed.wait()
+		seqChanged := ho.seq.changed.wait()
 		leader := ho.backend.core.Status().Leader
 		switch {
 		case leader == to:
@@ -117,7 +117,7 @@ func (ho *handover) transferCoreLeadership(ctx context.Context, to uint64) error
 		case leader != 0:
 			ho.backend.core.TransferLeadership(to)
 		}
-		if err := ho.await(ctx, news, ho.cfg.TickInterval); err != nil {
+		if err := ho.await(ctx, seqChanged, ho.cfg.TickInterval); err != nil {
 			return err
 		}
 	}
@@ -129,7 +129,7 @@ func (ho *handover) transferGroupLeadership(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
 	for {
-		news := ho.seq.changed.wait()
+		seqChanged := ho.seq.changed.wait()
 		to := ho.backend.core.Status().Leader
 		if to == ho.id.MemberID || !ho.network.isConnected(to) || ho.network.isLeaving(to) || !ho.network.canElect() {
 			return
@@ -143,7 +143,7 @@ func (ho *handover) transferGroupLeadership(ctx context.Context) {
 				r.TransferLeadership(to)
 			}
 		}
-		if moved || ho.await(ctx, news, ho.cfg.TickInterval) != nil {
+		if moved || ho.await(ctx, seqChanged, ho.cfg.TickInterval) != nil {
 			return
 		}
 	}
@@ -154,12 +154,12 @@ func (ho *handover) transferGroupLeadership(ctx context.Context) {
 func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 	ctx, cancel := context.WithTimeout(ctx, ho.cfg.electionTimeout())
 	defer cancel()
-	var told sync.WaitGroup
+	var calls sync.WaitGroup
 	for _, id := range ids {
 		// Ignore errors. For example, a member of an older release does not know this call, and refuses it at once.
-		told.Go(func() { _, _ = ho.network.peers.Call(ctx, id, methodLeaving, nil) })
+		calls.Go(func() { _, _ = ho.network.peers.Call(ctx, id, methodLeaving, nil) })
 	}
-	told.Wait()
+	calls.Wait()
 }
 
 // serveLeaving handles a peer's announcement that it is about to stop. It delays the reply until we no longer depend on
@@ -167,11 +167,11 @@ func (ho *handover) announceStop(ctx context.Context, ids []uint64) {
 func (ho *handover) serveLeaving(ctx context.Context, id uint64) error {
 	ho.network.leaving.Store(id, true)
 	for {
-		news := ho.seq.changed.wait()
+		seqChanged := ho.seq.changed.wait()
 		if ho.backend.core.Status().Leader != id && !ho.network.peers.HasPendingCall(id, isForSequencer) {
 			return nil
 		}
-		if err := ho.await(ctx, news, retryInterval); err != nil {
+		if err := ho.await(ctx, seqChanged, retryInterval); err != nil {
 			return err
 		}
 	}

@@ -90,13 +90,13 @@ func (hs *hasher) hashAt(
 	}
 	// After one group has installed a raft snapshot, the compacted revision can be above the current revision.
 	newest := func() int64 { return max(hs.backend.line.Current(), hs.backend.maxCompacted()) }
-	present := newest()
-	if rev > present {
+	currentRev := newest()
+	if rev > currentRev {
 		return HashResult{}, mvcc.ErrFutureRevision
 	}
 	if rev <= 0 {
-		res, err := hs.hashAt(ctx, present, hashOf)
-		if now := newest(); errors.Is(err, mvcc.ErrCompacted) && now > present {
+		res, err := hs.hashAt(ctx, currentRev, hashOf)
+		if now := newest(); errors.Is(err, mvcc.ErrCompacted) && now > currentRev {
 			return hs.hashAt(ctx, now, hashOf) // The revision was compacted meanwhile. Retry at the newest one.
 		}
 		return res, err

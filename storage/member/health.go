@@ -16,7 +16,8 @@ const (
 	maxLag = 5000
 	// minFreeBytes is the free disk space needed to write the log and flush the state.
 	minFreeBytes = 64 << 20
-	// stallElectionTimeouts is how long pending work may stall before a health check fails. The unit is election timeouts.
+	// stallElectionTimeouts is how long pending work may stall before a health check fails. The unit is election
+	// timeouts.
 	stallElectionTimeouts = 3
 )
 
@@ -25,10 +26,10 @@ type health struct {
 	*env
 	backend *backend
 
-	// applyStalls and committing are slices with one counter per group. The counters measure how long the group has been
+	// applyStalls and commitStalls have one counter per group. The counters measure how long the group has been
 	// stuck applying or committing log entries.
 	applyStalls, commitStalls []stallCounter
-	// closedRevStall is a counter that measures how long the closed revision has been stuck.
+	// closedRevStall measures how long the closed revision has been stuck.
 	closedRevStall stallCounter
 }
 
@@ -93,9 +94,9 @@ func (hl *health) proposalProblem(inFlight int64, stalled time.Duration) error {
 	return nil
 }
 
-func (hl *health) closedProblem(closed, present int64, stalled time.Duration) error {
-	if closed < present && stalled >= hl.stallTimeout() {
-		return fmt.Errorf("this member has been stuck at revision %d for %v; the current revision is %d", closed, stalled, present)
+func (hl *health) closedProblem(closed, current int64, stalled time.Duration) error {
+	if closed < current && stalled >= hl.stallTimeout() {
+		return fmt.Errorf("this member has been stuck at revision %d for %v; the current revision is %d", closed, stalled, current)
 	}
 	return nil
 }

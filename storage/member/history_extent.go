@@ -102,19 +102,19 @@ func (kh *keyHistory) setSince(span mvcc.Span, h *VersionsHead) (err error) {
 	if a == nil {
 		return nil
 	}
-	at, whole := a.Since(span)
-	h.PartlyDisabled, h.NotKept = !whole, kh.notKept(a, span, h.From)
+	at, allEnabled := a.Since(span)
+	h.PartlyDisabled, h.NotKept = !allEnabled, kh.notKept(a, span, h.From)
 	if at.IsZero() {
 		return nil
 	}
-	later := at.After(h.SinceTime)
+	isLater := at.After(h.SinceTime)
 	rev, err := kh.revisionAt(Moment{Time: at}, 0, h.Revision)
-	if errors.Is(err, ErrNoTimestamps) && !later {
+	if errors.Is(err, ErrNoTimestamps) && !isLater {
 		return nil
 	}
 	// The history has been trimmed up to rev. Advance h.Since and h.SinceTime if the trim point is newer, either by
 	// revision or by time. Both comparisons are needed, because times map to revisions only approximately.
-	if rev > h.Since || later {
+	if rev > h.Since || isLater {
 		h.Since, h.SinceTime = max(h.Since, rev), at
 	}
 	return err

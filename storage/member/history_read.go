@@ -36,7 +36,8 @@ type VersionsRequest struct {
 	// ChangedOnly selects only the keys that have changed after VersionsRequest.From. The values of other keys are not
 	// read.
 	ChangedOnly bool
-	// If Few is set, [Member.Versions] reads in small batches. Set it if you expect to stop after a few results.
+	// If SmallBatches is set, [Member.Versions] reads in small batches. Set it if you expect to stop after a few
+	// results.
 	SmallBatches bool
 	// Visible reports whether the caller may see a key; nil allows all keys. It may be called several times for a key,
 	// and must not retain the key. NB: another goroutine may still call Visible after [Member.Versions] has returned
@@ -53,8 +54,8 @@ type VersionsHead struct {
 	Since int64
 	// SinceTime is the approximate time of revision [VersionsHead.Since]. It is zero if the time is unknown.
 	SinceTime time.Time
-	// PartlyDisabled reports whether the history is disabled for some of the requested keys. The versions of those keys reach
-	// back only to the last compaction.
+	// PartlyDisabled reports whether the history is disabled for some of the requested keys. The versions of those keys
+	// reach back only to the last compaction.
 	PartlyDisabled bool
 	// NotKept names the resources whose history is disabled. It is set only if From is below the compacted revision.
 	NotKept []string
@@ -78,8 +79,8 @@ var (
 )
 
 const (
-	// versionsBatchBytes and smallBatchBytes roughly limit the memory for one call of [Member.Versions]. The smaller limit is for
-	// callers that need only a few results.
+	// versionsBatchBytes and smallBatchBytes roughly limit the memory for one call of [Member.Versions]. The smaller
+	// limit is for callers that need only a few results.
 	versionsBatchBytes = 4 << 20
 	smallBatchBytes    = 64 << 10
 )
@@ -106,15 +107,15 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 	// before sending the header. That page usually holds all of the key's versions.
 	delayBegin := spans[0].Single() && len(r.Start) == 0 && r.Namespace == ""
 	var oldExtent extent
-	whole := spans[0]
+	fullSpan := spans[0]
 	// measure finds out how far back the history reaches.
 	measure := func() error {
-		oldExtent = kh.extentOf(kh.usableStoreFor(whole))
-		return errors.Join(kh.setSince(whole, &h), kh.noteUnknownTime(r.From.Time, &h))
+		oldExtent = kh.extentOf(kh.usableStoreFor(fullSpan))
+		return errors.Join(kh.setSince(fullSpan, &h), kh.noteUnknownTime(r.From.Time, &h))
 	}
 	// step runs fn, which is one part of the read. It returns ErrVersionsDropped if the history store has failed since
 	// the read began, because fn may then have missed versions.
-	hadHistory := kh.usableStoreFor(whole) != nil
+	hadHistory := kh.usableStoreFor(fullSpan) != nil
 	step := func(fn func(context.Context) error) error {
 		err := kh.withDatabases(ctx, fn)
 		if err == nil && hadHistory && kh.usableStore() == nil {
@@ -135,7 +136,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 		if err := measure(); err != nil || r.Namespace == "" {
 			return err
 		}
-		spans, err = kh.namespaceSpans(ctx, whole, r.Namespace)
+		spans, err = kh.namespaceSpans(ctx, fullSpan, r.Namespace)
 		return err
 	})
 	if err == nil && !delayBegin {
@@ -171,7 +172,7 @@ func (kh *keyHistory) versions(ctx context.Context, r *VersionsRequest, begin fu
 				if delayBegin {
 					return measure()
 				}
-				return kh.checkNotDropped(oldExtent, whole, &h)
+				return kh.checkNotDropped(oldExtent, fullSpan, &h)
 			})
 			if err == nil && delayBegin {
 				delayBegin, err = false, begin(&h)

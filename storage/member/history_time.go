@@ -34,20 +34,20 @@ func (kh *keyHistory) revisionAt(at Moment, fallback, head int64) (int64, error)
 	rev, known := head, head <= 1 // A store without writes needs no timestamps: the answer is head.
 	for _, r := range kh.backend.replicas {
 		// Find this group's first write after at.Time. The revision that we want must be older than that write.
-		after, later, err := r.store.MomentAfter(at.Time)
+		next, hasNext, err := r.store.MomentAfter(at.Time)
 		if err != nil {
 			return 0, err
 		}
-		if later {
-			rev = min(rev, after.Revision-1)
+		if hasNext {
+			rev = min(rev, next.Revision-1)
 		}
-		if !known && !later {
+		if !known && !hasNext {
 			_, known, err = r.store.MomentOf(head)
 		}
 		if err != nil {
 			return 0, err
 		}
-		known = known || later
+		known = known || hasNext
 	}
 	if !known {
 		return 0, ErrNoTimestamps
@@ -61,7 +61,7 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 	if t.IsZero() || h.From <= mvcc.FirstRevision {
 		return nil
 	}
-	forgotten := kh.timesHorizon()
+	horizon := kh.timesHorizon()
 	before, err := kh.timeOf(h.From)
 	for _, r := range kh.backend.replicas {
 		first, failed := r.store.Moments(0, 1)
@@ -74,7 +74,7 @@ func (kh *keyHistory) noteUnknownTime(t time.Time, h *VersionsHead) error {
 		// Timestamps may be missing in two cases:
 		//   - Revision h.From has no timestamp, and the group's timestamps begin at the next revision.
 		//   - The oldest timestamp has expired, so older timestamps may have been deleted.
-		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(forgotten)) {
+		if m := first[0]; m.Revision > h.Since && (before.IsZero() && m.Revision == h.From+1 || m.Time.Before(horizon)) {
 			h.Since, h.SinceTime = m.Revision, m.Time
 		}
 	}

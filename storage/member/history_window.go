@@ -25,7 +25,8 @@ func (p versionPosition) compare(key []byte, rev mvcc.Revision) int {
 // order, and more than once.
 type window struct {
 	head VersionsHead
-	// This flag limits the window to keys that have changed since revision head.From (see VersionsRequest.ChangedOnly).
+	// changedOnly limits the window to keys that have changed since revision head.From (see
+	// VersionsRequest.ChangedOnly).
 	changedOnly bool
 	// visible, if not nil, reports whether the caller may see a key (see VersionsRequest.Visible).
 	visible func(key []byte) (bool, error)

@@ -42,8 +42,8 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 
 	var c InitialCluster
 	owner := map[string]bool{}
-	for name, given := range byName {
-		urls, err := ParseURLs(given)
+	for name, rawURLs := range byName {
+		urls, err := ParseURLs(rawURLs)
 		if err != nil {
 			return InitialCluster{}, fmt.Errorf("error setting up initial cluster: member %q: %w", name, err)
 		}
@@ -98,11 +98,11 @@ func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advert
 	missing := func(from, in []string) []string {
 		return slices.DeleteFunc(slices.Clone(in), func(u string) bool { return slices.Contains(from, u) })
 	}
-	named := func(urls []string) string { return name + "=" + strings.Join(urls, ","+name+"=") }
+	formatPairs := func(urls []string) string { return name + "=" + strings.Join(urls, ","+name+"=") }
 	if urls := missing(advertised, m.PeerURLs); len(urls) > 0 {
 		return fmt.Errorf("--initial-cluster has %s, which is missing from --initial-advertise-peer-urls=%s (%w)",
-			named(urls), strings.Join(advertised, ","), cause)
+			formatPairs(urls), strings.Join(advertised, ","), cause)
 	}
 	return fmt.Errorf("--initial-advertise-peer-urls has %s, which is missing from --initial-cluster=%s (%w)",
-		strings.Join(missing(m.PeerURLs, advertised), ","), named(m.PeerURLs), cause)
+		strings.Join(missing(m.PeerURLs, advertised), ","), formatPairs(m.PeerURLs), cause)
 }

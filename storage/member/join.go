@@ -45,10 +45,10 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 	answer := joinResponse{
 		ClusterID: m.id.ClusterID, Routes: m.id.Routes, Members: m.Members(), Origin: m.backend.origin,
 	}
-	theirs := group.FirstFormats
+	joinerLevel := group.FirstFormats
 	if len(payload) > 1 {
 		level, _ := binary.Uvarint(payload[1:])
-		theirs = group.Formats(level)
+		joinerLevel = group.Formats(level)
 	}
 	if len(payload) > 0 && joinRequest(payload[0]) == currentMembers {
 		// Do not wait long for the sequencer. The cluster may have no quorum without the joining member, and then no
@@ -58,7 +58,7 @@ func (m *Member) serveJoin(ctx context.Context, payload []byte) ([]byte, error) 
 		if members, err := m.LinearizableMembers(ctx); err == nil {
 			answer.Members = members
 		}
-		if err := m.formats.checkJoiner(ctx, theirs); err != nil {
+		if err := m.formats.checkJoiner(ctx, joinerLevel); err != nil {
 			return nil, toRemote(err)
 		}
 	}
@@ -79,7 +79,7 @@ func (ms *membership) awaitReplay(ctx context.Context) error {
 	return ms.withDatabases(ctx, func(context.Context) error { return ms.load() })
 }
 
-// joinTimeout limits how long fetchMemberList waits for answers. fetchMemberList uses twice the dial timeout if that is longer.
+// joinTimeout limits how long fetchMemberList waits for answers, unless twice the dial timeout is longer.
 const joinTimeout = 5 * time.Second
 
 // join asks an existing cluster for this member's identity.
@@ -95,10 +95,10 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 		return Identity{}, joinResponse{}, fmt.Errorf("cannot join the cluster: cannot reach its members: %w", err)
 	}
 	// As in etcd, --initial-cluster must name exactly the cluster's members.
-	named := map[string]string{}
+	nameByURL := map[string]string{}
 	for _, m := range initial.Members {
 		for _, u := range m.PeerURLs {
-			named[u] = m.Name
+			nameByURL[u] = m.Name
 		}
 	}
 	var me *Info
@@ -106,7 +106,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	for i, m := range answer.Members {
 		numURLs += len(m.PeerURLs)
 		for _, u := range m.PeerURLs {
-			if _, ok := named[u]; !ok {
+			if _, ok := nameByURL[u]; !ok {
 				return Identity{}, joinResponse{}, fmt.Errorf("member %s (%s) has peer URL %s, which is missing from "+
 					"--initial-cluster: the flag must list exactly the cluster's current members",
 					FormatID(m.ID), m.Name, u)
@@ -126,7 +126,7 @@ func join(ctx context.Context, cfg Config, initial InitialCluster, self InitialM
 	if err := checkRoutesMatch(cfg, answer); err != nil {
 		return Identity{}, joinResponse{}, err
 	}
-	if len(named) != numURLs {
+	if len(nameByURL) != numURLs {
 		return Identity{}, joinResponse{}, errors.New("--initial-cluster lists a member that is not in the cluster: the " +
 			"flag must list exactly the cluster's current members")
 	}
@@ -142,7 +142,6 @@ func (r joinResponse) has(urls []string) bool {
 	})
 }
 
-// peerURLsExcept returns the peer URLs of all members except id.
 func (r joinResponse) peerURLsExcept(id uint64) (urls []string) {
 	for _, m := range r.Members {
 		if m.ID != id {
@@ -195,12 +194,12 @@ func (ms *membership) connectAfterJoin(ctx context.Context) {
 	}
 }
 
-// fetchMemberList asks the peers at urls for their member lists, and returns the first list that includes one of selfURLs. If
-// selfURLs is empty, any list matches. If no list matches, fetchMemberList returns the last one received.
-func fetchMemberList(ctx context.Context, cfg Config, urls []string, which joinRequest, selfURLs []string) (joinResponse, error) {
+// fetchMemberList asks the peers at urls for their member lists, and returns the first list that includes one of
+// selfURLs. If selfURLs is empty, any list matches. If no list matches, fetchMemberList returns the last one received.
+func fetchMemberList(ctx context.Context, cfg Config, urls []string, request joinRequest, selfURLs []string) (joinResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, max(joinTimeout, 2*cfg.dialTimeout()))
 	defer cancel()
-	question := binary.AppendUvarint([]byte{byte(which)}, uint64(cfg.Formats))
+	question := binary.AppendUvarint([]byte{byte(request)}, uint64(cfg.Formats))
 	answers := make(chan joinResponse, len(urls))
 	failures := make(chan error, len(urls))
 	// Ask all members at once, so that a silent member causes no delay.

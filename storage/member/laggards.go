@@ -56,12 +56,12 @@ func (ls *laggards) begin(m *raftpb.Message) *laggard {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	l := &laggard{to: m.GetTo(), term: m.GetTerm(), keepAfter: m.GetSnapshot().GetMetadata().GetIndex()}
-	if before := ls.all[l.to]; before != nil {
-		l.failures, l.reason = before.failures, before.reason
-		if before.state == laggardRestored && before.term == l.term {
+	if prev := ls.all[l.to]; prev != nil {
+		l.failures, l.reason = prev.failures, prev.reason
+		if prev.state == laggardRestored && prev.term == l.term {
 			// The replica has restored an earlier snapshot, and may still need the log entries that follow it. Keep
 			// those entries too.
-			l.keepAfter = min(l.keepAfter, before.keepAfter)
+			l.keepAfter = min(l.keepAfter, prev.keepAfter)
 		}
 	}
 	if ls.all == nil {
@@ -114,13 +114,13 @@ func (ls *laggards) isEmpty() bool {
 func (ls *laggards) maxTruncateIndex() uint64 {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
-	behind := uint64(math.MaxUint64)
+	maxIndex := uint64(math.MaxUint64)
 	for _, l := range ls.all {
 		if l.state != laggardFailed {
-			behind = min(behind, l.keepAfter)
+			maxIndex = min(maxIndex, l.keepAfter)
 		}
 	}
-	return behind
+	return maxIndex
 }
 
 // needsSnapshot reports whether a member is waiting for the retry of a snapshot that failed in the given term.
@@ -133,7 +133,7 @@ func (ls *laggards) needsSnapshot(id, term uint64) bool {
 
 // updateProgress records how far each follower has caught up since its snapshot. It stops tracking a follower that is
 // gone or has reached caughtUpIndex, so that the log can be truncated.
-func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpIndex uint64, isGone func(uint64) bool) {
+func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpIndex uint64, isLongSilent func(uint64) bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	for id, l := range ls.all {
@@ -142,9 +142,9 @@ func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpI
 		case !ok:
 			delete(ls.all, id)
 		case l.state == laggardSending:
-			// The snapshot is still being sent. Skip the isGone check, because the transfer can delay the follower's
-			// raft messages and make it look dead.
-		case pr.Match >= max(caughtUpIndex, l.keepAfter) || isGone(id):
+			// The snapshot is still being sent. Skip the isLongSilent check, because the transfer can delay the
+			// follower's raft messages and make it look dead.
+		case pr.Match >= max(caughtUpIndex, l.keepAfter) || isLongSilent(id):
 			delete(ls.all, id)
 		default:
 			l.keepAfter = max(l.keepAfter, pr.Match)
@@ -154,11 +154,11 @@ func (ls *laggards) updateProgress(progress map[uint64]group.Progress, caughtUpI
 
 // dropSlowest stops keeping log entries for the replicas that are furthest behind, and returns their IDs.
 func (ls *laggards) dropSlowest() (ids []uint64) {
-	behind := ls.maxTruncateIndex()
+	maxIndex := ls.maxTruncateIndex()
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
 	for id, l := range ls.all {
-		if l.state != laggardFailed && l.keepAfter <= behind {
+		if l.state != laggardFailed && l.keepAfter <= maxIndex {
 			l.state = laggardFailed
 			ids = append(ids, id)
 		}
@@ -168,9 +168,9 @@ func (ls *laggards) dropSlowest() (ids []uint64) {
 
 // heldBytes returns how many bytes of the log are kept for replicas that catch up from a snapshot (see [laggard]).
 func (r *replica) heldBytes() int64 {
-	behind := r.laggards.maxTruncateIndex()
-	if behind == math.MaxUint64 {
+	maxIndex := r.laggards.maxTruncateIndex()
+	if maxIndex == math.MaxUint64 {
 		return 0
 	}
-	return logBytesAfter(r.log, behind)
+	return logBytesAfter(r.log, maxIndex)
 }

@@ -42,11 +42,11 @@ func (p *leaderPlacer) loop(ctx context.Context) {
 	defer ticker.Stop()
 	p.ticksSinceMove, p.leader = make([]int, len(p.backend.replicas)), make([]uint64, len(p.backend.replicas))
 	for {
-		news := p.seq.changed.wait()
+		seqChanged := p.seq.changed.wait()
 		select {
 		case <-ctx.Done():
 			return
-		case <-news:
+		case <-seqChanged:
 			p.placeLeaders()
 		case <-ticker.C():
 			p.network.ticks.Add(1)
@@ -127,7 +127,7 @@ func (p *leaderPlacer) preferredLeader(r *replica) uint64 {
 	return voters[(core+int(r.id-mvcc.CoreGroup))%len(voters)]
 }
 
-// slowLogWriteThreshold is the threshold at which a write to the raft log is reported as slow.
+// slowLogWriteThreshold is the duration at which a write to the raft log is reported as slow.
 const slowLogWriteThreshold = 5 * time.Second
 
 // reportSlow warns once about a slow write to the raft log files. Pebble reports its own slow writes.
@@ -181,12 +181,12 @@ func (p *leaderPlacer) checkSequencer() {
 // onLost is called when another member's process has terminated. If that member led the core group, the remaining
 // members campaign one after another, without waiting for the election timeout.
 func (p *leaderPlacer) onLost(id uint64) {
-	led := p.backend.core.Status().Leader == id
+	wasLeader := p.backend.core.Status().Leader == id
 	for _, rep := range p.backend.replicas {
 		rep.ReportMemberDown(id, false)
 	}
 	r := p.backend.core.Replicas()
-	if !led || !slices.Contains(r.Voters, p.id.MemberID) {
+	if !wasLeader || !slices.Contains(r.Voters, p.id.MemberID) {
 		return
 	}
 	rank := 0
@@ -223,8 +223,8 @@ func (p *leaderPlacer) campaign(ctx context.Context, lostLeader uint64, rank int
 	}
 }
 
-// abortCallsToOldSequencer aborts the pending calls to a former sequencer that has gone silent. Idempotent calls are retried at
-// the new sequencer. Writes that were already sent fail.
+// abortCallsToOldSequencer aborts the pending calls to a former sequencer that has gone silent. Idempotent calls are
+// retried at the new sequencer. Writes that were already sent fail.
 func (p *leaderPlacer) abortCallsToOldSequencer() {
 	leader, now := p.backend.core.Status().Leader, p.network.ticks.Load()
 	if leader != p.leader[0] {

@@ -15,8 +15,8 @@ import (
 const (
 	// maxExpiryBatchLeases bounds the number of lease revocations in one batch. Other requests run between two batches.
 	maxExpiryBatchLeases = 512
-	// maxExpiryBatchKeys roughly bounds the number of keys that one batch deletes. For scale: kube-apiserver attaches up
-	// to 1,000 Event objects to one lease.
+	// maxExpiryBatchKeys roughly bounds the number of keys that one batch deletes. For scale: kube-apiserver attaches
+	// up to 1,000 Event objects to one lease.
 	maxExpiryBatchKeys = 1000
 	// checkpointBatch is the maximum number of leases whose remaining TTLs are saved in one write.
 	checkpointBatch = 1000

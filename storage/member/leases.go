@@ -31,26 +31,26 @@ type leases struct {
 // load reloads all leases from core's state.
 func (l *leases) load(core *mvcc.Store) error {
 	l.journal.reset()
-	there := map[int64]bool{}
+	exists := map[int64]bool{}
 	err := core.Leases(func(id, ttl, remaining int64) {
-		there[id] = true
+		exists[id] = true
 		l.Load(id, ttl, remaining)
 	})
 	if err != nil {
 		return err
 	}
 	for _, id := range l.Leases() {
-		if !there[id] {
+		if !exists[id] {
 			l.Revoked(id)
 		}
 	}
-	joined := map[int64][]mvcc.GroupID{}
-	if err := core.Joins(func(id int64, g mvcc.GroupID) { joined[id] = append(joined[id], g) }); err != nil {
+	groupsByLease := map[int64][]mvcc.GroupID{}
+	if err := core.Joins(func(id int64, g mvcc.GroupID) { groupsByLease[id] = append(groupsByLease[id], g) }); err != nil {
 		return err
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.groupsByLease = joined
+	l.groupsByLease = groupsByLease
 	return nil
 }
 

@@ -47,11 +47,11 @@ var (
 // openLogs opens the raft logs. If they are in the old format, a Pebble database, it tries to convert them to log
 // files.
 func (be *backend) openLogs() (logStore, error) {
-	dir, there, err := be.dir.LogFiles()
+	dir, exists, err := be.dir.LogFiles()
 	if err != nil {
 		return nil, err
 	}
-	if !there {
+	if !exists {
 		rows, err := be.openLogRows()
 		// If the format level is below LogFileFormats, leave the logs in the database. An older binary must still be
 		// able to open this directory.
@@ -169,11 +169,11 @@ func (be *backend) moveLogs(from group.Logs) error {
 
 func (be *backend) moveLog(from group.Logs, to *raftlog.Files, g mvcc.GroupID) error {
 	last := uint64(0)
-	stored, begun, err := from.Load(g, func(p raftlog.Position, _ int) error {
+	stored, bootstrapped, err := from.Load(g, func(p raftlog.Position, _ int) error {
 		last = p.Index
 		return nil
 	})
-	if err != nil || !begun {
+	if err != nil || !bootstrapped {
 		return err
 	}
 	c := raftlog.Change{Group: g, Restart: &stored.Truncated, HardState: stored.HardState}

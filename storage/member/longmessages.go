@@ -34,20 +34,20 @@ type longMessage struct {
 // sendLong sends a long message, unless another one is still being sent to the same replica. The payload is the encoded
 // form of msg.
 func (rt *raftTransport) sendLong(g mvcc.GroupID, msg *raftpb.Message, payload []byte) {
-	this := longMessage{g, msg.GetTo()}
-	if _, busy := rt.longMessages.LoadOrStore(this, true); busy {
+	key := longMessage{g, msg.GetTo()}
+	if _, busy := rt.longMessages.LoadOrStore(key, true); busy {
 		return
 	}
 	rt.run(func(ctx context.Context) {
-		defer rt.longMessages.Delete(this)
-		log := rt.cfg.Logger.With("group", rt.backend.replicas[g-mvcc.CoreGroup].name, "to", FormatID(this.to), "bytes", len(payload))
+		defer rt.longMessages.Delete(key)
+		log := rt.cfg.Logger.With("group", rt.backend.replicas[g-mvcc.CoreGroup].name, "to", FormatID(key.to), "bytes", len(payload))
 		log.Info("sending a large raft message over a separate connection")
 		header, err := proto.Marshal(&raftpb.Message{Type: msg.Type, To: msg.To})
 		if err != nil {
 			panic(err)
 		}
 		rest := payload
-		err = rt.network.peers.SendSnapshot(ctx, this.to, append(binary.BigEndian.AppendUint16(nil, uint16(g)), header...), func() ([]byte, error) {
+		err = rt.network.peers.SendSnapshot(ctx, key.to, append(binary.BigEndian.AppendUint16(nil, uint16(g)), header...), func() ([]byte, error) {
 			if len(rest) == 0 {
 				return nil, io.EOF
 			}

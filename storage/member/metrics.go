@@ -84,8 +84,8 @@ func (m *metrics) Observe(seconds float64) {
 	}
 }
 
-// observePromotion records the outcome of an attempt to promote a learner. A failure is labelled with one of a fixed set of
-// errors.
+// observePromotion records the outcome of an attempt to promote a learner. A failure is labelled with one of a fixed
+// set of errors.
 func (m *metrics) observePromotion(err error) {
 	if err == nil {
 		m.promoteSuccesses.Inc()

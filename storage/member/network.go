@@ -91,8 +91,8 @@ func (nw *network) isUnreachable(id uint64) bool { return !nw.isConnected(id) ||
 // heardFrom is called when a raft message arrives from a member. It records the current tick.
 func (nw *network) heardFrom(id uint64) { nw.lastHeard.Store(id, nw.ticks.Load()) }
 
-// startSilenceTimers starts measuring the silence of connected peers that have never sent us a raft message. A new sequencer
-// calls startSilenceTimers, because such a peer would otherwise never count as silent.
+// startSilenceTimers starts measuring the silence of connected peers that have never sent us a raft message. A new
+// sequencer calls it, because such a peer would otherwise never count as silent.
 func (nw *network) startSilenceTimers() {
 	for _, id := range nw.connectedMembers() {
 		nw.lastHeard.LoadOrStore(id, nw.ticks.Load())
@@ -114,8 +114,8 @@ func (nw *network) silentTicks(id uint64) int {
 	return int(nw.ticks.Load() - at.(uint64))
 }
 
-// isLongSilent reports whether a member has been silent for so long that leaders no longer keep log entries for it. It also
-// returns true if the member has never sent a message.
+// isLongSilent reports whether a member has been silent for so long that leaders no longer keep log entries for it. It
+// also returns true if the member has never sent a message.
 func (nw *network) isLongSilent(id uint64) bool {
 	at, ok := nw.lastHeard.Load(id)
 	return !ok || nw.ticks.Load()-at.(uint64) > uint64(laggardSilenceTimeouts*nw.cfg.ElectionTicks)

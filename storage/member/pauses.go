@@ -11,7 +11,7 @@ type pauseDetector struct {
 	backend *backend
 	seq     *sequencerLink
 
-	// lastTick is the time of the last call of pauses.tick, as a duration since env.began.
+	// lastTick is the time of the last call of pauseDetector.tick, as a duration since env.began.
 	lastTick atomic.Int64
 	// doubtUntil is the time until which this member distrusts its own leadership, as a duration since env.began. It is
 	// set after the process was suspended, because the member may have missed an election.

@@ -25,8 +25,8 @@ const (
 	// minSnapshotBackoff and maxSnapshotBackoff bound the exponential backoff after a failed snapshot.
 	minSnapshotBackoff = 500 * time.Millisecond
 	maxSnapshotBackoff = 5 * time.Second
-	// maxSlowSnapshotBackoff limits the backoff after a slow attempt to send a snapshot. That backoff equals the duration of
-	// the failed attempt, and so can exceed maxSnapshotBackoff.
+	// maxSlowSnapshotBackoff limits the backoff after a slow attempt to send a snapshot. That backoff equals the
+	// duration of the failed attempt, and so can exceed maxSnapshotBackoff.
 	maxSlowSnapshotBackoff = time.Minute
 )
 
@@ -55,15 +55,15 @@ func (rt *raftTransport) SendSnapshot(g mvcc.GroupID, msg *raftpb.Message) {
 		if ctx.Err() != nil {
 			return
 		}
-		failures, news := r.laggards.end(l, err)
+		failures, shouldLog := r.laggards.end(l, err)
 		log := rt.cfg.Logger.With("group", r.name, "to", FormatID(msg.GetTo()), "failures", failures)
 		switch {
-		case err == nil && news:
+		case err == nil && shouldLog:
 			log.Info("sent a snapshot after earlier failures")
 		case errors.Is(err, errTermEnded):
 			return
 		case err != nil:
-			if news {
+			if shouldLog {
 				log.Warn("could not send a snapshot; retrying with backoff", "error", err)
 			}
 			rt.waitBackoff(ctx, r, l, max(snapshotBackoff(failures), min(rt.cfg.Clock.Since(began), maxSlowSnapshotBackoff)))
@@ -113,21 +113,21 @@ func (rt *raftTransport) streamSnapshot(ctx context.Context, r *replica, msg *ra
 
 // snapshotBackoff returns the backoff after a number of consecutive failures.
 func snapshotBackoff(failures int) time.Duration {
-	pause := minSnapshotBackoff
-	for ; failures > 1 && pause < maxSnapshotBackoff; failures-- {
-		pause *= 2
+	backoff := minSnapshotBackoff
+	for ; failures > 1 && backoff < maxSnapshotBackoff; failures-- {
+		backoff *= 2
 	}
-	return min(pause, maxSnapshotBackoff)
+	return min(backoff, maxSnapshotBackoff)
 }
 
 // waitBackoff waits for d, or until the receiver reconnects or the raft term changes.
 func (rt *raftTransport) waitBackoff(ctx context.Context, r *replica, l *laggard, d time.Duration) {
-	before := rt.network.connectedSince(l.to)
+	prevSince := rt.network.connectedSince(l.to)
 	timer := rt.cfg.Clock.NewTimer(d)
 	defer timer.Stop()
 	for {
-		news := rt.seq.changed.wait()
-		if since := rt.network.connectedSince(l.to); !since.IsZero() && !since.Equal(before) || r.Status().Term != l.term {
+		seqChanged := rt.seq.changed.wait()
+		if since := rt.network.connectedSince(l.to); !since.IsZero() && !since.Equal(prevSince) || r.Status().Term != l.term {
 			return
 		}
 		select {
@@ -135,7 +135,7 @@ func (rt *raftTransport) waitBackoff(ctx context.Context, r *replica, l *laggard
 			return
 		case <-timer.C():
 			return
-		case <-news:
+		case <-seqChanged:
 		}
 	}
 }

@@ -85,19 +85,19 @@ func (rp *readPath) readAt(ctx context.Context, op evaluate.Op, head int64) (eva
 // RangeStream is like Read for a range, but passes the keys to w one by one, in ascending order. It stops at the first
 // error from w. The Result has Revision, More and Count, but no KVs.
 func (m *Member) RangeStream(
-	ctx context.Context, r *evaluate.Range, serializable bool, checked evaluate.TableVersion, w *evaluate.Walk,
+	ctx context.Context, r *evaluate.Range, serializable bool, tableVersion evaluate.TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
 	m.metrics.ranges.Add(1)
 	// The read must fail if users or roles have changed since the caller checked permissions. Look for such a change
 	// just before w.Begin starts the response, so that a refused read sends nothing. If w.Begin is never called, look
 	// for the change after the read.
-	walk, begun := *w, false
+	walk, started := *w, false
 	if w.Begin != nil {
 		walk.Begin = func(e evaluate.Extent) error {
-			if err := m.records.checkVersion(checked); err != nil {
+			if err := m.records.checkVersion(tableVersion); err != nil {
 				return err
 			}
-			begun = true
+			started = true
 			return w.Begin(e)
 		}
 	}
@@ -106,8 +106,8 @@ func (m *Member) RangeStream(
 		// error only before it sends the first key.
 		return evaluate.Stream(ctx, m.reads.reader, head, r, &walk)
 	})
-	if err == nil && !begun {
-		err = m.records.checkVersion(checked)
+	if err == nil && !started {
+		err = m.records.checkVersion(tableVersion)
 	}
 	return res, err
 }

@@ -28,12 +28,12 @@ func (rp *readPath) serializableRevision(ctx context.Context, groups mvcc.GroupS
 		}
 	}
 	// Clients should not see the revision decrease, so try to read at the highest revision that they may have seen.
-	shown := rp.backend.line.Current()
-	if shown > rp.backend.line.Closed() && shown >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, shown) {
-		return shown, nil
+	currentRev := rp.backend.line.Current()
+	if currentRev > rp.backend.line.Closed() && currentRev >= rp.backend.space.Compacted() && rp.backend.line.HasAppliedOwnChanges(groups, currentRev) {
+		return currentRev, nil
 	}
 	rev, err := rp.closedRevision(ctx)
-	if err == nil && rev < shown {
+	if err == nil && rev < currentRev {
 		// This member did not catch up in time. Fall back to the newest revision that the requested groups have fully
 		// applied, although clients may have seen a higher one.
 		rev = rp.backend.line.CompleteRevision(groups)
@@ -47,10 +47,10 @@ func (rp *readPath) closedRevision(ctx context.Context) (int64, error) {
 	if err := rp.readiness.wait(ctx); err != nil {
 		return 0, err
 	}
-	if shown := rp.backend.line.Current(); rp.backend.line.Closed() < shown {
+	if currentRev := rp.backend.line.Current(); rp.backend.line.Closed() < currentRev {
 		wait, cancel := context.WithTimeout(ctx, rp.cfg.electionTimeout())
 		defer cancel()
-		err := rp.waitUnlessStuck(wait, func(ctx context.Context) error { return rp.backend.line.WaitClosed(ctx, shown) })
+		err := rp.waitUnlessStuck(wait, func(ctx context.Context) error { return rp.backend.line.WaitClosed(ctx, currentRev) })
 		if err != nil && ctx.Err() != nil {
 			return 0, ctx.Err()
 		}
@@ -79,13 +79,13 @@ func (rp *readPath) waitUnlessStuck(ctx context.Context, waitFn func(context.Con
 
 // isStuck reports whether a read should stop waiting for the closed revision to advance.
 func (rp *readPath) isStuck() bool {
-	still := rp.health.stalledFor(&rp.health.closedRevStall)
-	if still == 0 {
+	stalled := rp.health.stalledFor(&rp.health.closedRevStall)
+	if stalled == 0 {
 		return false
 	}
 	// Stop waiting after one election timeout without progress, unless this member is the sequencer. Always stop if no
 	// quorum is reachable.
-	if still >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
+	if stalled >= rp.cfg.electionTimeout() && !rp.seq.isLocal.Load() {
 		return true
 	}
 	return !rp.network.canElect()

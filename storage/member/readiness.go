@@ -84,9 +84,9 @@ func (m *Member) publish(ctx context.Context) {
 // awaitRecords waits until this member has the latest records, such as users and alarms. It waits for an index in
 // core's log, because a change to a record creates no revision.
 func (m *Member) awaitRecords(ctx context.Context) error {
-	asking, cancel := m.withRequestTimeout(ctx)
+	askCtx, cancel := m.withRequestTimeout(ctx)
 	defer cancel()
-	p, err := m.reads.awaitPoint(asking, mvcc.OnlyCore)
+	p, err := m.reads.awaitPoint(askCtx, mvcc.OnlyCore)
 	if err != nil {
 		return err
 	}

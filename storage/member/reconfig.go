@@ -287,17 +287,17 @@ func (rc *reconfig) changeCore(ctx context.Context, change memberChange) error {
 	id := change.Info.ID
 	done := func() bool {
 		r := rc.backend.core.Replicas()
-		have, found := findMember(rc.membership.list(), id)
-		same := found && string(have.row()) == string(change.Info.row())
+		existing, found := findMember(rc.membership.list(), id)
+		infoMatches := found && string(existing.row()) == string(change.Info.row())
 		switch change.Kind {
 		case group.AddVoter:
-			return slices.Contains(r.Voters, id) && same
+			return slices.Contains(r.Voters, id) && infoMatches
 		case group.AddLearner:
-			return slices.Contains(r.Learners, id) && same
+			return slices.Contains(r.Learners, id) && infoMatches
 		case group.RemoveReplica:
 			return !r.Has(id) && !found
 		default:
-			return same
+			return infoMatches
 		}
 	}
 	err := rc.proposeUntil(ctx, done, func() {
@@ -355,7 +355,7 @@ func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 	ctx, cancel := rc.withRequestTimeout(ctx)
 	defer cancel()
 	for {
-		changed := rc.membership.changed.wait()
+		membersChanged := rc.membership.changed.wait()
 		if isDone() {
 			return nil
 		}
@@ -368,7 +368,7 @@ func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 			return rc.cause(ctx)
 		}
 		propose()
-		if err := rc.await(ctx, changed, rc.cfg.TickInterval); err != nil {
+		if err := rc.await(ctx, membersChanged, rc.cfg.TickInterval); err != nil {
 			return err
 		}
 	}
@@ -378,7 +378,7 @@ func (rc *reconfig) proposeUntil(ctx context.Context, isDone func() bool, propos
 // can differ if a crash interrupts a membership change.
 func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 	for {
-		news, changed := rc.seq.changed.wait(), rc.membership.changed.wait()
+		seqChanged, membersChanged := rc.seq.changed.wait(), rc.membership.changed.wait()
 		if rc.seq.isLocal.Load() && rc.begin(ctx) == nil {
 			// Wait for any pending membership change before copying core's members to the other groups. A removal
 			// changes the other groups before it changes core, so copying midway would add the removed member back.
@@ -392,7 +392,7 @@ func (rc *reconfig) reconcileWithCore(ctx context.Context) {
 			rc.end()
 		}
 		// Wait with a timeout, because neither channel is signalled when a membership change is abandoned.
-		if rc.awaitEither(ctx, news, changed, rc.cfg.electionTimeout()) != nil {
+		if rc.awaitEither(ctx, seqChanged, membersChanged, rc.cfg.electionTimeout()) != nil {
 			return
 		}
 	}

@@ -12,10 +12,10 @@ import (
 // checkChange also copies the member's unchanged fields into change.Info.
 func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error {
 	members := rc.membership.list()
-	have, found := findMember(members, change.Info.ID)
+	existing, found := findMember(members, change.Info.ID)
 	removed := rc.membership.isRemoved(change.Info.ID)
-	adds := change.Kind == group.AddLearner || change.Kind == group.AddVoter && !change.Promote
-	if !adds && !found {
+	isAdd := change.Kind == group.AddLearner || change.Kind == group.AddVoter && !change.Promote
+	if !isAdd && !found {
 		return ErrMemberNotFound
 	}
 	for _, other := range members {
@@ -25,7 +25,7 @@ func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error
 			}
 		}
 	}
-	if adds {
+	if isAdd {
 		if found || removed {
 			return ErrMemberExists
 		}
@@ -33,19 +33,19 @@ func (rc *reconfig) checkChange(ctx context.Context, change *memberChange) error
 	}
 	switch {
 	case change.Kind == group.RemoveReplica:
-		return rc.checkRemove(members, have)
+		return rc.checkRemove(members, existing)
 	case change.Promote:
-		change.Info = have
-		if !have.IsLearner {
+		change.Info = existing
+		if !existing.IsLearner {
 			return ErrNotLearner
 		}
-		return rc.checkPromote(ctx, have)
+		return rc.checkPromote(ctx, existing)
 	case change.Publish:
-		have.Name, have.ClientURLs = change.Info.Name, change.Info.ClientURLs
+		existing.Name, existing.ClientURLs = change.Info.Name, change.Info.ClientURLs
 	default:
-		have.PeerURLs = change.Info.PeerURLs
+		existing.PeerURLs = change.Info.PeerURLs
 	}
-	change.Info = have
+	change.Info = existing
 	return nil
 }
 
@@ -62,8 +62,8 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 	v := voters(members)
 	if !learner {
 		// As in etcd, a cluster with one started voter may always add a second voter.
-		n, after := countStarted(v), len(v)+1
-		if (n != 1 || after != 2) && n < after/2+1 {
+		n, newSize := countStarted(v), len(v)+1
+		if (n != 1 || newSize != 2) && n < newSize/2+1 {
 			return ErrNotEnoughStarted
 		}
 	}
@@ -75,19 +75,19 @@ func (rc *reconfig) checkAdd(members []Info, learner bool) error {
 	return nil
 }
 
-func (rc *reconfig) checkRemove(members []Info, gone Info) error {
+func (rc *reconfig) checkRemove(members []Info, target Info) error {
 	v := voters(members)
-	if !gone.IsLearner && len(v) == 1 {
+	if !target.IsLearner && len(v) == 1 {
 		return ErrNotEnoughStarted // Raft needs at least one voter.
 	}
-	if gone.IsLearner || rc.cfg.LaxReconfig {
+	if target.IsLearner || rc.cfg.LaxReconfig {
 		return nil
 	}
-	rest := slices.DeleteFunc(slices.Clone(v), func(i Info) bool { return i.ID == gone.ID })
-	if n, after := countStarted(rest), len(rest); after == 0 || n < after/2+1 {
+	rest := slices.DeleteFunc(slices.Clone(v), func(i Info) bool { return i.ID == target.ID })
+	if n, newSize := countStarted(rest), len(rest); newSize == 0 || n < newSize/2+1 {
 		return ErrNotEnoughStarted
 	}
-	if gone.ID != rc.id.MemberID && rc.network.isUnreachable(gone.ID) {
+	if target.ID != rc.id.MemberID && rc.network.isUnreachable(target.ID) {
 		return nil // Removing an unreachable member cannot break the quorum.
 	}
 	if rc.network.countHealthy(v, healthInterval)-1 < 1+(len(v)-1)/2 {

@@ -166,11 +166,11 @@ func (rs *records) getLatest(ctx context.Context, name string) (version int64, r
 	if err != nil {
 		return 0, nil, err
 	}
-	least, n := binary.Uvarint(reply)
+	minVersion, n := binary.Uvarint(reply)
 	if n <= 0 {
 		return 0, nil, errors.New("member: malformed reply from the leader: cannot decode a table version")
 	}
-	if err := rs.wait(ctx, name, int64(least)); err != nil {
+	if err := rs.wait(ctx, name, int64(minVersion)); err != nil {
 		return 0, nil, err
 	}
 	return rs.get(name)
@@ -208,13 +208,13 @@ func (wp *writePath) writeRecords(
 }
 
 // wait blocks until this member has applied the given version of a table, or a later version.
-func (rs *records) wait(ctx context.Context, name string, least int64) error {
+func (rs *records) wait(ctx context.Context, name string, minVersion int64) error {
 	ctx, cancel := rs.withRequestTimeout(ctx)
 	defer cancel()
 	for {
 		changed := rs.changed.wait()
 		version, _, err := rs.get(name)
-		if err != nil || version >= least {
+		if err != nil || version >= minVersion {
 			return err
 		}
 		select {

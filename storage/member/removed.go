@@ -27,7 +27,7 @@ func (ms *membership) load() error {
 	refused := maps.Clone(removed)
 	maps.DeleteFunc(refused, func(id uint64, _ bool) bool { return needed[id] })
 	ms.mu.Lock()
-	news := len(removed) > len(ms.removed)
+	hasNewRemoval := len(removed) > len(ms.removed)
 	hasNewRefusal := slices.ContainsFunc(ids, func(id uint64) bool { return refused[id] && !ms.refused[id] })
 	ms.mu.Unlock()
 	// We are about to refuse connections from a removed member, and that member will then shut down. Flush the removal
@@ -58,7 +58,7 @@ func (ms *membership) load() error {
 	case !removed[ms.id.MemberID]:
 	case len(members) == 0:
 		ms.fail(ErrRemoved)
-	case news:
+	case hasNewRemoval:
 		ms.cfg.Logger.Info("this member was removed from the cluster; it will stop once another member confirms the removal")
 	}
 	return nil

@@ -157,13 +157,13 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 	}
 	// List the parent directories that the restore will create. The cleanup removes them only if they are empty,
 	// because another process may have put files there.
-	var made []string
+	var createdDirs []string
 	top := dir
 	for parent := fsys.PathDir(dir); parent != fsys.PathDir(parent); parent = fsys.PathDir(parent) {
 		if _, err := fsys.Stat(parent); !errors.Is(err, fs.ErrNotExist) {
 			break
 		}
-		made, top = append(made, parent), parent
+		createdDirs, top = append(createdDirs, parent), parent
 	}
 	// top is the outermost directory that the restore will create. Fail if that path is a broken symbolic link. Stat
 	// reports such a link as missing, so the cleanup below would mistake the link for our directory and remove it.
@@ -176,7 +176,7 @@ func prepareCleanup(fsys engine.FS, dir string) (remove func() error, err error)
 	}
 	return func() error {
 		err := fsys.RemoveAll(dir)
-		for _, parent := range made {
+		for _, parent := range createdDirs {
 			if fsys.Remove(parent) != nil {
 				break
 			}
@@ -286,8 +286,8 @@ func restoreRows(ctx context.Context, cfg RestoreConfig, db *engine.DB, res *Res
 	return to.Finish(revision, compacted, scrubbed)
 }
 
-// shouldRestoreRecord reports whether a restore keeps the given record. The secret that signs tokens is left out, because anyone
-// with the backup could use it to forge tokens.
+// shouldRestoreRecord reports whether a restore keeps the given record. The secret that signs tokens is left out,
+// because anyone with the backup could use it to forge tokens.
 func shouldRestoreRecord(table, row string) bool {
 	return table == auth.Table && !auth.IsSecret(row) || table == alarm.Table
 }

@@ -56,8 +56,8 @@ func (m *Member) EachVersion(ctx context.Context, fn func(*mvcc.Version) error) 
 				}
 				return nil
 			})
-			// Retry only after ErrNoTombstones. It means that a raft snapshot with an unfinished bulk delete arrived
-			// after the call to finishDeletes.
+			// Retry only after ErrTombstonesPending. It means that a raft snapshot with an unfinished bulk delete
+			// arrived after the call to finishDeletes.
 			if !errors.Is(err, mvcc.ErrTombstonesPending) {
 				return err
 			}

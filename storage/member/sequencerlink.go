@@ -42,21 +42,22 @@ func (sl *sequencerLink) retry(ctx context.Context, fn func(context.Context) err
 	ctx, cancel := sl.withRequestTimeout(ctx)
 	defer cancel()
 	for {
-		news := sl.changed.wait()
+		changed := sl.changed.wait()
 		if err := fn(ctx); !errors.Is(err, group.ErrNotSequencer) {
 			if ctx.Err() != nil && errors.Is(err, context.DeadlineExceeded) {
 				err = sl.cause(ctx)
 			}
 			return err
 		}
-		if sl.awaitEither(ctx, news, sl.stopCtx.Done(), retryInterval) != nil || sl.stopCtx.Err() != nil {
+		if sl.awaitEither(ctx, changed, sl.stopCtx.Done(), retryInterval) != nil || sl.stopCtx.Err() != nil {
 			return sl.cause(ctx)
 		}
 	}
 }
 
 // call sends an RPC to the sequencer. It returns group.ErrLeaderChanged if the sequencer changes or disconnects midway.
-// The RPC may or may not have run in that case. For an idempotent RPC, use [sequencerLink.callIdempotent], which retries instead.
+// The RPC may or may not have run in that case. For an idempotent RPC, use [sequencerLink.callIdempotent], which
+// retries instead.
 func (sl *sequencerLink) call(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	err = sl.retry(ctx, func(ctx context.Context) error {
 		reply, err = sl.callOnce(ctx, method, payload)
@@ -73,8 +74,8 @@ func (sl *sequencerLink) callOnce(ctx context.Context, method byte, payload []by
 	return sl.callRemote(ctx, method, payload)
 }
 
-// callIdempotent is like sequencerLink.call, but retries at the next sequencer if the current one is lost. The RPC must be
-// idempotent.
+// callIdempotent is like sequencerLink.call, but retries at the next sequencer if the current one is lost. The RPC must
+// be idempotent.
 func (sl *sequencerLink) callIdempotent(ctx context.Context, method byte, payload []byte) (reply []byte, err error) {
 	ctx, cancel := sl.withRequestTimeout(ctx)
 	defer cancel()

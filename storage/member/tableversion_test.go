@@ -87,8 +87,8 @@ func TestReadWaitsForFirstRecords(t *testing.T) {
 	require.ErrorIs(t, err, evaluate.ErrRecordsChanged)
 }
 
-// TestQueuedWriteSeesNewTableVersion changes a table while writes wait for a busy group. The writes were checked against
-// the old version, so they must fail.
+// TestQueuedWriteSeesNewTableVersion changes a table while writes wait for a busy group. The writes were checked
+// against the old version, so they must fail.
 func TestQueuedWriteSeesNewTableVersion(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	c := newCluster(t, 1, func(cfg *member.Config) { cfg.Registerer = reg })

@@ -34,9 +34,9 @@ func (t *task) finished() bool {
 	}
 }
 
-// waitForTask waits until t has finished, or until limit has passed.
-func (e *env) waitForTask(t *task, limit time.Duration) {
-	timer := e.cfg.Clock.NewTimer(limit)
+// waitForTask waits until t has finished, or until timeout has passed.
+func (e *env) waitForTask(t *task, timeout time.Duration) {
+	timer := e.cfg.Clock.NewTimer(timeout)
 	defer timer.Stop()
 	select {
 	case <-t.done:

@@ -40,8 +40,8 @@ const (
 	tokenKeyBytes = 32
 	// tokenKeyRotationPeriod is how long a member signs tokens with one key. The key is accepted for twice as long.
 	tokenKeyRotationPeriod = 24 * time.Hour
-	// tokenKeyActivationDelay is how long a member waits before it signs with a new key, so that the other members can fetch the
-	// key first.
+	// tokenKeyActivationDelay is how long a member waits before it signs with a new key, so that the other members can
+	// fetch the key first.
 	tokenKeyActivationDelay = time.Hour
 	// tokenKeyInterval is how often a member fetches the other members' token-signing keys.
 	tokenKeyInterval = 10 * time.Minute

@@ -28,7 +28,7 @@ func (tw *tombstoneWriter) loop(ctx context.Context) {
 			more = false
 			for _, r := range tw.backend.replicas {
 				began := tw.cfg.Clock.Now()
-				some, err := r.store.WriteTombstones(ctx, mvcc.TombstoneBatchSize)
+				pending, err := r.store.WriteTombstones(ctx, mvcc.TombstoneBatchSize)
 				if err = tw.backend.logMismatch(r, err); ctx.Err() != nil {
 					return
 				}
@@ -36,7 +36,7 @@ func (tw *tombstoneWriter) loop(ctx context.Context) {
 					tw.fail(err)
 					return
 				}
-				if some {
+				if pending {
 					more = true
 					tw.sleep(ctx, tombstonePauseFactor*tw.cfg.Clock.Since(began))
 				}

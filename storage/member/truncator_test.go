@@ -102,7 +102,8 @@ func newLagging(t *testing.T, wrapFS func(engine.FS) engine.FS, configure func(*
 		cfg.Registerer = l.registries[cfg.Name]
 	})
 	l.lags = l.nodes[2]
-	// Stop the member only as a follower. Elections add entries to the other groups, which could then need snapshots too.
+	// Stop the member only as a follower. Elections add entries to the other groups, which could then need snapshots
+	// too.
 	l.eventually(func() bool {
 		leader := l.leader()
 		if leader == l.lags {

@@ -21,12 +21,12 @@ func ParseURL(s string) (*url.URL, error) {
 
 // ParseURLs checks URLs of listeners and members as etcd does, and returns them
 // normalized and sorted.
-func ParseURLs(given []string) ([]string, error) {
-	if len(given) == 0 {
+func ParseURLs(rawURLs []string) ([]string, error) {
+	if len(rawURLs) == 0 {
 		return nil, errors.New("no valid URLs given")
 	}
-	urls := make([]string, len(given))
-	for i, s := range given {
+	urls := make([]string, len(rawURLs))
+	for i, s := range rawURLs {
 		s = strings.TrimSpace(s)
 		u, err := ParseURL(s)
 		if err != nil {

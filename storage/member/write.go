@@ -40,7 +40,7 @@ func (m *Member) Do(ctx context.Context, op evaluate.Op, checkedVersion evaluate
 	return m.writes.do(ctx, op, checkedVersion)
 }
 
-func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (res evaluate.Result, err error) {
+func (wp *writePath) do(ctx context.Context, op evaluate.Op, tableVersion evaluate.TableVersion) (res evaluate.Result, err error) {
 	wp.metrics.pendingWrites.Add(1)
 	defer func() { wp.metrics.endWrite(op, &res, err) }()
 	// Another member may have become the sequencer while this process was suspended. Find out with a linearizable read,
@@ -52,9 +52,9 @@ func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked evaluate.Ta
 	}
 	try := func(ctx context.Context) (err error) {
 		if wp.seq.isLocal.Load() {
-			res, err = wp.doLocal(ctx, op, checked)
+			res, err = wp.doLocal(ctx, op, tableVersion)
 		} else {
-			res, err = wp.doRemote(ctx, op, checked)
+			res, err = wp.doRemote(ctx, op, tableVersion)
 		}
 		return err
 	}
@@ -67,13 +67,13 @@ func (wp *writePath) do(ctx context.Context, op evaluate.Op, checked evaluate.Ta
 }
 
 // doRemote forwards a request to the sequencer, and waits until this member has applied it.
-func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (evaluate.Result, error) {
+func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, tableVersion evaluate.TableVersion) (evaluate.Result, error) {
 	ctx, cancel := wp.withRequestTimeout(ctx)
 	defer cancel()
 	if ctx.Err() != nil {
 		return evaluate.Result{}, wp.cause(ctx) // Do not send a request whose caller has given up.
 	}
-	b, p := wp.newBatch(), &group.Proposal{TableVersion: checked}
+	b, p := wp.newBatch(), &group.Proposal{TableVersion: tableVersion}
 	p.Set(ctx, op, nil)
 	if !b.addRemote(p) {
 		return evaluate.Result{}, group.ErrNotSequencer
@@ -90,14 +90,14 @@ func (wp *writePath) doRemote(ctx context.Context, op evaluate.Op, checked evalu
 }
 
 // doLocal runs a request on this member, which must be the sequencer.
-func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (evaluate.Result, error) {
+func (wp *writePath) doLocal(ctx context.Context, op evaluate.Op, tableVersion evaluate.TableVersion) (evaluate.Result, error) {
 	for {
 		// The gateway has already checked for a CORRUPT alarm. But a forwarded request was checked on another member,
 		// which might not know of the alarm yet.
 		if wp.corruptAlarm.Load() && !runsDuringCorruptAlarm(op) {
 			return evaluate.Result{}, ErrCorruptAlarm
 		}
-		res, err := wp.tryLocal(ctx, op, checked)
+		res, err := wp.tryLocal(ctx, op, tableVersion)
 		uncounted, ok := errors.AsType[*evaluate.UncountedError](err)
 		if !ok {
 			return res, err
@@ -123,8 +123,8 @@ func runsDuringCorruptAlarm(op evaluate.Op) bool {
 
 // tryLocal makes one attempt to run a request on this member. A large delete needs its keys counted in advance. If the
 // count is missing, tryLocal returns an *evaluate.UncountedError.
-func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, checked evaluate.TableVersion) (res evaluate.Result, err error) {
-	b, p := wp.newBatch(), &group.Proposal{TableVersion: checked}
+func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, tableVersion evaluate.TableVersion) (res evaluate.Result, err error) {
+	b, p := wp.newBatch(), &group.Proposal{TableVersion: tableVersion}
 	p.Set(ctx, op, nil)
 	err = evaluate.ErrMultiGroup
 	if b.addLocal(p) {
@@ -132,7 +132,7 @@ func (wp *writePath) tryLocal(ctx context.Context, op evaluate.Op, checked evalu
 		res, err = p.Wait()
 	}
 	if errors.Is(err, evaluate.ErrMultiGroup) {
-		res, err = wp.seq.local.Do(ctx, op, checked)
+		res, err = wp.seq.local.Do(ctx, op, tableVersion)
 	}
 	if rev := compactionRevision(op); rev > 0 && err == nil {
 		err = wp.compactions.wait(ctx, rev)

@@ -30,7 +30,7 @@ func TestWriteBatchDeletesNoRanges(t *testing.T) {
 	require.False(t, add(&evaluate.Txn{Failure: []evaluate.Op{one, many}}))
 }
 
-// tally counts successful and failed proposals. It also counts how often each proposal finishes, in Proposal.Caller.
+// tally counts successful and failed proposals. It also counts how often each proposal finishes, in Proposal.UserData.
 type tally struct{ done, failed atomic.Int64 }
 
 func (a *tally) Finished(ps []*group.Proposal) {
