@@ -15,7 +15,7 @@ const (
 // checkBackups returns a [Finding] if the next backup is late. It also sets c.LastBackup and c.Followed.
 func (c *Cluster) checkBackups(now time.Time) []Finding {
 	var times []time.Time
-	var followed time.Time
+	var lastFetch time.Time
 	// Backups made before knownSince may be missing from the members' health reports, because a member forgets its
 	// backups when it restarts.
 	var knownSince time.Time
@@ -26,8 +26,8 @@ func (c *Cluster) checkBackups(now time.Time) []Finding {
 			knownSince = now
 			continue
 		}
-		if t := m.Report.LastFetch; !t.IsZero() && t.Add(-m.ClockOffset).After(followed) {
-			followed = t.Add(-m.ClockOffset)
+		if t := m.Report.LastFetch; !t.IsZero() && t.Add(-m.ClockOffset).After(lastFetch) {
+			lastFetch = t.Add(-m.ClockOffset)
 		}
 		for _, t := range m.Report.Backups {
 			times = append(times, t.Add(-m.ClockOffset))
@@ -40,26 +40,26 @@ func (c *Cluster) checkBackups(now time.Time) []Finding {
 	if len(times) > 0 {
 		c.LastBackup = times[len(times)-1]
 	}
-	c.Followed = now.Sub(followed) <= maxFollowGap
-	isFollowLast := followed.After(c.LastBackup)
+	c.Followed = now.Sub(lastFetch) <= maxFollowGap
+	isFollowLast := lastFetch.After(c.LastBackup)
 	if isFollowLast {
-		c.LastBackup = followed
+		c.LastBackup = lastFetch
 	}
 	if c.LastBackup.After(knownSince) {
 		knownSince = c.LastBackup
 	}
 	age := now.Sub(knownSince)
-	due, f := defaultMaxAge, Finding{
+	maxAge, f := defaultMaxAge, Finding{
 		Level: Warn, Summary: "No member has served a backup or a snapshot for " + FormatDuration(age) + ".",
 		Advice: "Check your backup job, or set one up with \"pebbledash backup\".",
 	}
 	if isFollowLast {
-		due, f.Summary, f.Advice = maxFollowGap, "The continuous backup has fetched nothing for "+FormatDuration(age)+".", `Check that "pebbledash backup follow" runs, and read its log.`
+		maxAge, f.Summary, f.Advice = maxFollowGap, "The continuous backup has fetched nothing for "+FormatDuration(age)+".", `Check that "pebbledash backup follow" runs, and read its log.`
 	} else if interval := regularInterval(times); interval > 0 {
-		due = 2*interval + sampleInterval
+		maxAge = 2*interval + sampleInterval
 		f.Summary += " Before that, there was one every " + FormatDuration(interval) + "."
 	}
-	if age <= due {
+	if age <= maxAge {
 		return nil
 	}
 	return []Finding{f}
@@ -75,10 +75,10 @@ func regularInterval(times []time.Time) time.Duration {
 		gaps = append(gaps, times[i].Sub(times[i-1]))
 	}
 	slices.Sort(gaps)
-	least, median, most := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
+	shortest, median, longest := gaps[0], gaps[len(gaps)/2], gaps[len(gaps)-1]
 	// Backups at very short or uneven intervals were probably made by hand. Tolerate small differences between the
 	// intervals, because the recorded times are only accurate to sampleInterval.
-	if least < 4*sampleInterval || most-least > median/10+2*sampleInterval {
+	if shortest < 4*sampleInterval || longest-shortest > median/10+2*sampleInterval {
 		return 0
 	}
 	return median.Round(time.Minute)

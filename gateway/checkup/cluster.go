@@ -43,11 +43,11 @@ type Cluster struct {
 type Member struct {
 	ID   uint64
 	Name string
-	// Report is nil if the member sent no health report. The Absence field then holds a brief reason.
+	// Report is nil if the member sent no health report. AbsenceReason then holds a brief reason.
 	Report        *Report
 	AbsenceReason string
-	// ClockOffset is how far the member's clock is ahead of the local one. It may understate the difference by one round
-	// trip.
+	// ClockOffset is how far the member's clock is ahead of the local one. It may understate the difference by one
+	// round trip.
 	ClockOffset time.Duration
 	// Behind is a lower bound on the member's lag, in revisions.
 	Behind   int64
@@ -85,33 +85,33 @@ func (m *Monitor) collect(ctx context.Context) *Cluster {
 	infos, self := source.Members(), source.Status().MemberID
 	infos = slices.SortedStableFunc(slices.Values(infos), func(a, b member.Info) int { return cmp.Compare(a.Name, b.Name) })
 	c := &Cluster{Members: make([]Member, len(infos))}
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, info := range infos {
-		one := &c.Members[i]
-		one.ID, one.Name = info.ID, cmp.Or(info.Name, member.FormatID(info.ID))
+		mem := &c.Members[i]
+		mem.ID, mem.Name = info.ID, cmp.Or(info.Name, member.FormatID(info.ID))
 		if info.ID == self {
-			asking.Go(func() { one.Report = m.report(ctx) })
+			wg.Go(func() { mem.Report = m.report(ctx) })
 		} else {
-			asking.Go(func() { m.fetchReport(ctx, one) })
+			wg.Go(func() { m.fetchReport(ctx, mem) })
 		}
 	}
-	asking.Wait()
+	wg.Wait()
 	// Read the local revision only after the reports have arrived. If it were read earlier, this member would seem to
 	// lag.
 	closed, newest := source.Closed(), int64(0)
-	for _, one := range c.Members {
-		if one.Report != nil {
-			newest = max(newest, one.Report.Revision)
+	for _, mem := range c.Members {
+		if mem.Report != nil {
+			newest = max(newest, mem.Report.Revision)
 		}
 	}
 	c.Findings = slices.Concat(m.alarmFindings(c), m.quotaFindings(), c.checkBackups(m.cfg.Clock.Now()))
 	for i := range c.Members {
-		one := &c.Members[i]
-		if one.ID == self {
-			one.Behind = max(0, newest-closed)
+		mem := &c.Members[i]
+		if mem.ID == self {
+			mem.Behind = max(0, newest-closed)
 		}
-		one.addFindings()
-		c.add(one)
+		mem.addFindings()
+		c.add(mem)
 	}
 	slices.SortStableFunc(c.Findings, func(a, b Finding) int { return cmp.Compare(a.Level, b.Level) }) // "bad" sorts before "warn"
 	return c
@@ -143,8 +143,8 @@ func (m *Monitor) fetchReport(ctx context.Context, other *Member) {
 	}
 }
 
-func (m *Member) markAbsent(absence, what, advice string) {
-	m.AbsenceReason, m.Findings = absence, []Finding{{Level: Warn, Summary: what, Advice: advice}}
+func (m *Member) markAbsent(reason, summary, advice string) {
+	m.AbsenceReason, m.Findings = reason, []Finding{{Level: Warn, Summary: summary, Advice: advice}}
 }
 
 // addFindings adds the problems that follow from a member's health report, or from the lack of a report.

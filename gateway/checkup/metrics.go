@@ -26,11 +26,11 @@ const (
 	// Both are in seconds, and apply to the 99th percentile.
 	slowSync = 0.512
 	slowWait = 1.0
-	// toleratedOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could determine the
-	// 99th percentile of an idle member.
+	// toleratedOutliers is how many slow observations are always tolerated. Otherwise a single slow sync could
+	// determine the 99th percentile of an idle member.
 	toleratedOutliers = 2
-	// A certificate that expires within certWarningPeriod causes a warning. If the certificate expires within certCriticalPeriod, the
-	// warning is urgent.
+	// A certificate that expires within certWarningPeriod causes a warning. If the certificate expires within
+	// certCriticalPeriod, the warning is urgent.
 	certWarningPeriod  = 28 * 24 * time.Hour
 	certCriticalPeriod = 48 * time.Hour
 )

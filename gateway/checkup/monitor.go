@@ -143,8 +143,8 @@ func (m *Monitor) measure(r *Report) {
 	}
 }
 
-// adjustForClockStep adjusts t if the system time was set back after t was recorded. The times in a Report need this adjustment,
-// because JSON drops the monotonic clock reading.
+// adjustForClockStep corrects t if the system time was set back after t was recorded. The times in a Report need this
+// adjustment, because JSON drops the monotonic clock reading.
 func (m *Monitor) adjustForClockStep(t time.Time) time.Time {
 	if t.IsZero() {
 		return t
@@ -201,8 +201,8 @@ func (m *Monitor) buildReport(ctx context.Context) *Report {
 func (m *Monitor) check(ctx context.Context, r *Report) {
 	const connections = "Check that more than half of the members are running and can reach each other."
 	source := m.cfg.Source
-	add := func(level Level, what, advice string) {
-		r.Findings = append(r.Findings, Finding{Level: level, Summary: what, Advice: advice})
+	add := func(level Level, summary, advice string) {
+		r.Findings = append(r.Findings, Finding{Level: level, Summary: summary, Advice: advice})
 	}
 	if err := source.Alive([]byte("health")); err != nil {
 		add(Bad, "The member cannot read its data: "+err.Error()+".", "Restart it. If that does not help, replace it.")
@@ -212,8 +212,8 @@ func (m *Monitor) check(ctx context.Context, r *Report) {
 		add(Warn, "The member is a learner: it does not vote, and kube-apiserver cannot use it.", "Run etcdctl member promote once it has caught up.")
 	}
 	// If there is no leader, every group fails its check. Report that as one problem, instead of one per group.
-	isLed := status.Leader != 0
-	if !isLed {
+	hasLeader := status.Leader != 0
+	if !hasLeader {
 		add(Bad, "No leader is known, so nothing can be written.", connections)
 	}
 	for _, c := range source.Checks() {
@@ -225,15 +225,15 @@ func (m *Monitor) check(ctx context.Context, r *Report) {
 				add(Bad, "The disk does not work: "+err.Error()+".", "Check the disk and the kernel's log. If the disk is broken, replace the member.")
 			}
 		case status.Leader != 0:
-			isLed = false
-			what := "Watches and reads are blocked"
+			hasLeader = false
+			summary := "Watches and reads are blocked"
 			if group, ok := strings.CutPrefix(c.Name, "group_"); ok {
-				what = "Raft group " + group + " is not ready"
+				summary = "Raft group " + group + " is not ready"
 			}
-			add(Bad, what+": "+err.Error()+".", connections+" Then look for a slow disk.")
+			add(Bad, summary+": "+err.Error()+".", connections+" Then look for a slow disk.")
 		}
 	}
-	if !isLed {
+	if !hasLeader {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)

@@ -38,12 +38,13 @@ const (
 type changesPage struct {
 	problem
 	scope scope
-	// Filter, From and To are the URL's query parameters, as in ?of=deployments/&from=2h&to=1h. An empty Of selects all
-	// objects.
+	// Filter, From and To are the URL's query parameters, as in ?of=deployments/&from=2h&to=1h. An empty Filter selects
+	// all objects.
 	Filter, From, To  string
 	ShowStatusChanges bool
 	Changes           []versionRow // the newest first
-	// HiddenStatusChanges is the number of changes that are left out of the page because they affect only an object's status.
+	// HiddenStatusChanges is the number of changes that are left out of the page because they affect only an object's
+	// status.
 	HiddenStatusChanges int64
 	// NextPageRevision is the revision at which the next, older page starts. It is 0 if there is no next page.
 	NextPageRevision int64
@@ -95,15 +96,15 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	if p.scope, err = c.scopeOf(r, cmp.Or(p.Filter, c.root())); err != nil {
 		return err
 	}
-	ask := c.request(p.scope)
+	req := c.request(p.scope)
 	var errs [2]error
-	ask.From, errs[0] = c.parseStart(p.From)
-	ask.To, errs[1] = c.momentOf(p.To)
+	req.From, errs[0] = c.parseStart(p.From)
+	req.To, errs[1] = c.momentOf(p.To)
 	if err := errors.Join(errs[:]...); err != nil {
 		return err
 	}
 	by := callerOf(r)
-	err = c.History(r.Context(), by, ask, func(h *historypb.Head) error {
+	err = c.History(r.Context(), by, req, func(h *historypb.Head) error {
 		p.Head = h
 		// Stop before the versions are read: only the resolved revisions, h.From and h.To, are needed.
 		return errStopScan
@@ -111,20 +112,20 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 	if !errors.Is(err, errStopScan) {
 		return err
 	}
-	ask.From, ask.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
-	ask.ChangedOnly = true
+	req.From, req.To = member.Moment{Revision: p.Head.From}, member.Moment{Revision: p.Head.To}
+	req.ChangedOnly = true
 	// There are two ways to find the changes. readByKey visits every selected key, so it suits a single namespace or
 	// object. readByRevision visits every change in the period, so it suits large selections.
 	isNarrow := p.scope.Namespace != "" || p.scope.Name != ""
 	var all pairs
 	if !isNarrow {
-		all, err = c.readByRevision(r.Context(), ask, p)
+		all, err = c.readByRevision(r.Context(), req, p)
 	}
 	if isNarrow || errors.Is(err, mvcc.ErrCompacted) {
-		all, err = c.readByKey(r.Context(), by, ask, p)
+		all, err = c.readByKey(r.Context(), by, req, p)
 	}
 	if isNarrow && err == nil && p.Incomplete {
-		if last, lerr := c.readByRevision(r.Context(), ask, p); !errors.Is(lerr, mvcc.ErrCompacted) {
+		if last, lerr := c.readByRevision(r.Context(), req, p); !errors.Is(lerr, mvcc.ErrCompacted) {
 			all, err, p.Incomplete = last, lerr, false
 		}
 	}
@@ -135,7 +136,7 @@ func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
 		return err
 	}
 	if p.Filter != "" && p.scope.Namespace == "" && len(all.all) == 0 {
-		if ok, err := c.hasVersions(r, p.scope, ask.From); !ok && err == nil {
+		if ok, err := c.hasVersions(r, p.scope, req.From); !ok && err == nil {
 			return cmp.Or(checkHistoryStart(p.Head),
 				status.Errorf(codes.NotFound, "object or key %q did not exist at the selected time or at any time since", p.Filter))
 		}
@@ -164,9 +165,9 @@ type pairs struct {
 	newestDroppedRev int64
 }
 
-func (p *pairs) add(one pair) {
-	p.all = append(p.all, one)
-	if p.bytes += one.size(); len(p.all) >= 2*maxPairs || p.bytes > 2*maxPairBytes {
+func (p *pairs) add(change pair) {
+	p.all = append(p.all, change)
+	if p.bytes += change.size(); len(p.all) >= 2*maxPairs || p.bytes > 2*maxPairBytes {
 		p.sortAndTrim()
 	}
 }
@@ -194,14 +195,14 @@ func (c *console) isWanted(p *changesPage, key []byte) bool {
 
 // readByRevision reads the page's changes in batches of revisions, newest batch first. It returns mvcc.ErrCompacted if
 // the page's period begins before the last compaction.
-func (c *console) readByRevision(ctx context.Context, ask *member.VersionsRequest, p *changesPage) (all pairs, err error) {
+func (c *console) readByRevision(ctx context.Context, req *member.VersionsRequest, p *changesPage) (all pairs, err error) {
 	if p.Head.From < c.Source.Compacted() {
 		return all, mvcc.ErrCompacted
 	}
 	read, to := 0, p.Head.To
 	for revisions := int64(firstBatchRevisions); to > p.Head.From && read < maxChangesRead && len(all.all) < maxPairs && all.newestDroppedRev == 0; revisions *= 2 {
 		from := max(p.Head.From+1, to-revisions+1)
-		err := c.eachChange(ctx, ask.Key, ask.End, from, to, func(e *mvccpb.Event) error {
+		err := c.eachChange(ctx, req.Key, req.End, from, to, func(e *mvccpb.Event) error {
 			read++
 			if c.isWanted(p, e.Kv.Key) {
 				v := versionOf(e.Kv)
@@ -244,21 +245,21 @@ func versionOf(kv *mvccpb.KeyValue) *historypb.Version {
 }
 
 // readByKey reads the changes in a key range from the history. Unlike readByRevision, it also finds compacted changes.
-func (c *console) readByKey(ctx context.Context, by gateway.Caller, ask *member.VersionsRequest, p *changesPage) (all pairs, err error) {
+func (c *console) readByKey(ctx context.Context, by gateway.Caller, req *member.VersionsRequest, p *changesPage) (all pairs, err error) {
 	var before *historypb.Version
 	read := 0
-	err = c.History(ctx, by, ask, func(*historypb.Head) error { return nil }, func(v *historypb.Version) error {
+	err = c.History(ctx, by, req, func(*historypb.Head) error { return nil }, func(v *historypb.Version) error {
 		if read++; read > maxVersionsRead {
 			p.Incomplete = true
 			return errStopScan
 		}
-		one := pair{after: v}
+		change := pair{after: v}
 		if before != nil && string(before.Key) == string(v.Key) {
-			one.before = before
+			change.before = before
 		}
 		before = v
 		if v.Revision > p.Head.From && c.isWanted(p, v.Key) {
-			all.add(one)
+			all.add(change)
 		}
 		return nil
 	})
@@ -272,26 +273,26 @@ func (c *console) readByKey(ctx context.Context, by gateway.Caller, ask *member.
 func (c *console) addRows(ctx context.Context, p *changesPage, all *pairs) error {
 	all.sortAndTrim()
 	began := c.Clock.Now()
-	for i, one := range all.all {
+	for i, change := range all.all {
 		if len(p.Changes) == maxRows || i%16 == 15 && c.Clock.Now().Sub(began) > maxDescribeTime {
-			p.continueAt(max(one.after.Revision, all.newestDroppedRev), all.all[0].after.Revision)
+			p.continueAt(max(change.after.Revision, all.newestDroppedRev), all.all[0].after.Revision)
 			return nil
 		}
-		if err := c.loadPrevious(&one); err != nil {
+		if err := c.loadPrevious(&change); err != nil {
 			return err
 		}
-		past := historyclient.Describer{DescribeRaw: c.summarizeValue}
-		if one.before != nil {
-			past.Describe(one.before)
+		describer := historyclient.Describer{DescribeRaw: c.summarizeValue}
+		if change.before != nil {
+			describer.Describe(change.before)
 		}
-		if one.after.Time == 0 {
+		if change.after.Time == 0 {
 			var err error
-			if one.after.Time, err = c.revisionTime(ctx, one.after.Revision); err != nil {
+			if change.after.Time, err = c.revisionTime(ctx, change.after.Revision); err != nil {
 				return err
 			}
 		}
-		past.Authors = c.Authors
-		record := past.Describe(one.after)
+		describer.Authors = c.Authors
+		record := describer.Describe(change.after)
 		if !p.ShowStatusChanges && record.OnlyStatus() {
 			p.HiddenStatusChanges++
 			continue

@@ -183,7 +183,7 @@ func (c *console) guard(next http.Handler) http.Handler {
 			http.Error(w, "cross-site requests are refused", http.StatusForbidden)
 			return
 		}
-		who, err := c.Caller(r)
+		by, err := c.Caller(r)
 		if users.IsLoginUnavailable(err) {
 			http.Error(w, "this member cannot check credentials now: "+failureOf(err).Text, http.StatusServiceUnavailable)
 			return
@@ -193,12 +193,12 @@ func (c *console) guard(next http.Handler) http.Handler {
 			http.Error(w, "the console requires client credentials: "+failureOf(err).Text, http.StatusUnauthorized)
 			return
 		}
-		if !who.MaySeeValues(r) {
+		if !by.MaySeeValues(r) {
 			http.Error(w, "the console accepts only local requests because authentication is not enabled; for remote "+
 				"access, enable authentication or require client certificates", http.StatusForbidden)
 			return
 		}
-		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, who)))
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), callerKey{}, by)))
 	})
 }
 
@@ -223,16 +223,16 @@ type view struct {
 // page returns the handler for one page. The handler passes the data from the fill function to the named template.
 func (c *console) page(name string, fill func(*console, *http.Request) (title string, data any, err error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		shown, code := name, http.StatusOK
+		templateName, code := name, http.StatusOK
 		title, data, err := fill(c, r)
 		if err != nil {
-			shown, code, title, data = "error", codeOf(err), "This page cannot be shown", failureOf(err)
+			templateName, code, title, data = "error", codeOf(err), "This page cannot be shown", failureOf(err)
 		} else if form, ok := data.(interface{ status() int }); ok {
 			code = form.status()
 		}
 		var out bytes.Buffer
 		v := view{title, name, callerOf(r).User(), c.Name, c.Source.IsCutOff(), data}
-		if err := c.pages[shown].Execute(&out, v); err != nil {
+		if err := c.pages[templateName].Execute(&out, v); err != nil {
 			c.Logger.Error("cannot render a page of the console", "page", name, "error", err)
 			http.Error(w, "cannot render the page", http.StatusInternalServerError)
 			return

@@ -58,15 +58,15 @@ func (p diffPage) PrevRevision() int64 { return p.Before.Revision - 1 }
 func (c *console) diff(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	key := []byte(q.Get("key"))
-	ask := &member.VersionsRequest{Key: key}
+	req := &member.VersionsRequest{Key: key}
 	var errs [2]error
-	ask.From, errs[0] = c.parseStart(q.Get("from"))
-	ask.To, errs[1] = c.momentOf(q.Get("to"))
+	req.From, errs[0] = c.parseStart(q.Get("from"))
+	req.To, errs[1] = c.momentOf(q.Get("to"))
 	if err := errors.Join(errs[:]...); err != nil {
 		return "", nil, err
 	}
 	p := diffPage{Key: string(key), From: q.Get("from"), To: q.Get("to"), SideBySide: q.Get("view") != "lines", Reveal: q.Get("reveal") == "yes"}
-	err := c.History(r.Context(), callerOf(r), ask,
+	err := c.History(r.Context(), callerOf(r), req,
 		func(h *historypb.Head) error {
 			p.Head, p.PredatesHistory = h, h.From < h.Since
 			return nil
@@ -141,8 +141,8 @@ func (c *console) contentOf(p *diffPage, v *historypb.Version) (obj *unstructure
 		p.Note = "These versions cannot be compared: " + err.Error() + "."
 		return nil, "", false
 	}
-	text, cut := textOrHexDump(v.Value, maxShownBytes)
-	p.Truncated = p.Truncated || cut
+	text, truncated := textOrHexDump(v.Value, maxShownBytes)
+	p.Truncated = p.Truncated || truncated
 	return nil, text, isSecret
 }
 
@@ -152,21 +152,21 @@ func (p *diffPage) compare(a, b []string) {
 	for first < min(len(a), len(b)) && a[first] == b[first] {
 		first++
 	}
-	behind := 0
-	for behind < min(len(a), len(b))-first && a[len(a)-1-behind] == b[len(b)-1-behind] {
-		behind++
+	suffixLen := 0
+	for suffixLen < min(len(a), len(b))-first && a[len(a)-1-suffixLen] == b[len(b)-1-suffixLen] {
+		suffixLen++
 	}
 	if first == len(a) && first == len(b) {
 		return
 	}
-	from, rest := max(0, first-diffContext), max(0, behind-diffContext)
+	from, rest := max(0, first-diffContext), max(0, suffixLen-diffContext)
 	a, b = a[:len(a)-rest], b[:len(b)-rest]
 	if len(a)+len(b)-2*from > maxDiffLines {
 		// There are too many lines to compare. Show everything from the first to the last differing line as changed.
-		around := behind - rest
+		contextLen := suffixLen - rest
 		p.addCommon(a, b, from, from, first-from)
-		p.addDiffering(a[first:len(a)-around], b[first:len(b)-around], first, first)
-		p.addCommon(a, b, len(a)-around, len(b)-around, around)
+		p.addDiffering(a[first:len(a)-contextLen], b[first:len(b)-contextLen], first, first)
+		p.addCommon(a, b, len(a)-contextLen, len(b)-contextLen, contextLen)
 		return
 	}
 	for i, group := range difflib.NewMatcher(a[from:], b[from:]).GetGroupedOpCodes(diffContext) {

@@ -29,8 +29,8 @@ func TestCompare(t *testing.T) {
 		if len(a)+len(b) > maxDiffLines {
 			tooLong++
 		}
-		for _, columns := range []bool{true, false} {
-			p := diffPage{SideBySide: columns}
+		for _, sideBySide := range []bool{true, false} {
+			p := diffPage{SideBySide: sideBySide}
 			p.compare(a, b)
 			before, after := make([]string, len(a)), make([]string, len(b))
 			copy(before, a)

@@ -41,11 +41,11 @@ func (s share) String() string {
 	return fmt.Sprintf("%d%%", int64(s))
 }
 
-func percent(part, of int64) share {
-	if of <= 0 {
+func percent(part, total int64) share {
+	if total <= 0 {
 		return 0
 	}
-	return share(min(100, float64(part)*100/float64(of)))
+	return share(min(100, float64(part)*100/float64(total)))
 }
 
 // size returns a byte count as text, in the same format as console.js.
@@ -69,18 +69,18 @@ func asYAML(v any) string {
 }
 
 // textOrHexDump formats the start of a value, up to limit bytes. It returns a hex dump if these bytes are not text.
-func textOrHexDump(value []byte, limit int) (text string, cut bool) {
+func textOrHexDump(value []byte, limit int) (text string, truncated bool) {
 	if len(value) > limit {
-		value, cut = value[:limit], true
+		value, truncated = value[:limit], true
 	}
 	valid := value
-	for n := 0; cut && n < utf8.UTFMax-1 && !utf8.Valid(valid); n++ {
+	for n := 0; truncated && n < utf8.UTFMax-1 && !utf8.Valid(valid); n++ {
 		valid = valid[:len(valid)-1] // The truncation may have split a multi-byte character.
 	}
 	if utf8.Valid(valid) && !bytes.ContainsFunc(valid, isControl) {
-		return string(valid), cut
+		return string(valid), truncated
 	}
-	return hex.Dump(value), cut
+	return hex.Dump(value), truncated
 }
 
 func isControl(r rune) bool { return r < ' ' && r != '\n' && r != '\r' && r != '\t' || r == 0x7f }
@@ -95,10 +95,10 @@ func (c *console) summarizeValue(key, value []byte) string {
 
 // shorten truncates a value to one short line.
 func shorten(value []byte) string {
-	const most = 60
-	text, cut := textOrHexDump(value, most)
-	text, _, more := strings.Cut(text, "\n")
-	if more || cut {
+	const maxBytes = 60
+	text, truncated := textOrHexDump(value, maxBytes)
+	text, _, hasMoreLines := strings.Cut(text, "\n")
+	if hasMoreLines || truncated {
 		text += "…"
 	}
 	return text

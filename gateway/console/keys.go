@@ -104,9 +104,9 @@ const maxFolders = 32
 func foldersOf(prefix string) (all []entry) {
 	for i := range prefix {
 		if prefix[i] == '/' && i > 0 {
-			above := prefix[:i+1]
-			name := above[strings.LastIndexByte(above[:i], '/')+1:]
-			all = append(all, entry{Name: name, Key: above, IsFolder: true})
+			folder := prefix[:i+1]
+			name := folder[strings.LastIndexByte(folder[:i], '/')+1:]
+			all = append(all, entry{Name: name, Key: folder, IsFolder: true})
 		}
 	}
 	return all[max(0, len(all)-maxFolders):]
@@ -227,8 +227,8 @@ const maxSkipped = 20
 // listAt lists the keys that existed at the past time or revision t.
 func (c *console) listAt(r *http.Request, t *pageMoment, l *lister) error {
 	for l.nextKey != nil {
-		ask, skipped := &member.VersionsRequest{Key: l.nextKey, End: l.end, From: t.moment, To: t.moment, SmallBatches: true}, 0
-		err := c.History(r.Context(), callerOf(r), ask, t.pin, func(v *historypb.Version) error {
+		req, skipped := &member.VersionsRequest{Key: l.nextKey, End: l.end, From: t.moment, To: t.moment, SmallBatches: true}, 0
+		err := c.History(r.Context(), callerOf(r), req, t.pin, func(v *historypb.Version) error {
 			if l.nextKey != nil && bytes.Compare(v.Key, l.nextKey) < 0 {
 				if skipped++; skipped > maxSkipped {
 					return errStopScan

@@ -29,7 +29,8 @@ const (
 
 type livePage struct {
 	problem
-	// Filter holds the filter that the user typed, such as "deployments/shop/web". If it is empty, the page shows all keys.
+	// Filter is the selection that the user typed, such as "deployments/shop/web". If it is empty, the page shows all
+	// keys.
 	Filter string
 	Scope  scope
 	changes
@@ -75,7 +76,8 @@ type changes struct {
 	Next int64 `json:"next"`
 	// Missed is set if the requested revisions are compacted.
 	Missed bool `json:"missed,omitempty"`
-	// Truncated is set if the response reached maxChanges in the middle of a revision. The rest of that revision is skipped.
+	// Truncated is set if the response reached maxChanges in the middle of a revision. The rest of that revision is
+	// skipped.
 	Truncated bool `json:"cut,omitempty"`
 	// OlderFrom and OlderTo are the range of older revisions whose changes did not fit on the newly opened page. Both
 	// are 0 if there is no such range.
@@ -90,14 +92,14 @@ func (c *console) changes(r *http.Request) (any, error) {
 	return c.changesSince(r, scope{Prefix: q.Get("prefix"), Namespace: q.Get("namespace"), Name: q.Get("name")}, from)
 }
 
-func (c *console) changesSince(r *http.Request, of scope, from int64) (answer changes, err error) {
-	s := changeRange{scope: of}
-	s.start, s.end = of.keys()
+func (c *console) changesSince(r *http.Request, selection scope, from int64) (answer changes, err error) {
+	s := changeRange{scope: selection}
+	s.start, s.end = selection.keys()
 	if err := checkRange(r.Context(), s.start, s.end); err != nil {
 		return answer, err
 	}
 	// Hide Kubernetes Leases and Events by default. In a large cluster they would bury all other changes.
-	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !historyclient.IsHeartbeat(c.root(), of.Prefix)
+	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !historyclient.IsHeartbeat(c.root(), selection.Prefix)
 	closed := c.Source.Closed()
 	s.from, s.to = from, closed
 	answer = changes{Changes: []change{}, Next: closed + 1}
@@ -136,12 +138,12 @@ func (c *console) changesSince(r *http.Request, of scope, from int64) (answer ch
 		return answer, err
 	}
 	for i := range answer.Changes {
-		one := &answer.Changes[i]
-		if i > 0 && answer.Changes[i-1].Revision == one.Revision {
-			one.Millis = answer.Changes[i-1].Millis
+		ch := &answer.Changes[i]
+		if i > 0 && answer.Changes[i-1].Revision == ch.Revision {
+			ch.Millis = answer.Changes[i-1].Millis
 			continue
 		}
-		if one.Millis, err = c.revisionTime(r.Context(), one.Revision); err != nil {
+		if ch.Millis, err = c.revisionTime(r.Context(), ch.Revision); err != nil {
 			return answer, err
 		}
 	}

@@ -27,14 +27,14 @@ func (c *console) redirectToUTC(next http.Handler) http.Handler {
 		}
 		minutes, _ := strconv.Atoi(q.Get("zone")) // An empty zone is UTC.
 		now := c.Clock.Now()
-		there := now.In(time.FixedZone("", -60*min(max(minutes, -24*60), 24*60)))
+		localNow := now.In(time.FixedZone("", -60*min(max(minutes, -24*60), 24*60)))
 		for _, name := range momentParams {
 			text := strings.TrimSpace(q.Get(name))
 			if text == "" {
 				q.Del(name)
 				continue
 			}
-			local, err := historyclient.ParseMoment(text, there)
+			local, err := historyclient.ParseMoment(text, localNow)
 			if utc, uerr := historyclient.ParseMoment(text, now.UTC()); err == nil && (uerr != nil || local.GetTime() != utc.GetTime()) {
 				text = time.UnixMilli(local.GetTime()).UTC().Format(time.RFC3339)
 			}
@@ -71,7 +71,7 @@ type pageMoment struct {
 	At string
 	// Revision is the revision that the page shows. Millis is the requested time, if any, in Unix milliseconds.
 	Revision, Millis int64
-	// PredatesHistory is set if the moment is older than the history. The Since field tells where the history begins.
+	// PredatesHistory is set if the moment is older than the history. Head.Since tells where the history begins.
 	PredatesHistory bool
 	Head            *historypb.Head
 	// Action and Query are the URL path and the query parameter of the page's "Back to now" link.
@@ -101,8 +101,8 @@ func (t *pageMoment) isNow() bool { return t.At == "" }
 // pin sets t to the revision h.From, so that the page's later reads use that revision too.
 func (t *pageMoment) pin(h *historypb.Head) error {
 	t.Revision = h.From
-	// Set t.Lacks if the requested moment is before the start of the history. A page can call pin several times, and
-	// later calls must not clear the flag.
+	// Set t.PredatesHistory if the requested moment is before the start of the history. A page can call pin several
+	// times, and later calls must not clear the flag.
 	if !t.PredatesHistory {
 		t.PredatesHistory, t.Head = h.From < h.Since, h
 	}

@@ -22,7 +22,8 @@ type objectPage struct {
 	// Redacted is set if the page hides the value. IsSecret is set if the value is a secret.
 	Redacted, IsSecret bool
 	Truncated          bool
-	// ModifiedMillis is the time of the last write. Born is the creation time. Both are Unix milliseconds, or 0 if unknown.
+	// ModifiedMillis is the time of the last write. CreatedMillis is the creation time. Both are Unix milliseconds, or
+	// 0 if unknown.
 	ModifiedMillis, CreatedMillis int64
 	// RestoreCommand is the command that restores this version.
 	RestoreCommand string

@@ -10,14 +10,14 @@ import (
 
 // list fetches all objects of a resource from the operators' API, using the credentials of r.
 func (c *console) list(r *http.Request, resource string, into any) error {
-	ask := r.Clone(r.Context())
-	ask.Method, ask.Body = http.MethodGet, http.NoBody
-	ask.URL.Path = "/apis/" + v1alpha1.GroupVersion.String() + "/" + resource
-	ask.URL.RawPath, ask.URL.RawQuery, ask.RequestURI = "", "", ask.URL.Path
-	ask.Header.Set("Accept", "application/json")
-	ask.Header.Del("Accept-Encoding")
+	req := r.Clone(r.Context())
+	req.Method, req.Body = http.MethodGet, http.NoBody
+	req.URL.Path = "/apis/" + v1alpha1.GroupVersion.String() + "/" + resource
+	req.URL.RawPath, req.URL.RawQuery, req.RequestURI = "", "", req.URL.Path
+	req.Header.Set("Accept", "application/json")
+	req.Header.Del("Accept-Encoding")
 	answer := &responseRecorder{header: http.Header{}, code: http.StatusOK}
-	c.API.ServeHTTP(answer, ask)
+	c.API.ServeHTTP(answer, req)
 	if answer.code != http.StatusOK {
 		return fmt.Errorf("cannot list resources: the API returned HTTP status %d", answer.code)
 	}

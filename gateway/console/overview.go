@@ -112,7 +112,7 @@ type level struct {
 	Seats   float64 `json:"seats"` // the level's concurrency limit; see package admission
 	Used    float64 `json:"used"`
 	Waiting float64 `json:"waiting"`
-	// TopResource (a resource name) shows which resource has the most waiting requests. It is empty if no request is waiting.
+	// TopResource is the name of the resource with the most waiting requests. It is empty if no request is waiting.
 	TopResource string `json:"who"`
 	topWaiting  float64
 }

@@ -53,9 +53,9 @@ func (c *console) request(s scope) *member.VersionsRequest {
 
 // hasVersions reports whether the history has a version of any key in scope s, from the given moment on.
 func (c *console) hasVersions(r *http.Request, s scope, since member.Moment) (bool, error) {
-	ask := c.request(s)
-	ask.From, ask.SmallBatches = since, true
-	err := c.History(r.Context(), callerOf(r), ask, func(*historypb.Head) error { return nil }, func(*historypb.Version) error { return errStopScan })
+	req := c.request(s)
+	req.From, req.SmallBatches = since, true
+	err := c.History(r.Context(), callerOf(r), req, func(*historypb.Head) error { return nil }, func(*historypb.Version) error { return errStopScan })
 	if errors.Is(err, errStopScan) {
 		return true, nil
 	}
@@ -72,16 +72,16 @@ func (c *console) hasVersions(r *http.Request, s scope, since member.Moment) (bo
 //	deployments/shop/web   one deployment
 //
 // A deleted namespace or resource can still be selected while the history has any of its keys.
-func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
-	if of == "" || strings.HasPrefix(of, "/") {
-		return scope{Prefix: of}, nil
+func (c *console) scopeOf(r *http.Request, filter string) (scope, error) {
+	if filter == "" || strings.HasPrefix(filter, "/") {
+		return scope{Prefix: filter}, nil
 	}
-	resource, rest, hasSlash := strings.Cut(of, "/")
+	resource, rest, hasSlash := strings.Cut(filter, "/")
 	// The input is ambiguous. First try it as a namespace or, if it contains a slash, as a key relative to
 	// kube-apiserver's prefix. If nothing matches, look up the part before the first slash as a resource name.
-	guess, at := scope{Prefix: c.root(), Namespace: of}, search.ObjectRefOf(c.Prefix, []byte(c.root()+of))
+	guess, at := scope{Prefix: c.root(), Namespace: filter}, search.ObjectRefOf(c.Prefix, []byte(c.root()+filter))
 	if hasSlash {
-		guess = scope{Prefix: c.root() + of, Name: string(at.Name)}
+		guess = scope{Prefix: c.root() + filter, Name: string(at.Name)}
 	}
 	var denied error
 	if !hasSlash || strings.Contains(string(at.Path), "/") {
@@ -101,8 +101,8 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 	}
 	// Finally, try the input as a plain key prefix, such as "myapp/". Clients other than Kubernetes may store keys
 	// without a leading slash.
-	if ok, _ := c.hasVersions(r, scope{Prefix: of}, member.Moment{}); ok {
-		return scope{Prefix: of}, nil
+	if ok, _ := c.hasVersions(r, scope{Prefix: filter}, member.Moment{}); ok {
+		return scope{Prefix: filter}, nil
 	}
 	switch {
 	case denied != nil:
@@ -110,7 +110,7 @@ func (c *console) scopeOf(r *http.Request, of string) (scope, error) {
 	case hasSlash:
 		return scope{}, err
 	}
-	return scope{}, status.Errorf(codes.NotFound, "no such namespace or resource: %q", of)
+	return scope{}, status.Errorf(codes.NotFound, "no such namespace or resource: %q", filter)
 }
 
 // resourcePath returns the storage path of the resource with the given name. It fails if the name is ambiguous.
@@ -123,7 +123,7 @@ func (c *console) resourcePath(r *http.Request, name string) (string, error) {
 		return paths[0], nil
 	}
 	// The history may still contain a custom resource whose definition has been deleted.
-	if path, bad := route.PathOf(objects.Resource(name)); bad == nil && status.Code(err) == codes.NotFound {
+	if path, pathErr := route.PathOf(objects.Resource(name)); pathErr == nil && status.Code(err) == codes.NotFound {
 		if ok, _ := c.hasVersions(r, scope{Prefix: c.root() + path + "/"}, member.Moment{}); ok {
 			return path, nil
 		}

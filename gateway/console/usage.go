@@ -46,7 +46,8 @@ type storePage struct {
 	Namespaces, Managers []v1alpha1.Share
 }
 
-// NamespaceURL returns a link to the objects in a namespace. On a single resource's page, the link covers only that resource.
+// NamespaceURL returns a link to the objects in a namespace. On a single resource's page, the link covers only that
+// resource.
 func (p storePage) NamespaceURL(namespace string) string {
 	if p.Resource == "" {
 		return Path + "find?" + url.Values{"namespace": {namespace}}.Encode()
@@ -109,32 +110,32 @@ func (c *console) storedResources(r *http.Request) (*v1alpha1.StoredResourceList
 		list v1alpha1.StoredResourceList
 		err  error
 	}
-	patience := c.Clock.NewTimer(countWaitTimeout)
-	defer patience.Stop()
+	timeout := c.Clock.NewTimer(countWaitTimeout)
+	defer timeout.Stop()
 	select {
 	case c.countSem <- struct{}{}:
-	case <-patience.C():
+	case <-timeout.C():
 		return nil, nil
 	}
 	done := make(chan *result, 1)
 	// Count in the background, even after the request has ended. c.countSem allows only one count at a time.
 	go func() {
 		defer func() { <-c.countSem }()
-		var of result
+		var res result
 		defer func() {
 			// c.list calls into k8s.io/apiserver, which panics when a response times out. Recover here, because
 			// net/http catches panics only on the handler's own goroutine.
 			if p := recover(); p != nil {
-				of.err = fmt.Errorf("cannot count the stored resources: %v", p)
+				res.err = fmt.Errorf("cannot count the stored resources: %v", p)
 			}
-			done <- &of
+			done <- &res
 		}()
-		of.err = c.list(r.WithContext(context.WithoutCancel(r.Context())), "storedresources", &of.list)
+		res.err = c.list(r.WithContext(context.WithoutCancel(r.Context())), "storedresources", &res.list)
 	}()
 	select {
-	case of := <-done:
-		return &of.list, of.err
-	case <-patience.C():
+	case res := <-done:
+		return &res.list, res.err
+	case <-timeout.C():
 		return nil, nil
 	}
 }
@@ -151,10 +152,10 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 		p.Counting = true
 		return title, p, err
 	}
-	columns, by := columns(q.Get("by"))
+	columns, sortColumn := columns(q.Get("by"))
 	p.Columns = columns
 	slices.SortFunc(list.Items, func(a, b v1alpha1.StoredResource) int {
-		return cmp.Or(cmp.Compare(by.number(&b.Status), by.number(&a.Status)), strings.Compare(a.Name, b.Name))
+		return cmp.Or(cmp.Compare(sortColumn.number(&b.Status), sortColumn.number(&a.Status)), strings.Compare(a.Name, b.Name))
 	})
 	now := c.Clock.Now()
 	replaced := map[string][]int64{}
@@ -179,7 +180,7 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 		if p.Resource != "" && p.Resource != i.Name {
 			continue
 		}
-		f := resourceRow{StoredResource: i, Prefix: c.keysOf(i.Name), Percent: percent(by.number(&i.Status), by.number(&p.Total))}
+		f := resourceRow{StoredResource: i, Prefix: c.keysOf(i.Name), Percent: percent(sortColumn.number(&i.Status), sortColumn.number(&p.Total))}
 		if all := replaced[strings.Trim(strings.TrimPrefix(f.Prefix, c.root()), "/")]; all != nil && f.Prefix != "" {
 			f.Plot, f.PlotMax = plot(all)
 			p.HasPlots = true
@@ -200,13 +201,13 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 
 // plot returns the SVG path of a line chart, and the largest value. The chart is 32 units high, and its points are one
 // unit apart.
-func plot(values []int64) (path string, most int64) {
-	most = slices.Max(values)
+func plot(values []int64) (path string, maxValue int64) {
+	maxValue = slices.Max(values)
 	var b strings.Builder
 	for i, n := range values {
-		fmt.Fprintf(&b, "%s%d %d", map[bool]string{true: "M", false: "L"}[i == 0], i, 30-28*n/max(most, 1))
+		fmt.Fprintf(&b, "%s%d %d", map[bool]string{true: "M", false: "L"}[i == 0], i, 30-28*n/max(maxValue, 1))
 	}
-	return b.String(), most
+	return b.String(), maxValue
 }
 
 // keysOf returns the prefix of the keys of a stored resource.

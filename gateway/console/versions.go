@@ -59,7 +59,7 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 	}
 	p := versionsPage{Key: string(key), Folder: folderOf(string(key)), Command: c.commandFor(string(key), "versions")}
 	var last []*historypb.Version
-	bytes, isCut := 0, false
+	bytes, truncated := 0, false
 	err = c.History(r.Context(), callerOf(r), &member.VersionsRequest{Key: key, To: to},
 		func(h *historypb.Head) error { p.Head = h; return nil },
 		func(v *historypb.Version) error {
@@ -68,20 +68,20 @@ func (c *console) versions(r *http.Request) (string, any, error) {
 			// Keep one extra version, so that the oldest version on the page can be compared with its predecessor.
 			for len(last) > maxVersions+1 || bytes > maxVersionBytes && len(last) > 2 {
 				bytes -= len(last[0].Value)
-				last, isCut = slices.Delete(last, 0, 1), true
+				last, truncated = slices.Delete(last, 0, 1), true
 			}
 			return nil
 		})
 	if err != nil {
 		return "", nil, err
 	}
-	before := historyclient.Describer{DescribeRaw: c.summarizeValue, Authors: c.Authors}
+	describer := historyclient.Describer{DescribeRaw: c.summarizeValue, Authors: c.Authors}
 	for i, v := range last {
-		if t := c.rowOf(before.Describe(v)); i > 0 || !isCut {
+		if t := c.rowOf(describer.Describe(v)); i > 0 || !truncated {
 			p.Versions = append(p.Versions, t)
 		}
 	}
-	if isCut {
+	if truncated {
 		p.NextPageRevision = last[0].Revision
 	}
 	placeOnTimeline(p.Versions)

@@ -69,7 +69,7 @@ func parseAgo(text string, now time.Time) (time.Time, bool) {
 	if d, err := time.ParseDuration(text); err == nil && d >= 0 {
 		return now.Add(-d), true
 	}
-	all := 0.0
+	total := 0.0
 	for rest := text; ; rest = strings.TrimLeft(rest, " ") {
 		unit := strings.TrimLeft(rest, "0123456789.")
 		n, err := strconv.ParseFloat(rest[:len(rest)-len(unit)], 64)
@@ -80,11 +80,11 @@ func parseAgo(text string, now time.Time) (time.Time, bool) {
 		if !ok {
 			size, ok = momentUnits[strings.TrimSuffix(unit, "s")]
 		}
-		if all += n * float64(size); err != nil || !ok || all > 1<<62 {
+		if total += n * float64(size); err != nil || !ok || total > 1<<62 {
 			return now, false
 		}
 		if rest == "" {
-			return now.Add(-time.Duration(all)), true
+			return now.Add(-time.Duration(total)), true
 		}
 	}
 }

@@ -83,7 +83,7 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 		d.Object, d.lastKnown = nil, true
 		return r
 	}
-	known := d.lastKnown && !isGap
+	prevKnown := d.lastKnown && !isGap
 	obj, err := objects.Decode(v.Value)
 	d.Object, d.lastKnown = obj, err == nil
 	if v.Version == 1 {
@@ -99,7 +99,7 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 		r.Note = err.Error()
 	case r.ChangeType == Created:
 		r.FieldManagers = objects.Managers(nil, obj)
-	case d.Before == nil || !known:
+	case d.Before == nil || !prevKnown:
 		r.Note = "the previous version is unknown"
 	default:
 		r.FieldManagers = objects.Managers(d.Before, obj)

@@ -56,18 +56,18 @@ func (c *comparison) maps(path string, before, after map[string]any) {
 	}
 	slices.Sort(names)
 	for _, name := range names {
-		below := name
+		fieldPath := name
 		if path != "" {
-			below = path + "." + name
+			fieldPath = path + "." + name
 		}
 		switch {
-		case bookkeeping[below]:
-		case below == annotationsPath:
+		case bookkeeping[fieldPath]:
+		case fieldPath == annotationsPath:
 			b, _ := before[name].(map[string]any)
 			a, _ := after[name].(map[string]any)
-			c.maps(below, b, a) // Compare annotations one by one, even if one of the two objects has none.
+			c.maps(fieldPath, b, a) // Compare annotations one by one, even if one of the two objects has none.
 		default:
-			c.values(below, before[name], after[name])
+			c.values(fieldPath, before[name], after[name])
 		}
 	}
 }

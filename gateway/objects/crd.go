@@ -52,15 +52,15 @@ func convertCRDToV1(obj *unstructured.Unstructured) {
 	delete(spec, "version")
 	// The v1beta1 format stores these fields once for the whole CRD, whereas v1 repeats them in each entry of
 	// spec.versions.
-	for field, in := range map[string]string{
+	for field, v1Field := range map[string]string{
 		"validation": "schema", "subresources": "subresources", "additionalPrinterColumns": "additionalPrinterColumns",
 		"selectableFields": "selectableFields",
 	} {
 		shared, ok := spec[field]
 		delete(spec, field)
 		for _, v := range versions {
-			if v, is := v.(map[string]any); is && ok && v[in] == nil {
-				v[in] = shared
+			if v, isMap := v.(map[string]any); isMap && ok && v[v1Field] == nil {
+				v[v1Field] = shared
 			}
 		}
 	}

@@ -34,7 +34,8 @@ var (
 
 // EncryptedError means that kube-apiserver has encrypted a value.
 type EncryptedError struct {
-	// Provider identifies the encryption provider, its version and the name of the encryption key, as in aescbc:v1:key1.
+	// Provider identifies the encryption provider, its version and the name of the encryption key, as in
+	// aescbc:v1:key1.
 	Provider string
 }
 

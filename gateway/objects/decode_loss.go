@@ -63,9 +63,9 @@ func (l *losses) message(path string, typ reflect.Type, message []byte) {
 		switch {
 		case known:
 			name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
-			below := strings.Trim(path+"."+name, ".")
-			if _, content := find(encoded, number); below != "status" {
-				l.value(below, field.Type, content)
+			fieldPath := strings.Trim(path+"."+name, ".")
+			if _, content := find(encoded, number); fieldPath != "status" {
+				l.value(fieldPath, field.Type, content)
 			}
 		case number != metaClusterName || typ != reflect.TypeFor[metav1.ObjectMeta]():
 			reason := fmt.Sprintf("this program does not know field %d of %s", number, cmp.Or(path, typ.Name()))

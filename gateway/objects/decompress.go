@@ -33,17 +33,17 @@ func unframe(value []byte) ([]byte, error) {
 	if len(value) < bodyAt {
 		return nil, errors.New("the compressed value is truncated")
 	}
-	how, rest, table := value[checksumAt-1], value[bodyAt:], crc32.MakeTable(crc32.Castagnoli)
+	algorithm, rest, table := value[checksumAt-1], value[bodyAt:], crc32.MakeTable(crc32.Castagnoli)
 	if crc32.Update(crc32.Checksum(value[:checksumAt], table), table, rest) != binary.LittleEndian.Uint32(value[checksumAt:]) {
 		return nil, errors.New("the compressed value has a wrong checksum")
 	}
 	var err error
-	switch how {
+	switch algorithm {
 	case 0:
 	case 1:
 		rest, err = inflate(rest)
 	default:
-		return nil, fmt.Errorf("the value uses an unknown compression algorithm (%d)", how)
+		return nil, fmt.Errorf("the value uses an unknown compression algorithm (%d)", algorithm)
 	}
 	if bytes.HasPrefix(rest, frameMagic) {
 		return nil, errors.New("the value is compressed twice, which is not supported")

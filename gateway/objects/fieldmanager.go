@@ -120,15 +120,15 @@ func changedIn(owned *fieldpath.Set, before, after any) (changed bool) {
 	}
 	owned.Members.Iterate(func(step fieldpath.PathElement) {
 		_, hasChildren := owned.Children.Get(step)
-		now := child(after, step)
+		newValue := child(after, step)
 		// Do not count a map as a leaf, because other managers may own the fields inside it.
-		if _, isMap := now.(map[string]any); !hasChildren && !isMap && now != nil && !reflect.DeepEqual(child(before, step), now) {
+		if _, isMap := newValue.(map[string]any); !hasChildren && !isMap && newValue != nil && !reflect.DeepEqual(child(before, step), newValue) {
 			changed = true
 		}
 	})
 	owned.Children.Iterate(func(step fieldpath.PathElement) {
-		below, _ := owned.Children.Get(step)
-		changed = changed || changedIn(below, child(before, step), child(after, step))
+		ownedChildren, _ := owned.Children.Get(step)
+		changed = changed || changedIn(ownedChildren, child(before, step), child(after, step))
 	})
 	return changed
 }

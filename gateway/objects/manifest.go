@@ -41,7 +41,8 @@ var (
 		"foregroundDeletion", "orphan", "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection",
 		"batch.kubernetes.io/job-tracking", "service.kubernetes.io/load-balancer-cleanup",
 	}
-	// serverFieldsByKind lists extra fields to remove from the manifests of certain kinds. Its keys are "kind/API group".
+	// serverFieldsByKind lists extra fields to remove from the manifests of certain kinds. Its keys are "kind/API
+	// group".
 	serverFieldsByKind = map[string][][]string{
 		"Namespace/": {{"spec"}},
 		"Pod/":       {{"spec", "nodeName"}},
@@ -56,14 +57,14 @@ var (
 // Manifest returns a copy of obj that "kubectl apply" can use to create or update the object.
 func Manifest(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	obj = obj.DeepCopy()
-	headless, _, _ := unstructured.NestedString(obj.Object, "spec", "clusterIP")
+	clusterIP, _, _ := unstructured.NestedString(obj.Object, "spec", "clusterIP")
 	for _, f := range slices.Concat(serverFields, serverFieldsByKind[kindOf(obj)]) {
 		unstructured.RemoveNestedField(obj.Object, f...)
 	}
 	switch kindOf(obj) {
 	case "Service/":
-		if headless == "None" {
-			_ = unstructured.SetNestedField(obj.Object, headless, "spec", "clusterIP") // This cannot fail, because spec exists.
+		if clusterIP == "None" {
+			_ = unstructured.SetNestedField(obj.Object, clusterIP, "spec", "clusterIP") // This cannot fail, because spec exists.
 		}
 	case "Secret/":
 		if obj.Object["type"] == string(corev1.SecretTypeServiceAccountToken) {
@@ -114,14 +115,15 @@ func cleanJob(obj *unstructured.Unstructured) {
 		return
 	}
 	unstructured.RemoveNestedField(obj.Object, "spec", "selector")
-	for _, at := range [][]string{{"metadata", "labels"}, {"spec", "template", "metadata", "labels"}} {
+	for _, path := range [][]string{{"metadata", "labels"}, {"spec", "template", "metadata", "labels"}} {
 		for _, name := range jobLabels {
-			unstructured.RemoveNestedField(obj.Object, append(slices.Clone(at), name)...)
+			unstructured.RemoveNestedField(obj.Object, append(slices.Clone(path), name)...)
 		}
 	}
 }
 
-// tokenVolumePrefix is the name prefix of a service account's token volume. Kubernetes adds this volume to each new Pod.
+// tokenVolumePrefix is the name prefix of a service account's token volume. Kubernetes adds this volume to each new
+// Pod.
 const tokenVolumePrefix = "kube-api-access-"
 
 func cleanPod(obj *unstructured.Unstructured) {
@@ -138,8 +140,8 @@ func cleanPod(obj *unstructured.Unstructured) {
 	delete(spec, "ephemeralContainers") // A Pod cannot be created with ephemeral containers.
 }
 
-func dropToken(in map[string]any, list string) {
-	all, ok := in[list].([]any)
+func dropToken(parent map[string]any, list string) {
+	all, ok := parent[list].([]any)
 	if !ok {
 		return
 	}
@@ -149,9 +151,9 @@ func dropToken(in map[string]any, list string) {
 		return strings.HasPrefix(name, tokenVolumePrefix)
 	})
 	if len(all) == 0 {
-		delete(in, list)
+		delete(parent, list)
 	} else {
-		in[list] = all
+		parent[list] = all
 	}
 }
 

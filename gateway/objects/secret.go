@@ -9,7 +9,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 )
 
-// secretPlaceholder is the placeholder that is shown instead of a Secret's data.
+// secretPlaceholder is shown instead of a Secret's data.
 const secretPlaceholder = "***"
 
 // IsSecret reports whether an object is a Secret.
@@ -56,8 +56,8 @@ func secretFields(obj *unstructured.Unstructured) [3]map[string]any {
 
 // forEachHidden calls fn for each value fields[i][name] that must be hidden. fields comes from secretFields.
 func forEachHidden(fields [3]map[string]any, fn func(i int, name string)) {
-	for i, in := range fields {
-		for name := range in {
+	for i, values := range fields {
+		for name := range values {
 			if i < 2 || holdsCopy(name) {
 				fn(i, name)
 			}
@@ -69,34 +69,34 @@ func forEachHidden(fields [3]map[string]any, fn func(i int, name string)) {
 // objects unchanged.
 func RedactSecret(obj *unstructured.Unstructured) {
 	fields := secretFields(obj)
-	forEachHidden(fields, func(in int, name string) {
-		text, _ := fields[in][name].(string)
+	forEachHidden(fields, func(i int, name string) {
+		text, _ := fields[i][name].(string)
 		n := len(text)
-		if data, err := base64.StdEncoding.DecodeString(text); err == nil && in == 0 {
+		if data, err := base64.StdEncoding.DecodeString(text); err == nil && i == 0 {
 			n = len(data)
 		}
-		fields[in][name] = fmt.Sprintf("%s (%d bytes)", secretPlaceholder, n)
+		fields[i][name] = fmt.Sprintf("%s (%d bytes)", secretPlaceholder, n)
 	})
 }
 
 // redactSecretPair hides the values in two versions of a Secret. The placeholders still show which values differ.
 func redactSecretPair(before, after *unstructured.Unstructured) {
 	b, a := secretFields(before), secretFields(after)
-	forEachHidden(b, func(in int, name string) {
-		was := b[in][name]
-		is, both := a[in][name]
+	forEachHidden(b, func(i int, name string) {
+		oldValue := b[i][name]
+		newValue, inBoth := a[i][name]
 		switch {
-		case both && reflect.DeepEqual(was, is):
-			b[in][name], a[in][name] = secretPlaceholder, secretPlaceholder
-		case both:
-			b[in][name], a[in][name] = secretPlaceholder+" (before)", secretPlaceholder+" (after)"
+		case inBoth && reflect.DeepEqual(oldValue, newValue):
+			b[i][name], a[i][name] = secretPlaceholder, secretPlaceholder
+		case inBoth:
+			b[i][name], a[i][name] = secretPlaceholder+" (before)", secretPlaceholder+" (after)"
 		default:
-			b[in][name] = secretPlaceholder
+			b[i][name] = secretPlaceholder
 		}
 	})
-	forEachHidden(a, func(in int, name string) {
-		if _, both := b[in][name]; !both {
-			a[in][name] = secretPlaceholder
+	forEachHidden(a, func(i int, name string) {
+		if _, inBoth := b[i][name]; !inBoth {
+			a[i][name] = secretPlaceholder
 		}
 	})
 }

@@ -28,7 +28,7 @@ type caller struct {
 // directAuthenticator authenticates users of the store who connect without kube-apiserver.
 type directAuthenticator struct{ *Config }
 
-// remoteUserHeader is the header that holds the client's user name in a request that kube-apiserver has proxied.
+// remoteUserHeader holds the client's user name in a request that kube-apiserver has proxied.
 const remoteUserHeader = "X-Remote-User"
 
 // errAnonymous is returned for a direct request without credentials if Config.Kubeconfig is set. Serving such a request
@@ -41,11 +41,11 @@ func (d directAuthenticator) identify(r *http.Request) (gateway.Caller, error) {
 	if err := d.Verify(r); err != nil {
 		return gateway.Caller{}, err
 	}
-	who, err := d.Caller(r)
-	if err == nil && d.Kubeconfig != "" && !who.IsKnown(r) {
+	by, err := d.Caller(r)
+	if err == nil && d.Kubeconfig != "" && !by.IsKnown(r) {
 		err = errAnonymous
 	}
-	return who, err
+	return by, err
 }
 
 // refuseForeignPages refuses cross-site requests. Otherwise any web page could open a WebSocket with its visitor's
@@ -100,43 +100,43 @@ func (d directAuthenticator) AuthenticateRequest(r *http.Request) (*authenticato
 	if r.Context().Value(badLoginKey{}) != nil {
 		return nil, false, nil
 	}
-	who, err := d.identify(r)
+	by, err := d.identify(r)
 	switch {
 	case users.IsLoginUnavailable(err):
 		return nil, false, errLoginUnavailable
 	case err != nil:
 		return nil, false, nil //nolint:nilerr // The credentials are bad, which k8s.io/apiserver need not log.
 	}
-	name := who.User()
+	name := by.User()
 	if name == "" {
 		name = user.Anonymous // Authentication is off.
 	}
-	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, who, who.MaySeeValues(r)}}, true, nil
+	return &authenticator.Response{User: &caller{user.DefaultInfo{Name: name, Groups: []string{user.AllAuthenticated}}, by, by.MaySeeValues(r)}}, true, nil
 }
 
 // readOnly returns an authorizer that denies all writes. The authorizer lets Pebbledash users read, because the
 // handlers check their permissions later. If a Kubernetes user wants to read, the fallback authorizer decides. A nil
 // fallback denies the read.
 func readOnly(fallback authorizer.Authorizer) authorizer.Authorizer {
-	return authorizer.AuthorizerFunc(func(ctx context.Context, what authorizer.Attributes) (authorizer.Decision, string, error) {
-		if !what.IsReadOnly() {
+	return authorizer.AuthorizerFunc(func(ctx context.Context, attributes authorizer.Attributes) (authorizer.Decision, string, error) {
+		if !attributes.IsReadOnly() {
 			return authorizer.DecisionDeny, "this API is read-only", nil
 		}
-		if _, ok := what.GetUser().(*caller); ok {
+		if _, ok := attributes.GetUser().(*caller); ok {
 			return authorizer.DecisionAllow, "", nil
 		}
 		if fallback == nil {
 			return authorizer.DecisionDeny, "", nil
 		}
-		return fallback.Authorize(ctx, what)
+		return fallback.Authorize(ctx, attributes)
 	})
 }
 
 // mayRead reports whether the caller may see the resource that o describes. It checks only Pebbledash users, because
 // kube-apiserver has already authorized Kubernetes users.
 func (c *counter) mayRead(ctx context.Context, o object) bool {
-	who, _ := request.UserFrom(ctx)
-	by, ok := who.(*caller)
+	userInfo, _ := request.UserFrom(ctx)
+	by, ok := userInfo.(*caller)
 	if !ok {
 		return true
 	}

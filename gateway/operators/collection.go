@@ -65,12 +65,12 @@ func (c *collection) list(ctx context.Context) ([]object, uint64, error) {
 }
 
 func (c *collection) refreshLocked(ctx context.Context) error {
-	now, err := c.load(ctx)
+	current, err := c.load(ctx)
 	if err != nil {
 		return err
 	}
 	seen := map[string]bool{}
-	for _, o := range now {
+	for _, o := range current {
 		seen[o.GetName()] = true
 		if before := c.objects[o.GetName()]; before != nil {
 			o.SetResourceVersion(before.GetResourceVersion())

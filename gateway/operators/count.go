@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// Counting all keys is expensive, so the server rests between counts. It rests countIntervalFactor times as long as the last
-	// count took. After a successful count, it rests for at least minCountInterval.
+	// Counting all keys is expensive, so the server waits between counts. It waits countIntervalFactor times as long as
+	// the last count took. After a successful count, it waits for at least minCountInterval.
 	countIntervalFactor = 30
 	minCountInterval    = 10 * time.Second
 	// maxShares is how many namespaces and how many field managers are shown for each resource.
@@ -120,17 +120,17 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	var prevVer mvcc.Version
 	err := c.source.EachVersion(ctx, func(v *mvcc.Version) error {
 		isNewest := !bytes.Equal(v.Key, prevVer.Key)
-		isThere, isOld := isNewest && !v.Tombstone, !isNewest && !v.Tombstone && prevVer.Rev.Main >= since
+		isLive, isOld := isNewest && !v.Tombstone, !isNewest && !v.Tombstone && prevVer.Rev.Main >= since
 		isWrite := v.Rev.Main >= since
-		if isThere || isOld || isWrite {
+		if isLive || isOld || isWrite {
 			t, namespace := c.tally(tallies, v.Key, since)
 			size := int64(len(v.Key) + len(v.Value))
 			manager := ""
-			if !v.Tombstone && (isThere || isWrite) {
+			if !v.Tombstone && (isLive || isWrite) {
 				manager = objects.LastManager(v.Value)
 			}
 			shares := [...]*v1alpha1.Share{share(t.namespaces, namespace), share(t.managers, manager)}
-			if isThere {
+			if isLive {
 				t.status.Keys++
 				t.status.Bytes += size
 			}
@@ -138,7 +138,7 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 				t.status.Writes++
 			}
 			for _, s := range shares {
-				if s != nil && isThere {
+				if s != nil && isLive {
 					s.Keys++
 					s.Bytes += size
 				}

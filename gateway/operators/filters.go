@@ -133,7 +133,7 @@ func withLimits(next http.Handler, n int) http.Handler {
 		default:
 			// Serve administrators even without a seat. kube-apiserver probes this API as an administrator, and marks
 			// the APIService unavailable if a probe fails.
-			if who, ok := request.UserFrom(ctx); !ok || !slices.Contains(who.GetGroups(), user.SystemPrivilegedGroup) {
+			if userInfo, ok := request.UserFrom(ctx); !ok || !slices.Contains(userInfo.GetGroups(), user.SystemPrivilegedGroup) {
 				w.Header().Set("Retry-After", "1")
 				http.Error(w, "too many requests; try again later", http.StatusTooManyRequests)
 				return

@@ -81,7 +81,8 @@ func TestRequestLimits(t *testing.T) {
 	})
 }
 
-// TestStalledClient checks that a client cannot keep its seat by not reading, or by not sending the body that it announced.
+// TestStalledClient checks that a client cannot keep its seat by not reading, or by not sending the body that it
+// announced.
 func TestStalledClient(t *testing.T) {
 	for _, bodyBytes := range []int{0, 1} {
 		synctest.Test(t, func(t *testing.T) {

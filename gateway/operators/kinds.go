@@ -50,8 +50,8 @@ func (k *kind) ConvertToTable(_ context.Context, in runtime.Object, options runt
 		table.ColumnDefinitions = k.columns
 	}
 	row := func(o runtime.Object) error {
-		if one, ok := o.(object); ok {
-			cells := k.cells(one)
+		if obj, ok := o.(object); ok {
+			cells := k.cells(obj)
 			for i, cell := range cells {
 				if text, ok := cell.(string); ok {
 					cells[i] = terminal.EscapeLine(text) // kubectl escapes only some control characters.

@@ -27,14 +27,14 @@ func objectRefOf(prefix route.Prefix, key []byte) *objectRef {
 
 // keys returns the key range that r selects, in the form of an etcd Range request.
 func (r objectRef) keys(prefix route.Prefix) (key, end []byte) {
-	folder := strings.TrimSuffix(string(prefix), "/")
+	keyPrefix := strings.TrimSuffix(string(prefix), "/")
 	for _, part := range []string{r.path, r.namespace} {
 		if part != "" {
-			folder += "/" + part
+			keyPrefix += "/" + part
 		}
 	}
 	if r.name != "" {
-		return []byte(folder + "/" + r.name), nil
+		return []byte(keyPrefix + "/" + r.name), nil
 	}
-	return []byte(folder + "/"), append([]byte(folder), '/'+1)
+	return []byte(keyPrefix + "/"), append([]byte(keyPrefix), '/'+1)
 }

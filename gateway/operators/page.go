@@ -76,8 +76,8 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 		rest := member.VersionsRequest{Key: q.after.Key, From: member.Moment{Revision: q.after.Revision}, To: q.to, Visible: p.visible}
 		begin := func(h *member.VersionsHead) error {
 			// h describes a single key, but p.begin applies h to the whole list. If the history is disabled for that
-			// key's resource (h.Partly), h.Since is too recent for other resources. So clear h.Since if the list covers
-			// all resources.
+			// key's resource (h.PartlyDisabled), h.Since is too recent for other resources. So clear h.Since if the
+			// list covers all resources.
 			if h.PartlyDisabled && q.path == "" {
 				h.Since, h.SinceTime = 0, time.Time{}
 			}
@@ -108,22 +108,22 @@ func (s *versions) read(ctx context.Context, q *query) (*v1alpha1.ObjectVersionL
 // versionsRequest builds the VersionsRequest for the query's key range.
 func (p *page) versionsRequest() member.VersionsRequest {
 	r := member.VersionsRequest{From: p.from, To: p.to, ChangedOnly: p.changed, SmallBatches: p.limit <= maxSmallPageVersions, Visible: p.visible}
-	at := objectRef{path: p.path, namespace: p.namespace, name: p.name}
+	ref := objectRef{path: p.path, namespace: p.namespace, name: p.name}
 	switch {
 	case p.path == "":
-		r.Namespace, at = p.namespace, objectRef{}
+		r.Namespace, ref = p.namespace, objectRef{}
 	case p.namespace == "" && objects.ScopeOf(p.path) != objects.ClusterWide:
 		// Without a namespace, the name does not identify a single key. Scan the whole resource.
-		at.name = ""
+		ref.name = ""
 	}
-	r.Key, r.End = at.keys(p.cfg.Prefix)
+	r.Key, r.End = ref.keys(p.cfg.Prefix)
 	return r
 }
 
 // visible reports whether key matches the query and is readable by the user. The scan skips all other keys, so they
 // cannot leak through the page's continue token.
 func (p *page) visible(key []byte) (bool, error) {
-	if at := objectRefOf(p.cfg.Prefix, key); at == nil || !p.wants(at) {
+	if ref := objectRefOf(p.cfg.Prefix, key); ref == nil || !p.wants(ref) {
 		return false, nil
 	}
 	return p.mayRead(key)
@@ -166,24 +166,24 @@ func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 
 // toObjectVersion converts v to the API's type. matchesLabels is true if v or the previous version matches the label
 // selector.
-func (p *page) toObjectVersion(v *member.PastVersion, at *objectRef) (item *v1alpha1.ObjectVersion, matchesLabels bool, err error) {
+func (p *page) toObjectVersion(v *member.PastVersion, ref *objectRef) (item *v1alpha1.ObjectVersion, matchesLabels bool, err error) {
 	version := &historypb.Version{
 		Key: v.Key, Value: v.Value, Revision: v.Rev.Main, Version: v.Head.Version, CreateRevision: v.Head.Create, Deleted: v.Tombstone,
 	}
 	if !v.Time.IsZero() {
 		version.Time = v.Time.UnixMilli()
 	}
-	told := p.describer.Describe(version)
-	resource := p.authorizer.resource(at.path).String()
+	record := p.describer.Describe(version)
+	resource := p.authorizer.resource(ref.path).String()
 	if resource == allResources.String() {
-		resource = strings.ReplaceAll(at.path, "/", ".")
+		resource = strings.ReplaceAll(ref.path, "/", ".")
 	}
 	item = &v1alpha1.ObjectVersion{
-		Resource: resource, ObjectName: at.name, Revision: v.Rev.Main, Time: microTime(v.Time),
-		CreateRevision: v.Head.Create, Version: v.Head.Version, Change: told.Summary(),
+		Resource: resource, ObjectName: ref.name, Revision: v.Rev.Main, Time: microTime(v.Time),
+		CreateRevision: v.Head.Create, Version: v.Head.Version, Change: record.Summary(),
 	}
-	item.Namespace, item.Name = at.namespace, fmt.Sprintf("%s:%s:%d", resource, at.name, v.Rev.Main)
-	item.By, item.Authors = told.Managers(), v1alpha1.FromProto(told.Authors)
+	item.Namespace, item.Name = ref.namespace, fmt.Sprintf("%s:%s:%d", resource, ref.name, v.Rev.Main)
+	item.By, item.Authors = record.Managers(), v1alpha1.FromProto(record.Authors)
 	matchesLabels = p.selector == nil || p.selector.Empty()
 	for _, obj := range []*unstructured.Unstructured{p.describer.Before, p.describer.Object} {
 		matchesLabels = matchesLabels || obj != nil && p.selector.Matches(labels.Set(obj.GetLabels()))

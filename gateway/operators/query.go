@@ -120,14 +120,14 @@ func moment(text string, now time.Time) (m member.Moment, err error) {
 
 // wants returns true if an object matches the query. Every scanned object needs this check, because a client can forge
 // a continue token to make the scan start outside the query's key range.
-func (q *query) wants(at *objectRef) bool {
+func (q *query) wants(ref *objectRef) bool {
 	switch {
-	case q.path == "" && historyclient.IsHeartbeat("", at.path),
-		q.path != "" && q.path != at.path,
-		q.name != "" && q.name != at.name:
+	case q.path == "" && historyclient.IsHeartbeat("", ref.path),
+		q.path != "" && q.path != ref.path,
+		q.name != "" && q.name != ref.name:
 		return false
-	case q.namespace == "" || q.namespace == at.namespace:
+	case q.namespace == "" || q.namespace == ref.namespace:
 		return true
 	}
-	return at.path == namespacesPath && at.name == q.namespace
+	return ref.path == namespacesPath && ref.name == q.namespace
 }

@@ -97,13 +97,13 @@ func (rt *router) addResources(resources map[string]rest.Storage) error {
 	// /apis lists the API groups. If the client asks for aggregated discovery, the response also lists each group's
 	// resources.
 	address := discovery.DefaultAddresses{DefaultAddress: "localhost:443"} // Discovery needs an address, but clients ignore it.
-	short := discovery.NewRootAPIsHandler(address, rt.codecs)
-	short.AddGroup(group)
-	full := aggregated.NewResourceManager("apis")
-	full.AddGroupVersion(gv.Group, apidiscoveryv2.APIVersionDiscovery{
+	groupsHandler := discovery.NewRootAPIsHandler(address, rt.codecs)
+	groupsHandler.AddGroup(group)
+	aggregatedHandler := aggregated.NewResourceManager("apis")
+	aggregatedHandler.AddGroupVersion(gv.Group, apidiscoveryv2.APIVersionDiscovery{
 		Version: gv.Version, Resources: installed, Freshness: apidiscoveryv2.DiscoveryFreshnessCurrent,
 	})
-	rt.services.Add(aggregated.WrapAggregatedDiscoveryToHandler(short, full, nil).GenerateWebService("/apis", metav1.APIGroupList{}))
+	rt.services.Add(aggregated.WrapAggregatedDiscoveryToHandler(groupsHandler, aggregatedHandler, nil).GenerateWebService("/apis", metav1.APIGroupList{}))
 	return nil
 }
 

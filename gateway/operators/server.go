@@ -97,17 +97,17 @@ func New(cfg Config) (*Server, error) {
 
 func (s *Server) build(cfg *Config) error {
 	g := &gate{s.direct, readOnly(nil)}
-	mayRead := newVersionAuthorizer(cfg.Prefix, nil)
+	versionAuth := newVersionAuthorizer(cfg.Prefix, nil)
 	if cfg.Kubeconfig != "" {
 		k, err := delegate(s.ctx, cfg.Kubeconfig, cfg.Logger)
 		if err != nil {
 			return err
 		}
 		g = &gate{union.New(k.authenticator, s.direct), readOnly(k.authorizer)}
-		mayRead.kube = k.authorizer
+		versionAuth.kube = k.authorizer
 	}
 	s.counter = &counter{lifetime: s.ctx, source: cfg.Source, routes: cfg.Routes, prefix: cfg.Prefix, clock: cfg.Clock}
-	rt, err := newRouter(s.ctx, storages(cfg, g, mayRead, s.counter))
+	rt, err := newRouter(s.ctx, storages(cfg, g, versionAuth, s.counter))
 	if err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ func (s *Server) build(cfg *Config) error {
 	return nil
 }
 
-func storages(cfg *Config, g *gate, mayRead *versionAuthorizer, count *counter) map[string]rest.Storage {
+func storages(cfg *Config, g *gate, versionAuth *versionAuthorizer, count *counter) map[string]rest.Storage {
 	// Start at the current time, so that resource versions keep growing across restarts.
 	first := uint64(cfg.Clock.Now().UnixMilli())
 	all := map[string]rest.Storage{}
@@ -127,7 +127,7 @@ func storages(cfg *Config, g *gate, mayRead *versionAuthorizer, count *counter) 
 		s.clock, s.gate = cfg.Clock, g
 		all[s.plural] = s
 	}
-	v := &versions{kind: objectVersions(cfg.Clock.Now), cfg: cfg, authorizer: mayRead}
+	v := &versions{kind: objectVersions(cfg.Clock.Now), cfg: cfg, authorizer: versionAuth}
 	all[v.plural] = v
 	return all
 }

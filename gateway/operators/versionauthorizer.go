@@ -52,12 +52,12 @@ func (a *versionAuthorizer) resource(path string) schema.GroupResource {
 // check returns an error if the user lacks permission to read the resource or object that q asks for. On success it
 // returns a filter, which reports whether the user may read a given key.
 func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(key []byte) (bool, error), err error) {
-	who, ok := request.UserFrom(ctx)
+	info, ok := request.UserFrom(ctx)
 	if !ok {
 		return nil, apierrors.NewUnauthorized("the request has no authenticated user")
 	}
 	named, allowed := objectRef{path: q.path, namespace: q.namespace, name: q.name}, q.path == ""
-	if by, ok := who.(*caller); ok {
+	if by, ok := info.(*caller); ok {
 		if !by.seesValues {
 			return nil, apierrors.NewForbidden(v1alpha1.GroupVersion.WithResource("objectversions").GroupResource(), "",
 				errors.New("unauthenticated clients can read objects only through localhost; "+
@@ -72,7 +72,7 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 			return ok, nil
 		}
 	} else {
-		by := &kubeUser{versionAuthorizer: a, userInfo: who, decisions: map[objectRef]bool{}}
+		by := &kubeUser{versionAuthorizer: a, userInfo: info, decisions: map[objectRef]bool{}}
 		visible = func(key []byte) (bool, error) {
 			return by.mayReadAny(ctx, q.enclosingRefs(objectRefOf(a.prefix, key))...)
 		}
@@ -89,23 +89,23 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 
 // enclosingRefs returns the scopes in which to check the user's permission to read an object. For a Pod, these might be
 // "all Pods" and "the Pods in its namespace". Permission in one scope is enough.
-func (q *query) enclosingRefs(at *objectRef) (all []objectRef) {
-	if at == nil {
+func (q *query) enclosingRefs(ref *objectRef) (all []objectRef) {
+	if ref == nil {
 		return nil
 	}
 	// Put the widest scope first. Permission checks are cached, so one check of "all Pods" can serve for every Pod.
-	wide := objectRef{path: at.path}
+	wide := objectRef{path: ref.path}
 	if q.name != "" {
-		wide.name = at.name
+		wide.name = ref.name
 	}
 	if q.namespace == "" {
 		all = append(all, wide)
 	}
 	switch {
-	case at.namespace != "":
-		all = append(all, objectRef{path: at.path, namespace: at.namespace, name: wide.name})
-	case at.path == namespacesPath:
-		all = append(all, *at)
+	case ref.namespace != "":
+		all = append(all, objectRef{path: ref.path, namespace: ref.namespace, name: wide.name})
+	case ref.path == namespacesPath:
+		all = append(all, *ref)
 	}
 	return all
 }
@@ -124,19 +124,19 @@ type kubeUser struct {
 // mayReadAny reports whether the user may read any of refs. It fails if kube-apiserver does not answer, so that a list
 // never silently omits objects.
 func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, error) {
-	for _, at := range refs {
-		allowed, ok := u.decisions[at]
+	for _, ref := range refs {
+		allowed, ok := u.decisions[ref]
 		if !ok {
 			if len(u.decisions) == maxReviews {
 				return false, apierrors.NewBadRequest("the request needs permission checks in too many namespaces; " +
 					"narrow it to a namespace or a resource")
 			}
-			decision, _, err := u.kube.Authorize(ctx, u.attributes(at))
+			decision, _, err := u.kube.Authorize(ctx, u.attributes(ref))
 			if err != nil {
 				return false, err
 			}
 			allowed = decision == authorizer.DecisionAllow
-			u.decisions[at] = allowed
+			u.decisions[ref] = allowed
 		}
 		if allowed {
 			return true, nil
@@ -146,17 +146,17 @@ func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, err
 }
 
 // attributes returns the input for kube-apiserver's authorizer: a request by the user to read the given scope.
-func (u *kubeUser) attributes(at objectRef) authorizer.AttributesRecord {
-	resource := u.resource(at.path)
+func (u *kubeUser) attributes(ref objectRef) authorizer.AttributesRecord {
+	resource := u.resource(ref.path)
 	a := authorizer.AttributesRecord{
-		User: u.userInfo, Verb: "list", Namespace: at.namespace, APIGroup: resource.Group, APIVersion: "*", Resource: resource.Resource,
+		User: u.userInfo, Verb: "list", Namespace: ref.namespace, APIGroup: resource.Group, APIVersion: "*", Resource: resource.Resource,
 		ResourceRequest: true,
 	}
-	if at.name != "" {
-		a.Verb, a.Name = "get", at.name
+	if ref.name != "" {
+		a.Verb, a.Name = "get", ref.name
 	}
-	if at.path == namespacesPath {
-		a.Namespace = at.name // kube-apiserver authorizes the Namespace "x" as an object in namespace x.
+	if ref.path == namespacesPath {
+		a.Namespace = ref.name // kube-apiserver authorizes the Namespace "x" as an object in namespace x.
 	}
 	return a
 }

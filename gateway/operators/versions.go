@@ -99,10 +99,10 @@ func (s *versions) List(ctx context.Context, options *internalversion.ListOption
 }
 
 func asStatus(err error) error {
-	var known apierrors.APIStatus
+	var apiStatus apierrors.APIStatus
 	switch {
-	case errors.As(err, &known):
-		return &apierrors.StatusError{ErrStatus: known.Status()} // k8s.io/apiserver does not unwrap errors.
+	case errors.As(err, &apiStatus):
+		return &apierrors.StatusError{ErrStatus: apiStatus.Status()} // k8s.io/apiserver does not unwrap errors.
 	case errors.Is(err, member.ErrNoTimestamps), errors.Is(err, member.ErrFromAfterTo), errors.Is(err, mvcc.ErrFutureRevision):
 		return apierrors.NewBadRequest(err.Error())
 	case errors.Is(err, rpctypes.ErrGRPCCorrupt):

@@ -29,8 +29,8 @@ func (s *storage) Watch(ctx context.Context, options *internalversion.ListOption
 			first = nil // The client wants only later changes.
 		}
 	} else {
-		version, bad := strconv.ParseUint(options.ResourceVersion, 10, 64)
-		if bad != nil {
+		version, parseErr := strconv.ParseUint(options.ResourceVersion, 10, 64)
+		if parseErr != nil {
 			return nil, apierrors.NewBadRequest("the resource version is not a number")
 		}
 		first, w.version, err = s.collection.since(ctx, version)
@@ -76,8 +76,8 @@ func (w *watcher) run(ctx context.Context, events []watch.Event) {
 	defer close(w.events)
 	if err := w.follow(ctx, events); err != nil && ctx.Err() == nil {
 		status := apierrors.NewInternalError(err).Status()
-		if known, ok := err.(apierrors.APIStatus); ok {
-			status = known.Status()
+		if apiStatus, ok := err.(apierrors.APIStatus); ok {
+			status = apiStatus.Status()
 		}
 		w.send(ctx, watch.Event{Type: watch.Error, Object: &status})
 	}

@@ -60,12 +60,12 @@ func explainField(path string, value any, word []byte) string {
 
 // excerpt returns the word and its surrounding text on one line. It returns "" if text does not contain the word.
 func excerpt(text string, word []byte) string {
-	const around = 30
+	const contextBytes = 30
 	i := bytes.Index(lowerASCII(nil, []byte(text)), word)
 	if i < 0 {
 		return ""
 	}
-	from, to := max(0, i-around), min(len(text), i+len(word)+around)
+	from, to := max(0, i-contextBytes), min(len(text), i+len(word)+contextBytes)
 	part := strings.Join(strings.Fields(strings.ToValidUTF8(text[from:to], "")), " ")
 	if from > 0 {
 		part = "…" + part

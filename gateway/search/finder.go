@@ -33,11 +33,11 @@ type finder struct {
 func (f *finder) run(ctx context.Context, q Query, visible Visible) (err error) {
 	var paths []string
 	for kind := range strings.FieldsFuncSeq(q.Kinds, func(r rune) bool { return r == ',' || r == ' ' }) {
-		some, err := f.Searcher.resources(ctx, kind, visible)
+		kindPaths, err := f.Searcher.resources(ctx, kind, visible)
 		if err != nil {
 			return err
 		}
-		paths = append(paths, some...)
+		paths = append(paths, kindPaths...)
 	}
 	if f.matcher, err = newMatcher(q, paths); err != nil {
 		return err
@@ -61,22 +61,22 @@ func (f *finder) span(paths []string, namespace string) (key, end []byte) {
 	if len(paths) == 0 {
 		return []byte{0}, []byte{0}
 	}
-	var folders []string
+	var prefixes []string
 	for _, path := range paths {
-		folders = append(folders, f.keyPrefix(path+"/"+namespace))
+		prefixes = append(prefixes, f.keyPrefix(path+"/"+namespace))
 	}
-	return []byte(slices.Min(folders)), prefixEnd(slices.Max(folders))
+	return []byte(slices.Min(prefixes)), prefixEnd(slices.Max(prefixes))
 }
 
 // consider adds the cursor's key to the response if it matches.
 func (f *finder) consider(c mvcc.Cursor) error {
 	key := c.Key()
-	below := key
+	shortKey := key
 	if f.ref.Path != nil {
 		// Strip --etcd-prefix. Otherwise a search for "registry" would match every key.
-		below = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:]
+		shortKey = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:]
 	}
-	decides := f.matcher.needsValue(below)
+	needsValue := f.matcher.needsValue(shortKey)
 	if len(f.matcher.missingWords) > 0 && isSecretKey(key, f.ref) {
 		return nil
 	}
@@ -84,17 +84,17 @@ func (f *finder) consider(c mvcc.Cursor) error {
 	isListed := isAfter && int64(len(f.found.Objects)) < cmp.Or(f.request.Limit, DefaultLimit) && f.responseBytes < maxResponseBytes
 	size := ValueSize(c)
 	var plain []byte
-	if decides || isListed {
+	if needsValue || isListed {
 		err := c.BorrowKV(&f.kv, false)
 		if err != nil {
 			return err
 		}
 		size = int64(len(f.kv.Value))
-		if plain, err = objects.Decompress(f.kv.Value); err != nil && decides {
+		if plain, err = objects.Decompress(f.kv.Value); err != nil && needsValue {
 			f.found.Unreadable++
 			return nil
 		}
-		if decides && !f.matcher.matches(plain) {
+		if needsValue && !f.matcher.matches(plain) {
 			return nil
 		}
 	}

@@ -59,17 +59,17 @@ func newMatcher(q Query, paths []string) (*matcher, error) {
 }
 
 // wants reports whether an object matches the query's resources, namespace and name.
-func (m *matcher) wants(at ObjectRef) bool {
-	if m.namespace != "" && string(at.Namespace) != m.namespace {
+func (m *matcher) wants(ref ObjectRef) bool {
+	if m.namespace != "" && string(ref.Namespace) != m.namespace {
 		return false
 	}
-	if m.paths != nil && !slices.ContainsFunc(m.paths, func(path string) bool { return path == string(at.Path) }) {
+	if m.paths != nil && !slices.ContainsFunc(m.paths, func(path string) bool { return path == string(ref.Path) }) {
 		return false
 	}
 	if len(m.name) == 0 {
 		return true
 	}
-	m.folded = lowerASCII(m.folded, at.Name)
+	m.folded = lowerASCII(m.folded, ref.Name)
 	return bytes.Contains(m.folded, m.name)
 }
 
@@ -110,8 +110,8 @@ func (m *matcher) matches(plain []byte) bool {
 }
 
 // isSecretKey reports whether key is the key of a Secret, under any --etcd-prefix.
-func isSecretKey(key []byte, at ObjectRef) bool {
-	return string(at.Path) == "secrets" || at.Path == nil && bytes.Contains(key, []byte("/secrets/"))
+func isSecretKey(key []byte, ref ObjectRef) bool {
+	return string(ref.Path) == "secrets" || ref.Path == nil && bytes.Contains(key, []byte("/secrets/"))
 }
 
 // isSecret reports whether a value holds a Kubernetes Secret, judging by its kind and not by its key.

@@ -28,11 +28,11 @@ type ObjectRef struct {
 
 // ObjectRefOf parses key. The result's fields share memory with key.
 func ObjectRefOf(prefix route.Prefix, key []byte) ObjectRef {
-	folder := prefix.ResourcePath(key)
-	if folder == nil {
+	keyPrefix := prefix.ResourcePath(key)
+	if keyPrefix == nil {
 		return ObjectRef{Name: key}
 	}
-	p := ObjectRef{Path: folder[len(strings.TrimSuffix(string(prefix), "/"))+1 : len(folder)-1], Name: key[len(folder):]}
+	p := ObjectRef{Path: keyPrefix[len(strings.TrimSuffix(string(prefix), "/"))+1 : len(keyPrefix)-1], Name: key[len(keyPrefix):]}
 	if namespace, name, ok := bytes.Cut(p.Name, []byte("/")); ok {
 		p.Namespace, p.Name = namespace, name
 	}
@@ -62,7 +62,7 @@ func (s *Searcher) keyPrefix(path string) string {
 }
 
 // prefixEnd returns the range end for a key prefix. The prefix must end with a slash.
-func prefixEnd(folder string) []byte { return append([]byte(folder[:len(folder)-1]), '/'+1) }
+func prefixEnd(prefix string) []byte { return append([]byte(prefix[:len(prefix)-1]), '/'+1) }
 
 // Resources resolves a kubectl resource name to storage paths, one for each API group with such a resource. It
 // fails with NotFound if the caller can see no such resource.
@@ -124,8 +124,8 @@ func (s *Searcher) customPaths(ctx context.Context, name string, visible Visible
 	needle := lowerASCII(nil, []byte(short))
 	var kv mvccpb.KeyValue
 	var folded []byte
-	folder := s.keyPrefix(definitionsPath)
-	err = s.scan(ctx, []byte(folder), prefixEnd(folder), visible, func(c mvcc.Cursor) error {
+	prefix := s.keyPrefix(definitionsPath)
+	err = s.scan(ctx, []byte(prefix), prefixEnd(prefix), visible, func(c mvcc.Cursor) error {
 		if err := c.BorrowKV(&kv, false); err != nil {
 			return err
 		}
@@ -148,14 +148,14 @@ func (s *Searcher) customPaths(ctx context.Context, name string, visible Visible
 
 // checkNamespace returns a NotFound error unless the caller can see the namespace or an object in it.
 func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visible) error {
-	inside := func(key []byte) (bool, error) {
-		at := ObjectRefOf(s.prefix, key)
-		if string(at.Namespace) != name && (string(at.Path) != "namespaces" || string(at.Name) != name) {
+	inNamespace := func(key []byte) (bool, error) {
+		ref := ObjectRefOf(s.prefix, key)
+		if string(ref.Namespace) != name && (string(ref.Path) != "namespaces" || string(ref.Name) != name) {
 			return false, nil
 		}
 		return visible(key)
 	}
-	switch err := s.scan(ctx, []byte(s.keyPrefix("")), prefixEnd(s.keyPrefix("")), inside, func(mvcc.Cursor) error { return errStop }); {
+	switch err := s.scan(ctx, []byte(s.keyPrefix("")), prefixEnd(s.keyPrefix("")), inNamespace, func(mvcc.Cursor) error { return errStop }); {
 	case errors.Is(err, errStop):
 		return nil
 	case err != nil:
