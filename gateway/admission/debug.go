@@ -47,9 +47,9 @@ func (l *Limiter) dump(to io.Writer) {
 	for _, r := range l.allResources() {
 		for c := range r.counts {
 			n := &r.counts[c]
-			if refused := n.totalRejected(); n.dispatched.Load()+n.waiting.Load()+refused > 0 {
+			if numRejected := n.totalRejected(); n.dispatched.Load()+n.waiting.Load()+numRejected > 0 {
 				fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%d\n", Class(c), r.name,
-					n.executing.Load(), n.seats.Load(), n.waiting.Load(), n.dispatched.Load(), refused)
+					n.executing.Load(), n.seats.Load(), n.waiting.Load(), n.dispatched.Load(), numRejected)
 			}
 		}
 	}
@@ -73,8 +73,8 @@ func (g *gate) dump(w io.Writer) map[flow]int {
 		if q.length > 0 || q.executing > 0 {
 			fmt.Fprintf(w, "%s\t%d\t%d\t%d\t%d\t%s\n", g.name, i, q.length, q.executing, q.seats, q.start)
 		}
-		for one := q.first; one != nil; one = one.next {
-			a := &one.ticket.arrival
+		for queued := q.first; queued != nil; queued = queued.next {
+			a := &queued.ticket.arrival
 			flows[flow{a.resource, nameOf(a.client)}]++
 		}
 	}

@@ -69,8 +69,8 @@ type fairQueues struct {
 	all [numQueues]queue
 	// busy is a bit mask of the queues that are not empty.
 	busy uint64
-	// virtualTime is the current virtual time, taken from the queue that was served last. An idle queue jumps forward to this
-	// time when it gets a request, so it cannot save up credit.
+	// virtualTime is the current virtual time, taken from the queue that was served last. An idle queue jumps forward
+	// to this time when it gets a request, so it cannot save up credit.
 	virtualTime time.Duration
 	// maxVirtualTime is the highest virtual time that any queue has reached.
 	maxVirtualTime time.Duration
@@ -119,8 +119,8 @@ func (f *fairQueues) push(w *waiter, flow uint64) bool {
 // first returns the waiting request that should run next, or nil if there is none. It does not remove the request.
 func (f *fairQueues) first() *waiter {
 	var first *waiter
-	for left := f.busy; left != 0; left &= left - 1 {
-		w := f.all[bits.TrailingZeros64(left)].first
+	for busyMask := f.busy; busyMask != 0; busyMask &= busyMask - 1 {
+		w := f.all[bits.TrailingZeros64(busyMask)].first
 		if first == nil || w.queue.start < first.queue.start ||
 			w.queue.start == first.queue.start && w.seq < first.seq {
 			first = w
@@ -170,10 +170,10 @@ func (f *fairQueues) remove(w *waiter) {
 
 // settle replaces the estimated charge for a finished request with its actual cost.
 func (f *fairQueues) settle(t queueCharge, seats int64, now time.Time) {
-	const weight = 16 // f.guess is a moving average, in which the newest duration counts for 1/16.
-	took := now.Sub(t.began)
+	const weight = 16 // The newest duration counts for 1/16 of f.durationEstimate.
+	elapsed := now.Sub(t.began)
 	t.queue.executing--
 	t.queue.seats -= seats
-	f.charge(t.queue, time.Duration(seats)*took-t.charged)
-	f.durationEstimate += (took - f.durationEstimate) / weight
+	f.charge(t.queue, time.Duration(seats)*elapsed-t.charged)
+	f.durationEstimate += (elapsed - f.durationEstimate) / weight
 }

@@ -119,11 +119,11 @@ func (g *gate) enqueue(w *waiter, a *arrival, h *Handoff) reason {
 	g.state.Add(oneWaiting)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	why := g.pushLocked(w, a)
-	if why != admitted {
+	outcome := g.pushLocked(w, a)
+	if outcome != admitted {
 		g.giveUpLocked(h)
 		g.rejected.Add(1)
-		return why
+		return outcome
 	}
 	g.waitingBytes.Add(a.bytes)
 	g.seatLocked(g.clock.Now(), h)
@@ -135,11 +135,11 @@ func (g *gate) pushLocked(w *waiter, a *arrival) reason {
 	if !g.fair.push(w, a.flow) {
 		return queueFull
 	}
-	room := maxWaitingBytes - g.waitingBytes.Load()
+	freeBytes := maxWaitingBytes - g.waitingBytes.Load()
 	if w.prev != nil {
-		room -= reservedBytes
+		freeBytes -= reservedBytes
 	}
-	if a.bytes > max(room, 0) {
+	if a.bytes > max(freeBytes, 0) {
 		g.fair.remove(w)
 		return bytesFull
 	}
@@ -147,7 +147,7 @@ func (g *gate) pushLocked(w *waiter, a *arrival) reason {
 }
 
 // dequeue removes a waiting request. It returns false if the request already has its seats.
-func (g *gate) dequeue(w *waiter, why reason, h *Handoff) bool {
+func (g *gate) dequeue(w *waiter, outcome reason, h *Handoff) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if w.queue == nil {
@@ -155,7 +155,7 @@ func (g *gate) dequeue(w *waiter, why reason, h *Handoff) bool {
 	}
 	g.fair.remove(w)
 	g.giveUpLocked(h)
-	if why == timeout {
+	if outcome == timeout {
 		g.rejected.Add(1)
 	} else {
 		g.cancelled.Add(1)

@@ -90,9 +90,9 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 			gauge(descSeats, n.seats.Load(), labels...)
 			gauge(descWaiting, n.waiting.Load(), labels...)
 			counter(descDispatched, n.dispatched.Load(), labels...)
-			for why := range n.rejected {
-				if refused := n.rejected[why].Load(); refused > 0 {
-					counter(descRejected, refused, append(labels, reasonNames[why])...)
+			for cause := range n.rejected {
+				if numRejected := n.rejected[cause].Load(); numRejected > 0 {
+					counter(descRejected, numRejected, append(labels, reasonNames[cause])...)
 				}
 			}
 		}

@@ -42,12 +42,12 @@ type counts struct {
 // resourceOf returns the resource of a key. It allocates only for a new resource.
 func (l *Limiter) resourceOf(key []byte) *resource {
 	name, _ := l.prefix.ResourceOf(key)
-	known := *l.resources.Load()
-	if r := known[string(name)]; r != nil {
+	resources := *l.resources.Load()
+	if r := resources[string(name)]; r != nil {
 		return r
 	}
 	// A real resource named "other" is not tracked separately. Its metric labels would collide with those of l.other.
-	if len(known) >= maxResources || !isSafeLabel(name) || string(name) == otherName {
+	if len(resources) >= maxResources || !isSafeLabel(name) || string(name) == otherName {
 		return l.other
 	}
 	return l.addResource(string(name), 0)
@@ -58,17 +58,17 @@ func (l *Limiter) resourceOf(key []byte) *resource {
 func (l *Limiter) addResource(name string, limit int) *resource {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	known := *l.resources.Load()
-	if r := known[name]; r != nil {
+	resources := *l.resources.Load()
+	if r := resources[name]; r != nil {
 		return r
 	}
 	r := &resource{name: name}
 	if limit > 0 {
 		r.gate = newGate("resource "+name, limit, l.clock)
 	}
-	grown := maps.Clone(known)
-	grown[name] = r
-	l.resources.Store(&grown)
+	updated := maps.Clone(resources)
+	updated[name] = r
+	l.resources.Store(&updated)
 	return r
 }
 
@@ -77,19 +77,19 @@ func (l *Limiter) addResource(name string, limit int) *resource {
 func (l *Limiter) Sweep() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	kept := maps.Clone(*l.resources.Load())
-	maps.DeleteFunc(kept, func(_ string, r *resource) bool {
-		var requests, present int64
+	resources := maps.Clone(*l.resources.Load())
+	maps.DeleteFunc(resources, func(_ string, r *resource) bool {
+		var requests, numActive int64
 		for class := range r.counts {
 			n := &r.counts[class]
 			requests += n.dispatched.Load() + n.totalRejected()
-			present += n.executing.Load() + n.waiting.Load()
+			numActive += n.executing.Load() + n.waiting.Load()
 		}
-		idle := requests == r.requestsAtSweep && present == 0
+		idle := requests == r.requestsAtSweep && numActive == 0
 		r.requestsAtSweep = requests
 		return idle && r.gate == nil
 	})
-	l.resources.Store(&kept)
+	l.resources.Store(&resources)
 }
 
 // isWhole reports whether a list that begins at the given key covers its whole resource.
@@ -107,15 +107,15 @@ func isSafeLabel(name []byte) bool {
 
 // allResources returns the resources, sorted by name.
 func (l *Limiter) allResources() []*resource {
-	known := *l.resources.Load()
-	list := slices.SortedFunc(maps.Values(known), func(a, b *resource) int { return cmp.Compare(a.name, b.name) })
+	resources := *l.resources.Load()
+	list := slices.SortedFunc(maps.Values(resources), func(a, b *resource) int { return cmp.Compare(a.name, b.name) })
 	return append(list, l.other)
 }
 
 func (c *counts) totalRejected() int64 {
 	var sum int64
-	for why := range c.rejected {
-		sum += c.rejected[why].Load()
+	for cause := range c.rejected {
+		sum += c.rejected[cause].Load()
 	}
 	return sum
 }

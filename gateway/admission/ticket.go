@@ -113,14 +113,14 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 		v.LeaveTo(&h)
 		return true
 	}
-	why := cancelled
+	outcome := cancelled
 	if timedOut {
-		why = timeout
+		outcome = timeout
 	}
-	v.recordWait(t.began, why)
+	v.recordWait(t.began, outcome)
 	// Remove the request from its queue. This fails if another goroutine has just given the request its seats. That
 	// goroutine will then see the cancellation and free the seats, in onSeated.
-	if g := v.gates[v.numEntered]; g.dequeue(&t.waiter, why, &h) {
+	if g := v.gates[v.numEntered]; g.dequeue(&t.waiter, outcome, &h) {
 		g.waitingBytes.Add(-t.arrival.bytes)
 		v.LeaveTo(&h)
 	}
@@ -130,17 +130,17 @@ func (t *Ticket) Cancel(timedOut bool) bool {
 // advanceLocked takes the request through its gates, until it is queued, refused or admitted.
 func (t *Ticket) advanceLocked(h *Handoff) {
 	v := &t.visit
-	why := admitted
+	outcome := admitted
 	if !v.tryGates() {
 		t.waiter = waiter{ticket: t, seats: v.seats[v.numEntered]}
-		if why = v.gates[v.numEntered].enqueue(&t.waiter, &t.arrival, h); why == admitted {
+		if outcome = v.gates[v.numEntered].enqueue(&t.waiter, &t.arrival, h); outcome == admitted {
 			return
 		}
 		v.LeaveTo(h)
 		t.err = rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	t.finished = true
-	v.recordWait(t.began, why)
+	v.recordWait(t.began, outcome)
 	if t.done != nil {
 		t.done <- struct{}{}
 	} else {

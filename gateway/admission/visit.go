@@ -14,7 +14,7 @@ type Visit struct {
 	resource     *resource
 	listEstimate *estimate
 	// gates lists the concurrency limits that the request must pass, in order. The request holds seats at
-	// gates[:entered].
+	// gates[:numEntered].
 	gates      [2]*gate
 	seats      [2]int64
 	charges    [2]queueCharge
@@ -119,13 +119,13 @@ func (v *Visit) AcquireProcessor(ctx context.Context) error {
 func (v *Visit) ReleaseProcessor() { <-v.limiter.cpuSem }
 
 // recordWait adds the outcome of a wait to the metrics.
-func (v *Visit) recordWait(began time.Time, why reason) {
+func (v *Visit) recordWait(began time.Time, outcome reason) {
 	n := &v.resource.counts[v.class]
 	n.waiting.Add(-1)
-	if waits := v.limiter.waits[v.class]; waits != nil && why == admitted {
+	if waits := v.limiter.waits[v.class]; waits != nil && outcome == admitted {
 		waits.Observe(v.limiter.clock.Since(began).Seconds())
 	}
-	if why != admitted {
-		n.rejected[why].Add(1)
+	if outcome != admitted {
+		n.rejected[outcome].Add(1)
 	}
 }

@@ -65,13 +65,13 @@ func (e *estimate) width(r *pb.RangeRequest) int {
 		}
 		keys = limit
 	}
-	walked := keys
+	scannedKeys := keys
 	if limit > 0 {
 		keys = min(keys, limit)
 	}
 	switch {
 	case r.CountOnly:
-		return int(1 + walked/seatKeys)
+		return int(1 + scannedKeys/seatKeys)
 	case r.KeysOnly:
 		size = keyBytes
 	case size == 0:

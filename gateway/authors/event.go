@@ -254,9 +254,9 @@ func (e *event) deletedItems(r *auditlog.Request, folder, selector string) (all 
 		return []*auditlog.Request{r}
 	}
 	for _, item := range items {
-		one := *r
-		one.Key, one.UID = folder+clip(item.Metadata.Name, maxKeyBytes), clip(item.Metadata.UID, maxTextBytes)
-		all = append(all, &one)
+		itemRequest := *r
+		itemRequest.Key, itemRequest.UID = folder+clip(item.Metadata.Name, maxKeyBytes), clip(item.Metadata.UID, maxTextBytes)
+		all = append(all, &itemRequest)
 	}
 	return all
 }

@@ -44,21 +44,21 @@ func (f Finder) Authors(before, after *historypb.Version) []*historypb.Author {
 		return nil
 	}
 	c := newChange(before, after)
-	var fitting, proven []*historypb.Author
+	var candidates, certainAuthors []*historypb.Author
 	for _, r := range slices.Concat(requests, collection) {
 		if m := c.match(r); m == certainMatch {
-			proven = append(proven, authorOf(r, true))
+			certainAuthors = append(certainAuthors, authorOf(r, true))
 		} else if m != noMatch {
-			fitting = append(fitting, authorOf(r, m == namedMatch))
+			candidates = append(candidates, authorOf(r, m == namedMatch))
 		}
 	}
 	switch {
-	case len(proven) > 0:
-		return mergeByUser(proven)
+	case len(certainAuthors) > 0:
+		return mergeByUser(certainAuthors)
 	case err != nil && (c.Deleted || c.marksDeletion || c.cur == nil || c.isCreation() && c.hasGeneratedName()):
 		return nil
 	}
-	return mergeByUser(fitting)
+	return mergeByUser(candidates)
 }
 
 func authorOf(r *auditlog.Request, exact bool) *historypb.Author {
@@ -69,7 +69,7 @@ func authorOf(r *auditlog.Request, exact bool) *historypb.Author {
 
 // mergeByUser merges authors that have the same user and impersonator. It clears the fields in which they differ.
 func mergeByUser(authors []*historypb.Author) (merged []*historypb.Author) {
-	common := func(a, b string) string {
+	keepIfEqual := func(a, b string) string {
 		if a != b {
 			return ""
 		}
@@ -82,7 +82,7 @@ func mergeByUser(authors []*historypb.Author) (merged []*historypb.Author) {
 			continue
 		}
 		m := merged[i]
-		m.Address, m.UserAgent, m.AuditId = common(m.Address, a.Address), common(m.UserAgent, a.UserAgent), common(m.AuditId, a.AuditId)
+		m.Address, m.UserAgent, m.AuditId = keepIfEqual(m.Address, a.Address), keepIfEqual(m.UserAgent, a.UserAgent), keepIfEqual(m.AuditId, a.AuditId)
 		if m.Exact = m.Exact || a.Exact; !slices.Equal(m.Groups, a.Groups) {
 			m.Groups = nil
 		}

@@ -163,8 +163,8 @@ func manifestOf(head *backuppb.Head) *backup.Manifest {
 // errCorruptAlarm has the code Unavailable, so that dial.First tries the next endpoint.
 var errCorruptAlarm = status.Error(codes.Unavailable, "the member has an active CORRUPT alarm")
 
-// hasCorruptAlarm reports whether the backup m was taken from a member that had a CORRUPT alarm. An alarm with member ID 0
-// applies to all members.
+// hasCorruptAlarm reports whether the backup m was taken from a member that had a CORRUPT alarm. An alarm with member
+// ID 0 applies to all members.
 func hasCorruptAlarm(m *backup.Manifest) bool {
 	return slices.ContainsFunc(m.Alarms, func(text string) bool {
 		var a pb.AlarmMember

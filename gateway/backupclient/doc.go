@@ -9,7 +9,7 @@
 //	full.go      takes a full backup: asks for a checkpoint, and receives its files
 //	changes.go   the Changes RPC: reads a change set, or confirms a mark
 //	hash.go      asks a member for its HashKV
-//	stall.go     time limits for a silent member
+//	stall.go     timeouts for a member that stops sending
 //	follower.go  Follower: resumes, takes the scheduled backups, and prunes
 //	segments.go  segmenter: the Follower's loop that stores a segment every few seconds
 //	metrics.go   the Follower's metrics

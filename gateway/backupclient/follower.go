@@ -18,9 +18,9 @@ import (
 const (
 	// maxBackoff bounds the pause after a failed backup.
 	maxBackoff = time.Minute
-	// minIntervalsBetweenBackups limits how often unscheduled backups are taken. Such a backup is needed when a compaction discards
-	// changes that were not copied yet. The backup starts at least minIntervalsBetweenBackups*FollowConfig.Interval after the start of
-	// the last successful backup. Scheduled backups are not delayed.
+	// minIntervalsBetweenBackups limits how often unscheduled backups are taken. Such a backup is needed when a
+	// compaction discards changes that were not copied yet. The backup starts at least this many times
+	// FollowConfig.Interval after the start of the last successful backup. Scheduled backups are not delayed.
 	minIntervalsBetweenBackups = 5
 )
 
@@ -93,11 +93,11 @@ func (f *Follower) HasCaughtUp() bool {
 // only if the repository does not match the configuration.
 func (f *Follower) Run(ctx context.Context) error {
 	var repository *backup.Repository
-	var due time.Duration
+	var untilNextBackup time.Duration
 	for pause := f.cfg.Interval; ; pause = min(2*pause, maxBackoff) {
 		var err error
 		if repository, err = backup.OpenOrCreate(ctx, f.cfg.Repository); err == nil {
-			due, err = f.resume(ctx, repository)
+			untilNextBackup, err = f.resume(ctx, repository)
 		}
 		if err == nil {
 			break
@@ -112,14 +112,14 @@ func (f *Follower) Run(ctx context.Context) error {
 	var segments sync.WaitGroup
 	defer segments.Wait()
 	segments.Go(func() { (&segmenter{Follower: f, repository: repository}).run(ctx) })
-	for pause := f.cfg.Interval; f.sleep(ctx, due, f.backupNeeded); {
+	for pause := f.cfg.Interval; f.sleep(ctx, untilNextBackup, f.backupNeeded); {
 		began := f.cfg.Clock.Now()
 		err := f.backUp(ctx, began)
 		if err == nil {
-			due, pause = f.cfg.IncrementalEvery-f.cfg.Clock.Since(began), f.cfg.Interval
+			untilNextBackup, pause = f.cfg.IncrementalEvery-f.cfg.Clock.Since(began), f.cfg.Interval
 		} else {
 			f.reportFailure(ctx, taskBackup, err)
-			due, pause = pause, min(2*pause, maxBackoff)
+			untilNextBackup, pause = pause, min(2*pause, maxBackoff)
 		}
 		// After a failed backup, prune only if the disk is full. Pruning would delete the files written so far, and we
 		// want the next attempt to reuse them.
@@ -127,8 +127,8 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.prune(ctx, repository)
 		}
 		if err == nil {
-			f.sleep(ctx, min(due, minIntervalsBetweenBackups*f.cfg.Interval-f.cfg.Clock.Since(began)), nil)
-			due = f.cfg.IncrementalEvery - f.cfg.Clock.Since(began)
+			f.sleep(ctx, min(untilNextBackup, minIntervalsBetweenBackups*f.cfg.Interval-f.cfg.Clock.Since(began)), nil)
+			untilNextBackup = f.cfg.IncrementalEvery - f.cfg.Clock.Since(began)
 		}
 	}
 	return nil

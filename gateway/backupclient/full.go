@@ -88,16 +88,16 @@ type receiver struct {
 }
 
 func (r *receiver) run(ctx context.Context, total uint64) error {
-	for left := total; left > 0; {
+	for remaining := total; remaining > 0; {
 		msg, err := r.recv()
 		if err != nil {
 			return err
 		}
 		files := msg.GetFiles().GetFiles()
-		if len(files) == 0 || uint64(len(files)) > left {
-			return fmt.Errorf("the server announced a batch of %d files, want 1 to %d", len(files), left)
+		if len(files) == 0 || uint64(len(files)) > remaining {
+			return fmt.Errorf("the server announced a batch of %d files, want 1 to %d", len(files), remaining)
 		}
-		left -= uint64(len(files))
+		remaining -= uint64(len(files))
 		if err := r.receive(ctx, files); err != nil {
 			return err
 		}
@@ -131,10 +131,10 @@ func (r *receiver) receive(ctx context.Context, announced []*backuppb.File) erro
 			return fmt.Errorf("the server announced file %q with a checksum of the wrong length (%d bytes)", f.Name, len(f.Sha256))
 		}
 		files[i] = backup.File{Name: f.Name, Size: int64(f.Size), SHA: backup.Sum(f.Sha256)}
-		switch has, err := r.to.TryReuse(ctx, files[i]); {
+		switch reused, err := r.to.TryReuse(ctx, files[i]); {
 		case err != nil:
 			return err
-		case has:
+		case reused:
 			r.progress.Bytes += files[i].Size
 		default:
 			wanted.Wanted = append(wanted.Wanted, uint32(i))

@@ -26,7 +26,7 @@ type metrics struct {
 
 func newMetrics(f *Follower) *metrics {
 	auto := promauto.With(f.cfg.Registerer)
-	since := func(t *time.Time) func() float64 {
+	secondsSince := func(t *time.Time) func() float64 {
 		return func() float64 {
 			f.mu.Lock()
 			defer f.mu.Unlock()
@@ -35,10 +35,10 @@ func newMetrics(f *Follower) *metrics {
 	}
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_backup_lag_seconds", Help: "Time since the backup repository was last up to date with all acknowledged writes.",
-	}, since(&f.coveredAt))
+	}, secondsSince(&f.coveredAt))
 	auto.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pebbledash_backup_last_backup_age_seconds", Help: "Age of the newest full or incremental backup.",
-	}, since(&f.backedUpAt))
+	}, secondsSince(&f.backedUpAt))
 	auto.NewGauge(prometheus.GaugeOpts{
 		Name: "pebbledash_backup_schedule_seconds", Help: "Value of --incremental-every.",
 	}).Set(f.cfg.IncrementalEvery.Seconds())

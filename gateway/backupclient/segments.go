@@ -159,15 +159,15 @@ func (s *segmenter) checkLine(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	other := slices.IndexFunc(c.Backups, func(m *backup.Manifest) bool { return m.Line == from.line })
+	backupIndex := slices.IndexFunc(c.Backups, func(m *backup.Manifest) bool { return m.Line == from.line })
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case s.next != from || s.baseID != baseID:
 		// Do nothing: a concurrent backup has changed s.next or s.baseID while s.mu was unlocked.
-	case other >= 0:
-		s.baseID = c.Backups[other].ID
+	case backupIndex >= 0:
+		s.baseID = c.Backups[backupIndex].ID
 	default:
 		s.startOverLocked()
 		s.cfg.Logger.Warn("the base backup is missing from the repository; taking a new backup", "line", from.line)

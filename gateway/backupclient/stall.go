@@ -11,7 +11,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/dial"
 )
 
-// stallTimeout is how long a member may be silent in the middle of a transfer. Keepalives cannot replace this limit,
+// stallTimeout is how long a member may be silent in the middle of a transfer. Keepalives cannot replace this timeout,
 // because a member whose disk hangs still answers them.
 const stallTimeout = 2 * time.Minute
 

@@ -51,7 +51,7 @@ type Mux struct {
 	stopping chan struct{}
 	log      *slog.Logger
 	clock    clock.Clock
-	// handshakeLogThrottle is the throttle for log messages about unsuccessful handshakes.
+	// handshakeLogThrottle limits the rate of log messages about unsuccessful handshakes.
 	handshakeLogThrottle throttle.Throttle
 
 	onlyGRPC bool
@@ -165,8 +165,8 @@ func (m *Mux) ConnState(c net.Conn, state http.ConnState) {
 	if state != http.StateClosed {
 		return
 	}
-	if mixed, ok := m.http2Conns.LoadAndDelete(c); ok {
-		mixed.(*conn).slot.Release()
+	if muxConn, ok := m.http2Conns.LoadAndDelete(c); ok {
+		muxConn.(*conn).slot.Release()
 	}
 }
 

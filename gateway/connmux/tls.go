@@ -11,13 +11,13 @@ type connKey struct{}
 // ServerTLS returns a copy of base that negotiates HTTP/2 or HTTP/1.1 with each client. Call it for listeners that do
 // not use a [Mux]. A Mux calls ServerTLS itself.
 func ServerTLS(base *tls.Config) *tls.Config {
-	with := func(c *tls.Config, proto string) *tls.Config {
+	withProto := func(c *tls.Config, proto string) *tls.Config {
 		c = c.Clone()
 		c.GetConfigForClient = nil
 		c.NextProtos = []string{proto}
 		return c
 	}
-	http1, http2 := with(base, "http/1.1"), with(base, "h2")
+	http1, http2 := withProto(base, "http/1.1"), withProto(base, "h2")
 	outer := base.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		// If the client offers both HTTP/1.1 and HTTP/2, the choice depends on the listener. A Mux chooses HTTP/2,
@@ -33,9 +33,9 @@ func ServerTLS(base *tls.Config) *tls.Config {
 			}
 			if c != nil {
 				if wantsHTTP1 {
-					return with(c, "http/1.1"), nil
+					return withProto(c, "http/1.1"), nil
 				}
-				return with(c, "h2"), nil
+				return withProto(c, "h2"), nil
 			}
 		}
 		if wantsHTTP1 {

@@ -157,17 +157,17 @@ func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 // logIn logs in and returns a context with the user's token. It waits up to DialTimeout for the
 // server.
 func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Context, error) {
-	asking, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
+	callCtx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
 	auth := pb.NewAuthClient(conn)
 	if cfg.User == "" {
-		_, err := auth.AuthStatus(asking, &pb.AuthStatusRequest{})
+		_, err := auth.AuthStatus(callCtx, &pb.AuthStatusRequest{})
 		if cannotServe(err) {
 			return nil, err
 		}
 		return ctx, nil // Any other result, error or not, shows that the server is up.
 	}
-	r, err := auth.Authenticate(asking, &pb.AuthenticateRequest{Name: cfg.User, Password: cfg.Password})
+	r, err := auth.Authenticate(callCtx, &pb.AuthenticateRequest{Name: cfg.User, Password: cfg.Password})
 	switch {
 	case status.Code(err) == codes.FailedPrecondition && !isLearner(err): // Authentication is off. Continue without a token, as etcdctl does.
 		return ctx, nil
@@ -179,9 +179,9 @@ func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Cont
 
 // ping checks that the member answers within DialTimeout. It needs no quorum.
 func ping(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Context, error) {
-	asking, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
+	callCtx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 	defer cancel()
-	if _, err := pb.NewMaintenanceClient(conn).Status(asking, &pb.StatusRequest{}); isUnreachable(err) {
+	if _, err := pb.NewMaintenanceClient(conn).Status(callCtx, &pb.StatusRequest{}); isUnreachable(err) {
 		return nil, err
 	}
 	return ctx, nil

@@ -68,8 +68,8 @@ func trimDefaultPort(origin string) string {
 	return origin
 }
 
-func allowed(list []string, one string) bool {
-	return len(list) == 0 || slices.Contains(list, wildcard) || slices.Contains(list, one)
+func allowed(list []string, value string) bool {
+	return len(list) == 0 || slices.Contains(list, wildcard) || slices.Contains(list, value)
 }
 
 // AllowsOrigin reports whether web pages of an origin may send requests.

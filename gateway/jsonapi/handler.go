@@ -110,9 +110,9 @@ func (h *Handler) init() {
 	}
 	limit := jsonGrowth * int64(h.cfg.MaxMessageBytes)
 	h.handler = h.webSockets(limit, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		bounded := *r // Change a copy of r, because net/http still needs the original r.Body.
-		bounded.Body = &boundedBody{ReadCloser: r.Body, max: limit, remaining: limit, isStream: streamsRequests(r)}
-		mux.ServeHTTP(w, &bounded)
+		limitedRequest := *r // Change a copy of r, because net/http still needs the original r.Body.
+		limitedRequest.Body = &boundedBody{ReadCloser: r.Body, max: limit, remaining: limit, isStream: streamsRequests(r)}
+		mux.ServeHTTP(w, &limitedRequest)
 	}))
 }
 

@@ -137,9 +137,9 @@ type serverCredentials struct {
 func (c serverCredentials) Clone() credentials.TransportCredentials { return c }
 
 func (serverCredentials) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	own, ok := c.(*serverConn)
+	loopbackConn, ok := c.(*serverConn)
 	if !ok {
 		return nil, nil, errors.New("loopback: only in-process connections are accepted")
 	}
-	return c, authInfo{credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}, own.trusted}, nil
+	return c, authInfo{credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}, loopbackConn.trusted}, nil
 }

@@ -25,8 +25,8 @@ const (
 	changeBytes = 64
 	// maxUnacked limits the number of batches that were sent but not yet acknowledged.
 	maxUnacked = 2
-	// endedLeaseTTL is the TTL, in seconds, for recreating a lease that has already ended at the source. Old versions of keys
-	// may refer to such a lease.
+	// endedLeaseTTL is the TTL, in seconds, for recreating a lease that has already ended at the source. Old versions
+	// of keys may refer to such a lease.
 	endedLeaseTTL = 3600
 	// spreadRevisions is the number of revisions that are set aside for splitting an oversized deletion. If the
 	// deletion at revision R is too large to migrate, the user is told to compact the source at R+spreadRevisions or
@@ -83,7 +83,7 @@ func (b *batch) begin() {
 }
 
 // add appends a change to the batch. It may first send earlier revisions to the destination.
-func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValue, deleted bool, came time.Time) error {
+func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValue, deleted bool, arrival time.Time) error {
 	if revision <= b.lastAcked {
 		return nil // The destination already has this revision.
 	}
@@ -103,7 +103,7 @@ func (b *batch) add(ctx context.Context, revision, sub int64, kv *mvccpb.KeyValu
 		}
 	}
 	if b.firstArrival.IsZero() {
-		b.firstArrival = came
+		b.firstArrival = arrival
 	}
 	last := b.next.Revisions[len(b.next.Revisions)-1]
 	last.Changes = append(last.Changes, c)
@@ -229,8 +229,8 @@ func (b *batch) receive(sendErr error) error {
 			return err
 		}
 		b.lastAcked = max(b.lastAcked, r.Revision)
-		if came := b.sent[0].firstArrival; !came.IsZero() {
-			b.m.lag = b.m.cfg.Clock.Since(came)
+		if arrival := b.sent[0].firstArrival; !arrival.IsZero() {
+			b.m.lag = b.m.cfg.Clock.Since(arrival)
 		}
 		b.sent = b.sent[1:]
 		if sendErr == nil {

@@ -111,8 +111,8 @@ const (
 	maxTimeouts = 6
 	// responseTimeout is how long a member may take to answer. It catches hung disks, which keepalives miss.
 	responseTimeout = 2 * time.Minute
-	// scanTimeout replaces responseTimeout for hash and snapshot requests, because the member reads its whole store before it
-	// answers them.
+	// scanTimeout replaces responseTimeout for hash and snapshot requests, because the member reads its whole store
+	// before it answers them.
 	scanTimeout = 30 * time.Minute
 )
 
@@ -143,8 +143,8 @@ func restoreCode(err error) error {
 	if status.Code(err) != codes.Unknown {
 		return err
 	}
-	if known, ok := errors.AsType[rpctypes.EtcdError](rpctypes.Error(err)); ok {
-		return status.Error(known.Code(), known.Error())
+	if etcdErr, ok := errors.AsType[rpctypes.EtcdError](rpctypes.Error(err)); ok {
+		return status.Error(etcdErr.Code(), etcdErr.Error())
 	}
 	return err
 }

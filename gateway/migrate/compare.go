@@ -23,20 +23,20 @@ func (m *mirror) compareKeys(ctx context.Context, revision int64) (hash uint32, 
 		return 0, 0, err
 	}
 	var want, got *pb.HashKVResponse
-	both, hashing := errgroup.WithContext(ctx)
-	both.Go(func() (err error) {
-		if want, err = m.src.hash(hashing, revision, m.compacted); err != nil {
+	group, hashCtx := errgroup.WithContext(ctx)
+	group.Go(func() (err error) {
+		if want, err = m.src.hash(hashCtx, revision, m.compacted); err != nil {
 			return fmt.Errorf("source: %w", err)
 		}
 		return nil
 	})
-	both.Go(func() (err error) {
-		if got, err = m.dst.hash(hashing, revision, m.compacted); err != nil {
+	group.Go(func() (err error) {
+		if got, err = m.dst.hash(hashCtx, revision, m.compacted); err != nil {
 			return fmt.Errorf("destination: %w", err)
 		}
 		return nil
 	})
-	if err := both.Wait(); err != nil {
+	if err := group.Wait(); err != nil {
 		return 0, 0, err
 	}
 	if !sameCompaction(got.CompactRevision, want.CompactRevision) {
@@ -112,17 +112,17 @@ func (m *mirror) compareLeases(ctx context.Context) (int, error) {
 	ids := slices.Collect(maps.Keys(leases))
 	// Read the destination's TTLs before the source's. Otherwise a lease that expires between the two reads would look
 	// as if it had never been copied.
-	has, err := m.dst.ttls(ctx, ids)
+	dstTTLs, err := m.dst.ttls(ctx, ids)
 	if err != nil {
 		return 0, fmt.Errorf("destination: %w", err)
 	}
-	wanted, err := m.src.ttls(ctx, ids)
+	srcTTLs, err := m.src.ttls(ctx, ids)
 	if err != nil {
 		return 0, fmt.Errorf("source: %w", err)
 	}
 	for i, id := range ids {
-		if wanted[i] > 0 && wanted[i] != has[i] {
-			return len(ids), fmt.Errorf("%w (lease %x was granted for %d s at the source, but for %d s at the destination)", ErrSourceWritten, id, wanted[i], has[i])
+		if srcTTLs[i] > 0 && srcTTLs[i] != dstTTLs[i] {
+			return len(ids), fmt.Errorf("%w (lease %x was granted for %d s at the source, but for %d s at the destination)", ErrSourceWritten, id, srcTTLs[i], dstTTLs[i])
 		}
 	}
 	return len(ids), nil

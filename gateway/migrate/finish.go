@@ -19,7 +19,7 @@ var ErrSourceWritten = errors.New("clients may still be writing to the source: s
 type FinishResult struct {
 	// Revision is the final revision of both clusters. Compacted is their compacted revision.
 	Revision, Compacted int64
-	// Hash is the hash on which both clusters agreed. The Compared field holds the revision of that comparison. This
+	// Hash is the hash on which both clusters agreed. HashRevision is the revision of that comparison. This
 	// revision can be below the final revision if leases expired after the comparison.
 	Hash         uint32
 	HashRevision int64

@@ -22,7 +22,7 @@ const (
 func (m *mirror) follow(ctx context.Context, until int64) error {
 	ticker := m.cfg.Clock.NewTicker(pollInterval)
 	defer ticker.Stop()
-	for looks := 0; ; {
+	for polls := 0; ; {
 		if err := m.mirrorWatched(ctx); err != nil {
 			return err
 		}
@@ -50,7 +50,7 @@ func (m *mirror) follow(ctx context.Context, until int64) error {
 				return err
 			}
 		}
-		if looks++; looks%pollsPerCheck == 0 {
+		if polls++; polls%pollsPerCheck == 0 {
 			if err := m.followLeasesAndCompactions(ctx); err != nil {
 				return err
 			}
@@ -65,7 +65,7 @@ const errSkipped = transientError("the source's watch has skipped revisions")
 // mirrorWatched sends the source's queued watch events to the destination.
 func (m *mirror) mirrorWatched(ctx context.Context) error {
 	for {
-		r, came, err := m.spool.take()
+		r, arrival, err := m.spool.take()
 		if err != nil {
 			return err
 		}
@@ -80,7 +80,7 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 			if !m.src.runsPebbledash && revision > max(m.batch.lastAdded, m.batch.lastAcked)+1 {
 				return errSkipped
 			}
-			if err := m.batch.add(ctx, revision, m.batch.nextSub(revision), e.Kv, e.Type == mvccpb.Event_DELETE, came); err != nil {
+			if err := m.batch.add(ctx, revision, m.batch.nextSub(revision), e.Kv, e.Type == mvccpb.Event_DELETE, arrival); err != nil {
 				return err
 			}
 		}
@@ -92,7 +92,7 @@ func (m *mirror) mirrorWatched(ctx context.Context) error {
 				return err
 			}
 		}
-		m.refreshHeadIfOld(came)
+		m.refreshHeadIfOld(arrival)
 		m.report(m.phase())
 	}
 }
@@ -144,19 +144,19 @@ func (m *mirror) forwardCompaction() {
 // followLeases grants and revokes leases at the destination to match the source. If refreshTTLs is set, it also copies
 // the TTLs of leases that both clusters have.
 func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
-	there, err := m.dst.leases(ctx)
+	dstLeases, err := m.dst.leases(ctx)
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
-	want, err := m.src.leases(ctx)
+	srcLeases, err := m.src.leases(ctx)
 	if err != nil {
 		return fmt.Errorf("source: %w", err)
 	}
 	var ids []int64
-	for id := range want {
+	for id := range srcLeases {
 		// Normally, skip leases that the destination already has. With refreshTTLs, copy them anyway, in case a lease
 		// was revoked and then granted again with a different TTL.
-		if !there[id] || refreshTTLs {
+		if !dstLeases[id] || refreshTTLs {
 			ids = append(ids, id)
 		}
 	}
@@ -172,8 +172,8 @@ func (m *mirror) followLeases(ctx context.Context, refreshTTLs bool) error {
 			return err
 		}
 	}
-	for id := range there {
-		if !want[id] {
+	for id := range dstLeases {
+		if !srcLeases[id] {
 			m.batch.revoke(id)
 		}
 		if err := m.batch.flushLeases(); err != nil {

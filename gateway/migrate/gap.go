@@ -48,7 +48,7 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 	if at == mvcc.FirstRevision || at >= compacted {
 		return g, nil
 	}
-	have, err := m.dst.keys(ctx)
+	dstKeys, err := m.dst.keys(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("destination: %w", err)
 	}
@@ -72,20 +72,20 @@ func (m *mirror) findGap(ctx context.Context, file *snapshot.File, compacted int
 		return nil, transientError("another migration is writing to the destination")
 	}
 	for key, revision := range g.snapshotKeys {
-		if revision <= at && revision != have[key] {
+		if revision <= at && revision != dstKeys[key] {
 			return nil, fmt.Errorf("the destination is missing a write to key %q at source revision %d: %w",
 				key, revision, errRestored)
 		}
 	}
 	m.batch.gapEnd = compacted
-	g.plan(have)
+	g.plan(dstKeys)
 	return g, nil
 }
 
 // plan schedules the deletion of the keys that the destination has but the snapshot lacks.
-func (g *gap) plan(have map[string]int64) {
+func (g *gap) plan(dstKeys map[string]int64) {
 	g.toDelete = nil
-	for key := range have {
+	for key := range dstKeys {
 		if _, ok := g.snapshotKeys[key]; !ok {
 			g.toDelete = append(g.toDelete, key)
 		}
@@ -122,12 +122,12 @@ func (g *gap) replan(ctx context.Context, revision int64) error {
 	if err != nil {
 		return err
 	}
-	have, err := g.batch.m.dst.keys(ctx)
+	dstKeys, err := g.batch.m.dst.keys(ctx)
 	if err != nil {
 		return fmt.Errorf("destination: %w", err)
 	}
 	g.nextRev = revision
-	g.plan(have)
+	g.plan(dstKeys)
 	g.snapshotKeys = nil
 	return nil
 }

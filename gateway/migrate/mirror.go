@@ -22,7 +22,7 @@ type Config struct {
 	Clock   clock.Clock
 	// Report is called often with the migration's progress.
 	Report func(Progress)
-	// OnRetry is a callback that receives each error that causes a retry.
+	// OnRetry receives each error that causes a retry.
 	OnRetry func(error)
 }
 
@@ -196,13 +196,13 @@ func (m *mirror) checkNotFinished(ctx context.Context, st *migrationpb.StatusRes
 	}
 	// Check for writes that reached the source after the migration ended. "migrate finish" normally reports them, but
 	// it may have been killed first.
-	switch lost, err := m.countLost(ctx, st.FinishedRevision); {
+	switch lostRevisions, err := m.countLost(ctx, st.FinishedRevision); {
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
-	case lost > 0:
+	case lostRevisions > 0:
 		return fmt.Errorf("%w, but clients wrote to the source after revision %d; "+
 			"the destination is missing %d revision(s)",
-			ErrFinished, st.FinishedRevision, lost)
+			ErrFinished, st.FinishedRevision, lostRevisions)
 	}
 	return fmt.Errorf("%w (final revision: %d); there is nothing left to mirror", ErrFinished, st.FinishedRevision)
 }

@@ -18,16 +18,16 @@ const (
 // Progress describes the state of a migration.
 type Progress struct {
 	Phase Phase
-	// Revision is the destination's revision. Source is the source's revision. Each is 0 if unknown.
+	// Revision is the destination's revision. SourceRevision is the source's revision. Each is 0 if unknown.
 	Revision, SourceRevision int64
 	// Bytes is how much of the snapshot has been downloaded.
 	Bytes int64
-	// TotalBytes (as in "3 of 10 bytes") is the snapshot's total size.
+	// TotalBytes is the snapshot's total size.
 	TotalBytes int64
 	// Lag is the latest measured delay from receiving a change to getting the destination's acknowledgment.
 	Lag time.Duration
-	// SpaceWarning holds a warning if the destination is low on space, and is "" otherwise. [Finish] fails while there is
-	// such a warning.
+	// SpaceWarning holds a warning if the destination is low on space, and is "" otherwise. [Finish] fails while there
+	// is such a warning.
 	SpaceWarning string
 }
 

@@ -88,15 +88,15 @@ func (m *mirror) fetch(ctx context.Context, path string) (err error) {
 			_ = os.Remove(part)
 		}
 	}()
-	var came int64
+	var receivedBytes int64
 	for limit := scanTimeout; err == nil; limit = responseTimeout {
 		var r *pb.SnapshotResponse
 		if r, err = dial.Within(limit, errStreamTimeout, stream.Recv, cancel); err != nil {
 			break
 		}
 		_, err = file.Write(r.Blob)
-		came += int64(len(r.Blob))
-		m.cfg.Report(Progress{Phase: Fetching, SourceRevision: m.head, Bytes: came, TotalBytes: came + int64(r.RemainingBytes)})
+		receivedBytes += int64(len(r.Blob))
+		m.cfg.Report(Progress{Phase: Fetching, SourceRevision: m.head, Bytes: receivedBytes, TotalBytes: receivedBytes + int64(r.RemainingBytes)})
 	}
 	if errors.Is(err, io.EOF) {
 		err = file.Sync()

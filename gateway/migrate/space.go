@@ -14,10 +14,10 @@ const memberTimeout = 5 * time.Second
 func checkSpace(ctx context.Context, to Endpoint) string {
 	// Ask every member: each has its own quota, and an alarm on one stops all writes.
 	for _, url := range to.URLs {
-		one := to
-		one.URLs = []string{url}
-		bounded, cancel := context.WithTimeout(ctx, memberTimeout)
-		st, err := Status(bounded, one)
+		member := to
+		member.URLs = []string{url}
+		callCtx, cancel := context.WithTimeout(ctx, memberTimeout)
+		st, err := Status(callCtx, member)
 		cancel()
 		if err == nil && st.NoRoom != "" {
 			return url + ": " + st.NoRoom
@@ -27,9 +27,9 @@ func checkSpace(ctx context.Context, to Endpoint) string {
 }
 
 // noSpaceError converts a reason returned by checkSpace into an error. It returns nil for "".
-func noSpaceError(why string) error {
-	if why == "" {
+func noSpaceError(reason string) error {
+	if reason == "" {
 		return nil
 	}
-	return fmt.Errorf("the destination cluster is low on storage quota: %s", why)
+	return fmt.Errorf("the destination cluster is low on storage quota: %s", reason)
 }

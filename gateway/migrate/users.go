@@ -33,7 +33,7 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	if u.revision, err = m.authRevision(ctx); err != nil {
 		return u, fmt.Errorf("source: %w", err)
 	}
-	have, err := m.src.auth.UserList(ctx, &pb.AuthUserListRequest{})
+	userList, err := m.src.auth.UserList(ctx, &pb.AuthUserListRequest{})
 	if err != nil {
 		return u, fmt.Errorf("source: %w", err)
 	}
@@ -41,7 +41,7 @@ func (m *mirror) users(ctx context.Context) (u users, err error) {
 	if err != nil {
 		return u, fmt.Errorf("source: %w", err)
 	}
-	if len(have.Users)+len(roles.Roles) == 0 {
+	if len(userList.Users)+len(roles.Roles) == 0 {
 		return u, nil
 	}
 	tables, err := readSnapshot(ctx, m, (*snapshot.File).Tables)

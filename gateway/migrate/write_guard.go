@@ -34,17 +34,17 @@ func (g *writeGuard) check(ctx context.Context, m *mirror) error {
 		g.head = head.Revision
 		return nil
 	}
-	since, err := m.writesAfter(ctx, g.head)
+	newWrites, err := m.writesAfter(ctx, g.head)
 	switch {
-	case since.count > 0:
-		return fmt.Errorf("%w (%d writes after revision %d; last key written: %q)", ErrSourceWritten, since.count, g.head, since.key)
+	case newWrites.count > 0:
+		return fmt.Errorf("%w (%d writes after revision %d; last key written: %q)", ErrSourceWritten, newWrites.count, g.head, newWrites.key)
 	case errors.Is(err, errWatchCompacted): // Do not retry: the compacted changes can never be examined.
 		return fmt.Errorf("%w (the changes after revision %d cannot be checked, because the source has compacted them)",
 			ErrSourceWritten, g.head)
 	case err != nil:
 		return fmt.Errorf("source: %w", err)
 	}
-	g.head = since.head
+	g.head = newWrites.head
 	return nil
 }
 
@@ -75,7 +75,7 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 		m.workers.Go(func() { m.askProgress(ctx, w) })
 	}
 	leaseEnded := map[int64]bool{0: false}
-	for counted := revision; revision < found.head; {
+	for lastCounted := revision; revision < found.head; {
 		r, err := dial.Within(responseTimeout, errStreamTimeout, w.Recv, cancel)
 		if err = errors.Join(err, watchError(r)); err != nil {
 			return found, err
@@ -89,8 +89,8 @@ func (m *mirror) writesAfter(ctx context.Context, revision int64) (writes, error
 			if err != nil {
 				return found, err
 			}
-			if !expiry && revision > counted {
-				counted, found.count, found.key = revision, found.count+1, e.Kv.Key
+			if !expiry && revision > lastCounted {
+				lastCounted, found.count, found.key = revision, found.count+1, e.Kv.Key
 			}
 		}
 	}

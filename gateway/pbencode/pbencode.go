@@ -68,11 +68,11 @@ const largeValue = 16 << 10
 // Event encodes the fields of ev, except PrevKv. It also returns a copy of ev.Kv that shares no memory with ev.
 func Event(ev *mvccpb.Event) ([]byte, *mvccpb.KeyValue) {
 	size := SizeKV(ev.Kv)
-	room := SizeNum(uint64(ev.Type)) + SizeField(size)
+	reserveBytes := SizeNum(uint64(ev.Type)) + SizeField(size)
 	if len(ev.Kv.Value) >= largeValue && ev.Kv.Lease == 0 {
-		room -= len(ev.Kv.Value)
+		reserveBytes -= len(ev.Kv.Value)
 	}
-	b := make([]byte, 0, room)
+	b := make([]byte, 0, reserveBytes)
 	b = AppendNum(b, eventType, uint64(ev.Type))
 	b = AppendHead(b, eventKV, size)
 	kv := &mvccpb.KeyValue{

@@ -9,13 +9,13 @@ import (
 
 // Expiration returns the earliest expiry of the serving and dialing certificates in use, including intermediates. It
 // returns false if no certificate is configured.
-func (t *TLS) Expiration() (first time.Time, shown bool) {
+func (t *TLS) Expiration() (first time.Time, found bool) {
 	for _, pair := range []*dynamiccertificates.DynamicCertKeyPairContent{t.cert, t.dialCert} {
-		if _, end := validity(pair); !end.IsZero() && (!shown || end.Before(first)) {
-			first, shown = end, true
+		if _, end := validity(pair); !end.IsZero() && (!found || end.Before(first)) {
+			first, found = end, true
 		}
 	}
-	return first, shown
+	return first, found
 }
 
 // validity returns the period in which the key pair's whole chain is valid, or zero times if pair is nil.

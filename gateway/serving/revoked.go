@@ -81,12 +81,12 @@ func parseCRLs(content []byte) (map[string]struct{}, error) {
 }
 
 // check returns an error if one of the certificates is revoked.
-func (f *crlFile) check(shown []*x509.Certificate) error {
+func (f *crlFile) check(peerCerts []*x509.Certificate) error {
 	// Reread the file so that a revocation takes effect at once. TLS.Run logs any error.
 	_ = f.load()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, cert := range shown {
+	for _, cert := range peerCerts {
 		if _, ok := f.serials[cert.SerialNumber.String()]; ok {
 			return fmt.Errorf("the certificate of %q (serial number %x) was revoked", cert.Subject.CommonName, cert.SerialNumber)
 		}

@@ -129,13 +129,13 @@ func (t *TLS) loadKeyPair(purpose, certFile, keyFile string) (*dynamiccertificat
 func (t *TLS) initController() error {
 	base := t.base()
 	base.NextProtos = []string{"h2", "http/1.1"}
-	var authorities dynamiccertificates.CAContentProvider // Without a CA file this must be a nil interface, not a nil pointer.
+	var caProvider dynamiccertificates.CAContentProvider // Without a CA file this must be a nil interface, not a nil pointer.
 	if t.ca != nil {
-		authorities = t.ca
+		caProvider = t.ca
 		base.ClientAuth = tls.RequireAndVerifyClientCert
 		base.SessionTicketsDisabled = true // A resumed session would not be checked against a reloaded CA file.
 	}
-	t.controller = dynamiccertificates.NewDynamicServingCertificateController(base, authorities, t.cert, nil, nil)
+	t.controller = dynamiccertificates.NewDynamicServingCertificateController(base, caProvider, t.cert, nil, nil)
 	if err := t.controller.RunOnce(); err != nil {
 		return fmt.Errorf("cannot load certificate: %w", err)
 	}

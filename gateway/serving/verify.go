@@ -20,8 +20,8 @@ func (t *TLS) Verify(r *http.Request) error {
 	if r.TLS == nil {
 		return errors.New("a client certificate is required, but this connection does not use TLS; use https")
 	}
-	shown := r.TLS.PeerCertificates
-	if len(shown) == 0 {
+	peerCerts := r.TLS.PeerCertificates
+	if len(peerCerts) == 0 {
 		return errors.New("the client presented no certificate")
 	}
 	opts, ok := t.ca.VerifyOptions()
@@ -29,14 +29,14 @@ func (t *TLS) Verify(r *http.Request) error {
 		return errors.New("no trusted CA is loaded")
 	}
 	opts.Intermediates = x509.NewCertPool()
-	for _, c := range shown[1:] {
+	for _, c := range peerCerts[1:] {
 		opts.Intermediates.AddCert(c)
 	}
-	chains, err := shown[0].Verify(opts)
+	chains, err := peerCerts[0].Verify(opts)
 	if err != nil {
 		return err
 	}
-	if err := t.admitFrom(r.Context(), shown, r.RemoteAddr); err != nil {
+	if err := t.admitFrom(r.Context(), peerCerts, r.RemoteAddr); err != nil {
 		return err
 	}
 	state := *r.TLS
@@ -46,29 +46,29 @@ func (t *TLS) Verify(r *http.Request) error {
 }
 
 // admit checks a verified certificate chain (leaf first) against AllowedNames, AllowedHosts and the revocation lists.
-func (t *TLS) admit(shown []*x509.Certificate) error {
-	if len(shown) == 0 {
+func (t *TLS) admit(peerCerts []*x509.Certificate) error {
+	if len(peerCerts) == 0 {
 		return errors.New("the other side presented no certificate")
 	}
-	own := shown[0]
-	isFor := func(host string) bool { return own.VerifyHostname(host) == nil }
+	leaf := peerCerts[0]
+	isFor := func(host string) bool { return leaf.VerifyHostname(host) == nil }
 	switch names, hosts := t.cfg.AllowedNames, t.cfg.AllowedHosts; {
-	case len(names) > 0 && !slices.Contains(names, own.Subject.CommonName):
-		return fmt.Errorf("the certificate's common name %q is not allowed", own.Subject.CommonName)
+	case len(names) > 0 && !slices.Contains(names, leaf.Subject.CommonName):
+		return fmt.Errorf("the certificate's common name %q is not allowed", leaf.Subject.CommonName)
 	case len(hosts) > 0 && !slices.ContainsFunc(hosts, isFor):
-		return fmt.Errorf("the certificate of %q is not valid for any of the allowed hosts", own.Subject.CommonName)
+		return fmt.Errorf("the certificate of %q is not valid for any of the allowed hosts", leaf.Subject.CommonName)
 	case t.revoked == nil:
 		return nil
 	}
-	return t.revoked.check(shown)
+	return t.revoked.check(peerCerts)
 }
 
 // admitFrom is like admit, but also enforces TLSConfig.CheckAddress.
-func (t *TLS) admitFrom(ctx context.Context, shown []*x509.Certificate, from string) error {
-	if err := t.admit(shown); err != nil || !t.cfg.CheckAddress {
+func (t *TLS) admitFrom(ctx context.Context, peerCerts []*x509.Certificate, from string) error {
+	if err := t.admit(peerCerts); err != nil || !t.cfg.CheckAddress {
 		return err
 	}
-	return checkAddress(ctx, net.DefaultResolver, shown[0], from)
+	return checkAddress(ctx, net.DefaultResolver, peerCerts[0], from)
 }
 
 // resolver is the part of net.Resolver that checkAddress uses.

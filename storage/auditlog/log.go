@@ -26,7 +26,8 @@ type Config struct {
 	// Horizon returns the retention cutoff for an etcd key. The key's audit events are dropped if they are older than
 	// the cutoff. A cutoff in the future drops them all.
 	Horizon func(key []byte) time.Time
-	// OutboxRetention is how long other members can copy an audit event after this member has received it (see [Log.Outbox]).
+	// OutboxRetention is how long other members can copy an audit event after this member has received it (see
+	// [Log.Outbox]).
 	OutboxRetention time.Duration
 	// MaxBytes limits the size on disk. The oldest requests are deleted first.
 	MaxBytes int64
@@ -242,7 +243,7 @@ func (l *Log) writeQueue() {
 // pair for bookkeeping, for example to record how far they have copied another member's log.
 func (l *Log) commit(rows []row, key, value []byte) error {
 	err := l.do(func() error {
-		if left, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && left < minFreeBytes {
+		if freeBytes, _, known, err := engine.SpaceLeft(l.cfg.FS, l.cfg.Dir); err == nil && known && freeBytes < minFreeBytes {
 			return errNoSpace
 		}
 		batch := l.db.NewBatch()

@@ -13,20 +13,20 @@ type Metrics struct {
 
 // NewMetrics registers the metrics, unless r is nil.
 func NewMetrics(r prometheus.Registerer) *Metrics {
-	with := promauto.With(r)
+	factory := promauto.With(r)
 	return &Metrics{
-		stored: with.NewCounter(prometheus.CounterOpts{
+		stored: factory.NewCounter(prometheus.CounterOpts{
 			Name: "pebbledash_auditlog_stored_total", Help: "Number of write requests recorded in the audit log. They " +
 				"come from kube-apiserver's audit webhook or from another member.",
 		}),
-		dropped: with.NewCounter(prometheus.CounterOpts{
+		dropped: factory.NewCounter(prometheus.CounterOpts{
 			Name: "pebbledash_auditlog_dropped_total", Help: "Audit events that were dropped. A batch that cannot be " +
 				"read counts as one event.",
 		}),
-		queuedBytes: with.NewGauge(prometheus.GaugeOpts{
+		queuedBytes: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "pebbledash_auditlog_queued_bytes", Help: "Bytes of audit events waiting to be written to disk. The limit is 16 MiB.",
 		}),
-		diskBytes: with.NewGauge(prometheus.GaugeOpts{
+		diskBytes: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "pebbledash_auditlog_disk_bytes", Help: "Size of the audit log on disk. The limit is a quarter of " +
 				"the history's size limit (--history-max-bytes).",
 		}),

@@ -15,8 +15,8 @@ import (
 const (
 	// trimInterval is how often the log deletes old requests.
 	trimInterval = 5 * time.Minute
-	// entriesKeptAfterClockStep is how many batches of audit events stay available to other members after the clock was set back.
-	// Normally these batches expire by age (see trimOutbox).
+	// entriesKeptAfterClockStep is how many batches of audit events stay available to other members after the clock was
+	// set back. Normally these batches expire by age (see trimOutbox).
 	entriesKeptAfterClockStep = 100
 )
 

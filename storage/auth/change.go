@@ -161,13 +161,13 @@ func (st *State) RevokePermission(role string, key, end []byte) ([]Write, error)
 	if old == nil {
 		return nil, ErrRoleNotFound
 	}
-	left := slices.DeleteFunc(slices.Clone(old.Permissions), func(p Permission) bool {
+	remaining := slices.DeleteFunc(slices.Clone(old.Permissions), func(p Permission) bool {
 		return bytes.Equal(p.Key, key) && bytes.Equal(p.End, end)
 	})
-	if len(left) == len(old.Permissions) {
+	if len(remaining) == len(old.Permissions) {
 		return nil, ErrPermissionNotGranted
 	}
-	return st.withNextRevision(roleRow(&Role{Name: role, Permissions: left})), nil
+	return st.withNextRevision(roleRow(&Role{Name: role, Permissions: remaining})), nil
 }
 
 // withNextRevision appends a write that increments the auth revision.
@@ -185,8 +185,8 @@ func (u *User) withoutRole(role string) *User {
 func userRow(u *User) Write { return row(userPrefix+u.Name, u) }
 func roleRow(r *Role) Write { return row(rolePrefix+r.Name, r) }
 
-func row(key string, of any) Write {
-	value, err := json.Marshal(of)
+func row(key string, record any) Write {
+	value, err := json.Marshal(record)
 	if err != nil {
 		panic(err) // Cannot happen: a row contains only strings, bytes and numbers.
 	}

@@ -8,28 +8,30 @@ type Identity struct {
 }
 
 // CheckRange returns an error unless the caller may read [key, end). An empty end selects a single key.
-func (st *State) CheckRange(who Identity, key, end []byte) error {
-	return st.check(who, key, end, false)
+func (st *State) CheckRange(identity Identity, key, end []byte) error {
+	return st.check(identity, key, end, false)
 }
 
 // CheckPut returns an error unless the caller may write a key.
-func (st *State) CheckPut(who Identity, key []byte) error { return st.check(who, key, nil, true) }
-
-// CheckDelete returns an error unless the caller may delete [key, end). An empty end selects a single key.
-func (st *State) CheckDelete(who Identity, key, end []byte) error {
-	return st.check(who, key, end, true)
+func (st *State) CheckPut(identity Identity, key []byte) error {
+	return st.check(identity, key, nil, true)
 }
 
-func (st *State) check(who Identity, key, end []byte, write bool) error {
+// CheckDelete returns an error unless the caller may delete [key, end). An empty end selects a single key.
+func (st *State) CheckDelete(identity Identity, key, end []byte) error {
+	return st.check(identity, key, end, true)
+}
+
+func (st *State) check(identity Identity, key, end []byte, write bool) error {
 	switch {
 	case !st.enabled:
 		return nil
-	case who.Revision == 0:
+	case identity.Revision == 0:
 		return ErrUserEmpty
-	case who.Revision < st.revision:
+	case identity.Revision < st.revision:
 		return ErrAuthOldRevision
 	}
-	a := st.users[who.User]
+	a := st.users[identity.User]
 	switch {
 	case a == nil:
 		return ErrPermissionDenied
@@ -47,14 +49,14 @@ func (st *State) check(who Identity, key, end []byte, write bool) error {
 }
 
 // CheckAdmin returns an error unless the caller is an administrator. Like etcd, it ignores the caller's auth revision.
-func (st *State) CheckAdmin(who Identity) error {
+func (st *State) CheckAdmin(identity Identity) error {
 	if !st.enabled {
 		return nil
 	}
-	if who.User == "" {
+	if identity.User == "" {
 		return ErrUserEmpty
 	}
-	u, err := st.User(who.User)
+	u, err := st.User(identity.User)
 	if err != nil {
 		return err
 	}
@@ -65,19 +67,19 @@ func (st *State) CheckAdmin(who Identity) error {
 }
 
 // CheckUser returns an error unless the caller is an administrator or the named user.
-func (st *State) CheckUser(who Identity, name string) error {
-	if name == who.User {
+func (st *State) CheckUser(identity Identity, name string) error {
+	if name == identity.User {
 		return nil
 	}
-	return st.CheckAdmin(who)
+	return st.CheckAdmin(identity)
 }
 
 // CheckRole returns an error unless the caller is an administrator or has the role.
-func (st *State) CheckRole(who Identity, role string) error {
-	if u := st.users[who.User]; u != nil && u.HasRole(role) {
+func (st *State) CheckRole(identity Identity, role string) error {
+	if u := st.users[identity.User]; u != nil && u.HasRole(role) {
 		return nil
 	}
-	return st.CheckAdmin(who)
+	return st.CheckAdmin(identity)
 }
 
 // Credentials returns a user's password hash. It does not verify a password.

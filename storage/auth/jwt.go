@@ -126,9 +126,9 @@ func (j *jwts) Issue(st *State, user string) (string, error) {
 // Verify implements Tokens.
 func (j *jwts) Verify(_ *State, token string) (Identity, bool) {
 	now := j.clock.Now()
-	good := func(s seenJWT) bool { return s.expires.IsZero() || now.Before(s.expires) }
+	isValid := func(s seenJWT) bool { return s.expires.IsZero() || now.Before(s.expires) }
 	if s, ok := j.seen.get(token); ok {
-		if good(s) {
+		if isValid(s) {
 			return s.identity, true
 		}
 		j.seen.forget(token)
@@ -140,14 +140,14 @@ func (j *jwts) Verify(_ *State, token string) (Identity, bool) {
 		return Identity{}, false
 	}
 	user, named := claims["username"].(string)
-	revision, dated := claims["revision"].(float64)
-	if !named || !dated {
+	revision, hasRevision := claims["revision"].(float64)
+	if !named || !hasRevision {
 		return Identity{}, false
 	}
 	s := seenJWT{identity: Identity{User: user, Revision: uint64(revision)}}
 	if exp, err := claims.GetExpirationTime(); err == nil && exp != nil {
 		s.expires = exp.Time
 	}
-	j.seen.put(token, s, now, good)
+	j.seen.put(token, s, now, isValid)
 	return s.identity, true
 }

@@ -36,16 +36,16 @@ func (p *Permission) isValid() bool {
 // grant returns a copy of permissions with p added.
 func grant(permissions []Permission, p Permission) []Permission {
 	i := sort.Search(len(permissions), func(i int) bool { return bytes.Compare(permissions[i].Key, p.Key) >= 0 })
-	with := slices.Clone(permissions)
+	updated := slices.Clone(permissions)
 	// If p's key range already has a permission, just update its type. Several permissions can start at p.Key, but etcd
 	// checks only the first, so we do the same.
-	if i < len(with) && bytes.Equal(with[i].Key, p.Key) && bytes.Equal(with[i].End, p.End) {
-		with[i].Type = p.Type
-		return with
+	if i < len(updated) && bytes.Equal(updated[i].Key, p.Key) && bytes.Equal(updated[i].End, p.End) {
+		updated[i].Type = p.Type
+		return updated
 	}
-	with = append(with, p)
-	sort.Slice(with, func(i, j int) bool { return bytes.Compare(with[i].Key, with[j].Key) < 0 })
-	return with
+	updated = append(updated, p)
+	sort.Slice(updated, func(i, j int) bool { return bytes.Compare(updated[i].Key, updated[j].Key) < 0 })
+	return updated
 }
 
 // span is the key range [begin, end). A nil end is unbounded.

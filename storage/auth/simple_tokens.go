@@ -49,17 +49,17 @@ type seenToken struct {
 
 // A token is the base64 encoding of the following fields. This format is part of the protocol between members.
 //
-//	version    uint8    versionShared or versionOwn
+//	version    uint8    versionSharedSecret or versionMemberKey
 //	member     uint64   the ID of the member that issued the token
 //	processID  uint64   a random number that the issuer chose at startup
 //	serial     uint64   counts the tokens issued since that startup
 //	issued     int64    the time of issue, in Unix seconds on the issuer's clock
-//	since      uint64   the auth revision at which the user's password was set
+//	revision   uint64   the auth revision at which the user's password was set
 //	user       bytes    the user's name
 //	signature  32 bytes HMAC-SHA256 of the fields above
 //
-// With versionSharedSecret, the HMAC key is the cluster-wide secret in the auth table. With versionMemberKey, it is the issuing
-// member's own key, and the secret is an extra input to the HMAC.
+// With versionSharedSecret, the HMAC key is the cluster-wide secret in the auth table. With versionMemberKey, it is the
+// issuing member's own key, and the secret is an extra input to the HMAC.
 const (
 	versionSharedSecret = 1
 	versionMemberKey    = 2
@@ -71,9 +71,9 @@ func newSimpleTokens(member uint64, ttl time.Duration, cluster Members) *simpleT
 	if ttl <= 0 {
 		ttl = DefaultTokenTTL
 	}
-	var life [8]byte
-	_, _ = rand.Read(life[:]) // never fails
-	return &simpleTokens{ttl: ttl, cluster: cluster, member: member, processID: binary.BigEndian.Uint64(life[:])}
+	var processID [8]byte
+	_, _ = rand.Read(processID[:]) // never fails
+	return &simpleTokens{ttl: ttl, cluster: cluster, member: member, processID: binary.BigEndian.Uint64(processID[:])}
 }
 
 // Issue implements Tokens.
@@ -181,11 +181,11 @@ func (t *simpleTokens) parse(secret, token string) *seenToken {
 		return nil
 	}
 	// Clocks differ, so measure the token's age on the issuer's clock.
-	theirs, met := t.cluster.TimeOf(field(0))
-	if !met {
+	issuerNow, hasClock := t.cluster.TimeOf(field(0))
+	if !hasClock {
 		return nil
 	}
-	age := theirs.Sub(time.Unix(int64(field(3)), 0))
+	age := issuerNow.Sub(time.Unix(int64(field(3)), 0))
 	s := &seenToken{secret: secret, version: b[0], user: string(signed[tokenUserOffset:]), passwordRevision: field(4)}
 	s.lastUsed.Store(t.now().Add(-age).UnixNano())
 	return s

@@ -24,8 +24,8 @@ type Members interface {
 	// TokenKeys returns a member's recent signing keys, newest first, or nil if they are unknown. The local member's
 	// keys are always known. Keys exist only in memory, and are rotated.
 	TokenKeys(member uint64) [][]byte
-	// SupportsTokenKeys reports whether all members support per-member signing keys. Once it returns true, a member that
-	// runs an older release cannot rejoin the cluster.
+	// SupportsTokenKeys reports whether all members support per-member signing keys. Once it returns true, a member
+	// that runs an older release cannot rejoin the cluster.
 	SupportsTokenKeys() bool
 }
 
@@ -75,13 +75,13 @@ func NewTokensFactory(c TokenConfig) (TokensFactory, error) {
 // ParseTokenSpec splits a TokenConfig.Spec into its kind and options. As in etcd, unknown options
 // are not an error.
 func ParseTokenSpec(spec string) (kind string, options map[string]string, err error) {
-	kind, rest, more := strings.Cut(spec, ",")
+	kind, rest, hasOptions := strings.Cut(spec, ",")
 	options = map[string]string{}
-	for more {
+	for hasOptions {
 		var pair string
-		pair, rest, more = strings.Cut(rest, ",")
+		pair, rest, hasOptions = strings.Cut(rest, ",")
 		name, value, ok := strings.Cut(pair, "=")
-		if _, twice := options[name]; !ok || twice || strings.Contains(value, "=") {
+		if _, isDuplicate := options[name]; !ok || isDuplicate || strings.Contains(value, "=") {
 			return "", nil, fmt.Errorf("%w: %q", errOptions, pair)
 		}
 		options[name] = value

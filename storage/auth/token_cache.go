@@ -33,7 +33,7 @@ func (c *tokenCache[T]) forget(token string) {
 }
 
 // put caches a token. It also evicts invalid tokens, at most once per sweepInterval.
-func (c *tokenCache[T]) put(token string, v T, now time.Time, good func(T) bool) {
+func (c *tokenCache[T]) put(token string, v T, now time.Time, isValid func(T) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.tokens == nil {
@@ -41,7 +41,7 @@ func (c *tokenCache[T]) put(token string, v T, now time.Time, good func(T) bool)
 	}
 	if now.Sub(c.swept) >= sweepInterval {
 		c.swept = now
-		maps.DeleteFunc(c.tokens, func(_ string, v T) bool { return !good(v) })
+		maps.DeleteFunc(c.tokens, func(_ string, v T) bool { return !isValid(v) })
 	}
 	if len(c.tokens) < maxTokens {
 		c.tokens[token] = v

@@ -139,14 +139,14 @@ func (l *Line) Spans() (spans []Span) {
 	}
 	slices.SortStableFunc(steps, func(a, b step) int { return a.Compare(b.Point) })
 	for _, s := range steps {
-		begins := s.Revision
+		startRevision := s.Revision
 		if s.segment != nil {
-			begins = s.segment.After
+			startRevision = s.segment.After
 		}
 		// Find the spans that overlap or adjoin the revisions of s, and merge them into one. For example, backups at
 		// revisions 10 and 20 start as two spans. A segment with revisions 11 to 25 turns them into one span, 10 to 25.
 		first := len(spans)
-		for first > 0 && spans[first-1].To.Revision >= begins {
+		for first > 0 && spans[first-1].To.Revision >= startRevision {
 			first--
 		}
 		if first == len(spans) {
@@ -184,16 +184,16 @@ type Hole struct {
 // REQUIRES: span comes from l.Spans.
 func (l *Line) HoleAfter(span Span) *Hole {
 	h, segments := &Hole{From: span.To}, l.Segments
-	upTo := func(rev int64) int {
+	numSegmentsUpTo := func(rev int64) int {
 		return sort.Search(len(segments), func(i int) bool { return segments[i].To > rev })
 	}
 	if i := slices.IndexFunc(l.Backups, func(m *Manifest) bool { return m.Revision > span.To.Revision }); i >= 0 {
 		// Prune may have removed segments on purpose, so missing revisions count as a hole only if they make later
 		// segments unusable. Consider only the segments that end before the next backup's revision. The others remain
 		// usable, because a restore can start from that backup.
-		h.Bridged, segments = true, segments[:upTo(l.Backups[i].Revision-1)]
+		h.Bridged, segments = true, segments[:numSegmentsUpTo(l.Backups[i].Revision-1)]
 	}
-	if segments = segments[upTo(span.To.Revision):]; len(segments) == 0 {
+	if segments = segments[numSegmentsUpTo(span.To.Revision):]; len(segments) == 0 {
 		return nil
 	}
 	last := segments[len(segments)-1]

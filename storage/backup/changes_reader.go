@@ -134,12 +134,12 @@ func (r *ChangesReader) advance() {
 		err = errMalformed
 	}
 	r.payload.Reset()
-	for left := int(length); err == nil && left > 0; {
+	for remaining := int(length); err == nil && remaining > 0; {
 		var part []byte
-		part, err = r.in.Peek(min(left, r.in.Size()))
+		part, err = r.in.Peek(min(remaining, r.in.Size()))
 		r.payload.Write(part)
 		n, _ := r.in.Discard(len(part)) // Discarding buffered bytes cannot fail.
-		left -= n
+		remaining -= n
 	}
 	if errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF

@@ -16,7 +16,7 @@ import (
 
 // Creation adds one backup to a repository. It must be closed, and is not safe for concurrent use.
 //
-// For a full backup, call Has for each file, and call Write if the repository lacks the file. For an incremental
+// For a full backup, call TryReuse for each file, and call Write if the repository lacks the file. For an incremental
 // backup, call WriteIncrement. In both cases, end with Finish.
 type Creation struct {
 	*Repository

@@ -28,8 +28,8 @@ const (
 const (
 	dirMode       = 0o700
 	writeCategory = "pebbledash-backup"
-	// segmentTempPrefix is the name prefix of the temporary file to which a segment is written. Clean deletes such a file
-	// only when it is older than segmentTempTTL, because another process may be writing it without a lock.
+	// segmentTempPrefix is the name prefix of the temporary file to which a segment is written. Clean deletes such a
+	// file only when it is older than segmentTempTTL, because another process may be writing it without a lock.
 	segmentTempPrefix = "segment-"
 	segmentTempTTL    = time.Hour
 )
@@ -234,9 +234,9 @@ type flocks []*os.File
 
 // acquire opens and locks the file at path. It adds the open file to l.
 func (l *flocks) acquire(path string, exclusive bool) error {
-	how, flags := syscall.LOCK_SH, os.O_RDONLY|os.O_CREATE
+	lockMode, flags := syscall.LOCK_SH, os.O_RDONLY|os.O_CREATE
 	if exclusive {
-		how, flags = syscall.LOCK_EX, os.O_RDWR|os.O_CREATE
+		lockMode, flags = syscall.LOCK_EX, os.O_RDWR|os.O_CREATE
 	}
 	f, err := os.OpenFile(path, flags, 0o600)
 	if !exclusive && (errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission)) {
@@ -249,7 +249,7 @@ func (l *flocks) acquire(path string, exclusive bool) error {
 		return err
 	}
 	*l = append(*l, f)
-	err = syscall.Flock(int(f.Fd()), how|syscall.LOCK_NB)
+	err = syscall.Flock(int(f.Fd()), lockMode|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		return fmt.Errorf("%w: another process has locked %s; try again when it is done", ErrInUse, path)
 	}

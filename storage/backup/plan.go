@@ -203,8 +203,8 @@ func (c *Catalog) lineAt(ctx context.Context, l *Line, at Point) (*Plan, error) 
 	return found.plan(l, before, rev), nil
 }
 
-// minClockJump is the threshold for suspecting a clock jump. Consecutive backups or segments are checked for a jump only if
-// their timestamps are more than minClockJump apart.
+// minClockJump is the threshold for suspecting a clock jump. Consecutive backups or segments are checked for a jump
+// only if their timestamps are more than minClockJump apart.
 const minClockJump = time.Minute
 
 // jumpsOver reports whether the member's clock jumped forward past time t between span.steps[i] and span.steps[i+1].

@@ -101,8 +101,8 @@ func (r *Repository) listAndLock(ctx context.Context) (c *Catalog, stored map[st
 	return c, stored, lock, nil
 }
 
-// isAfterNewestBackup reports whether the named file was written after the newest backup was added. A backup in progress may need
-// such a file.
+// isAfterNewestBackup reports whether the named file was written after the newest backup was added. A backup in
+// progress may need such a file.
 func (c *Catalog) isAfterNewestBackup(name string) bool {
 	_, generation, ok := strings.Cut(name, generationSeparator)
 	return ok && (len(c.Backups) == 0 || generation >= c.Backups[len(c.Backups)-1].ID)
@@ -160,11 +160,11 @@ func (c *Catalog) unneededSegments(needsSegments map[string]bool) []Segment {
 const removalsPerCheck = 32
 
 func (r *Repository) remove(ctx context.Context, lock Lock, names []string) error {
-	for some := range slices.Chunk(names, removalsPerCheck) {
+	for batch := range slices.Chunk(names, removalsPerCheck) {
 		if err := lock.Err(); err != nil {
 			return err
 		}
-		if err := r.store.Remove(ctx, some); err != nil {
+		if err := r.store.Remove(ctx, batch); err != nil {
 			return r.writeError(err)
 		}
 	}

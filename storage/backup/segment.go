@@ -159,10 +159,10 @@ const (
 // eachSegment calls fn for each [Segment], in order.
 func (r *Repository) eachSegment(ctx context.Context, segments []Segment, fn func(int, *ChangesReader) error) error {
 	for first := 0; first < len(segments); first += readAhead {
-		some := segments[first:min(first+readAhead, len(segments))]
-		contents := make([][]byte, len(some))
+		batch := segments[first:min(first+readAhead, len(segments))]
+		contents := make([][]byte, len(batch))
 		var reads errgroup.Group
-		for i, s := range some {
+		for i, s := range batch {
 			if s.Size <= readAheadBytes {
 				reads.Go(func() (err error) {
 					contents[i], err = r.read(ctx, s.object(), readAheadBytes)
@@ -171,12 +171,12 @@ func (r *Repository) eachSegment(ctx context.Context, segments []Segment, fn fun
 			}
 		}
 		err := errors.Join(reads.Wait(), ctx.Err())
-		for i := 0; i < len(some) && err == nil; i++ {
+		for i := 0; i < len(batch) && err == nil; i++ {
 			use := func(changes *ChangesReader) error { return fn(first+i, changes) }
 			if contents[i] == nil {
-				err = r.readSegment(ctx, some[i], use)
+				err = r.readSegment(ctx, batch[i], use)
 			} else {
-				err = r.decodeSegment(some[i], bytes.NewReader(contents[i]), use)
+				err = r.decodeSegment(batch[i], bytes.NewReader(contents[i]), use)
 			}
 		}
 		if err != nil {

@@ -21,10 +21,10 @@ type VerifyResult struct {
 	Hash uint32
 	// MatchesMemberHash is true if the restored data has the hash that the member reported at backup time.
 	MatchesMemberHash bool
-	// MatchesSegments is true if this backup matches the segments that lead up to it. To check this, Verify restores the
-	// previous backup, applies the segments, and compares the result's hash with this backup's hash.
+	// MatchesSegments is true if this backup matches the segments that lead up to it. To check this, Verify restores
+	// the previous backup, applies the segments, and compares the result's hash with this backup's hash.
 	MatchesSegments bool
-	// Segments is the number of segments that were applied. Reached is the resulting revision.
+	// Segments is the number of segments that were applied. ReachedRevision is the resulting revision.
 	Segments        int
 	ReachedRevision int64
 	// Damage describes each problem that was found.
@@ -196,8 +196,8 @@ func (v *VerifyResult) checkRows(ctx context.Context, restored *Restored) (all m
 				v.addDamage("group %s: %s", g.Name, damage)
 			}
 		})
-		if more := damaged - maxDamage; more > 0 {
-			v.addDamage("group %s: %d more problems are not shown", g.Name, more)
+		if numOmitted := damaged - maxDamage; numOmitted > 0 {
+			v.addDamage("group %s: %d more problems are not shown", g.Name, numOmitted)
 		}
 		if err != nil {
 			return all, fmt.Errorf("cannot verify group %q: %w", g.Name, err)

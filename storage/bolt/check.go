@@ -79,24 +79,24 @@ func (c *checker) readPage(id uint64) ([]byte, error) {
 	if _, err := c.r.ReadAt(b, int64(id*c.pageSize)); err != nil {
 		return nil, err
 	}
-	more := uint64(binary.LittleEndian.Uint32(b[12:]))
-	if got := binary.LittleEndian.Uint64(b); got != id || more >= c.pages-id {
-		return nil, fmt.Errorf("page %d has an invalid header: page number %d, %d overflow pages", id, got, more)
+	overflowPages := uint64(binary.LittleEndian.Uint32(b[12:]))
+	if got := binary.LittleEndian.Uint64(b); got != id || overflowPages >= c.pages-id {
+		return nil, fmt.Errorf("page %d has an invalid header: page number %d, %d overflow pages", id, got, overflowPages)
 	}
-	for p := id; p <= id+more; p++ {
+	for p := id; p <= id+overflowPages; p++ {
 		if c.seen[p/64]&(1<<(p%64)) != 0 {
 			return nil, fmt.Errorf("page %d is referenced twice", p)
 		}
 		c.seen[p/64] |= 1 << (p % 64)
 	}
-	for more > 0 {
+	for overflowPages > 0 {
 		// The page continues in overflow pages. These can be huge and mostly padding, so read only the part that holds
 		// data.
-		reach := min(usedBytes(b), (1+more)*c.pageSize)
-		if reach <= uint64(len(b)) {
+		usedLen := min(usedBytes(b), (1+overflowPages)*c.pageSize)
+		if usedLen <= uint64(len(b)) {
 			break
 		}
-		b = make([]byte, reach)
+		b = make([]byte, usedLen)
 		if _, err := c.r.ReadAt(b, int64(id*c.pageSize)); err != nil {
 			return nil, err
 		}
@@ -108,12 +108,12 @@ func (c *checker) readPage(id uint64) ([]byte, error) {
 func usedBytes(b []byte) uint64 {
 	kind, count := binary.LittleEndian.Uint16(b[8:]), int(binary.LittleEndian.Uint16(b[10:]))
 	end := headerLen + count*elementLen
-	reach := uint64(end)
-	for place := headerLen; place < end && place+elementLen <= len(b); place += elementLen {
-		at, keyLen, valueLen := element(kind, b[place:])
-		reach = max(reach, uint64(place)+uint64(at)+uint64(keyLen)+uint64(valueLen))
+	usedLen := uint64(end)
+	for offset := headerLen; offset < end && offset+elementLen <= len(b); offset += elementLen {
+		at, keyLen, valueLen := element(kind, b[offset:])
+		usedLen = max(usedLen, uint64(offset)+uint64(at)+uint64(keyLen)+uint64(valueLen))
 	}
-	return reach
+	return usedLen
 }
 
 // element decodes the page element e. It returns the offset from e to its key, and the lengths of the key and value.
@@ -183,7 +183,7 @@ func (c *checker) checkBucket(value []byte, depth int, allowed bool) error {
 	if root := binary.LittleEndian.Uint64(value); root != 0 {
 		return c.checkPage(root, depth, false, nil)
 	}
-	if inside := value[16:]; len(inside) < headerLen || binary.LittleEndian.Uint16(inside[8:]) != kindLeaf {
+	if inlinePage := value[16:]; len(inlinePage) < headerLen || binary.LittleEndian.Uint16(inlinePage[8:]) != kindLeaf {
 		return errors.New("an inline bucket has no leaf page")
 	}
 	return c.checkElements("an inline bucket", value[16:], depth, false, nil)

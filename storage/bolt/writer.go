@@ -32,12 +32,12 @@ const (
 	firstPage    = 3
 
 	// maxKey and maxValue are bbolt's limits.
-	maxKey   = 32768
-	maxValue = math.MaxInt32 - 2
-	// minBranchElements is the minimum number of elements in a branch page.
+	maxKey            = 32768
+	maxValue          = math.MaxInt32 - 2
 	minBranchElements = 2
 
-	// maxWasteDivisor limits the unused space in a leaf to 1/maxWasteDivisor of the leaf's size. The last leaf of a tree is exempt.
+	// maxWasteDivisor limits the unused space in a leaf to 1/maxWasteDivisor of the leaf's size. The last leaf of a
+	// tree is exempt.
 	maxWasteDivisor = 16
 )
 
@@ -83,8 +83,8 @@ type Writer struct {
 	next uint64
 	err  error
 
-	// plannedEndPage is the number of the first page after the buckets, as computed by [Plan]. If the buckets end earlier,
-	// padding fills the gap. The field is 0 during Plan.
+	// plannedEndPage is the number of the first page after the buckets, as computed by [Plan]. If the buckets end
+	// earlier, padding fills the gap. The field is 0 during Plan.
 	plannedEndPage uint64
 	// names is the top-level tree, which lists the buckets.
 	names tree
@@ -189,8 +189,8 @@ func (w *Writer) put(t *tree, flags uint32, key []byte, size int, value func([]b
 	}
 	// If the row does not fit, either start a new leaf or extend this leaf with overflow pages. To avoid wasting space,
 	// start a new leaf only if this one is nearly full.
-	pages, grown := roundUp(l.size()), l.size()+elementLen+len(key)+size
-	if l.count > 0 && grown > pages && (pages-l.size())*maxWasteDivisor <= pages {
+	pages, newSize := roundUp(l.size()), l.size()+elementLen+len(key)+size
+	if l.count > 0 && newSize > pages && (pages-l.size())*maxWasteDivisor <= pages {
 		w.push(t, 0, l.first, w.writeLeaf(l, 0))
 	}
 	if l.count == 0 {
@@ -271,19 +271,19 @@ func (w *Writer) push(t *tree, level int, key []byte, page uint64) {
 // finish writes the tree's remaining pages, resets the tree, and returns the root's page number. It pads the tree with
 // empty pages up to endPage, so that the file matches its planned layout.
 func (w *Writer) finish(t *tree, endPage uint64) uint64 {
-	upTo := func(level int) uint64 {
+	endPageAt := func(level int) uint64 {
 		if level == len(t.branches) {
 			return endPage
 		}
 		return 0
 	}
 	first := bytes.Clone(t.leaf.first)
-	page := w.writeLeaf(&t.leaf, upTo(0))
+	page := w.writeLeaf(&t.leaf, endPageAt(0))
 	for level := 0; level < len(t.branches); level++ {
 		w.push(t, level, first, page)
 		b := &t.branches[level]
 		first = b.elements[0].key
-		page = w.writeBranch(b, upTo(level+1))
+		page = w.writeBranch(b, endPageAt(level+1))
 	}
 	t.branches, t.last = t.branches[:0], nil
 	return page

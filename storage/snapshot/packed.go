@@ -17,29 +17,29 @@ const maxUnpackedBytes = 64 << 30
 
 // Unpack extracts a zip or gzip snapshot to a temporary file, and returns that file's path. For an uncompressed
 // snapshot it returns path itself. The caller must call cleanup afterwards.
-func Unpack(ctx context.Context, path string) (plain string, cleanup func(), err error) {
+func Unpack(ctx context.Context, path string) (plainPath string, cleanup func(), err error) {
 	return unpack(ctx, path, maxUnpackedBytes)
 }
 
-func unpack(ctx context.Context, path string, limit int64) (plain string, cleanup func(), err error) {
-	none := func() {}
+func unpack(ctx context.Context, path string, limit int64) (plainPath string, cleanup func(), err error) {
+	noCleanup := func() {}
 	in, err := os.Open(path)
 	if err != nil {
-		return "", none, fmt.Errorf("cannot open the snapshot: %w", err)
+		return "", noCleanup, fmt.Errorf("cannot open the snapshot: %w", err)
 	}
 	defer func() { _ = in.Close() }()
 	content, err := newDecompressor(in)
 	if err != nil {
-		return path, none, fmt.Errorf("%s: %w", path, err)
+		return path, noCleanup, fmt.Errorf("%s: %w", path, err)
 	}
 	if content == nil {
-		return path, none, nil
+		return path, noCleanup, nil
 	}
 	out, err := os.CreateTemp("", "snapshot-*.db")
 	if err != nil {
-		return "", none, fmt.Errorf("cannot unpack %s (set TMPDIR to use another temporary directory): %w", path, err)
+		return "", noCleanup, fmt.Errorf("cannot unpack %s (set TMPDIR to use another temporary directory): %w", path, err)
 	}
-	plain, cleanup = unlinkEarly(out)
+	plainPath, cleanup = unlinkEarly(out)
 	n, err := io.Copy(out, &contextReader{ctx, io.LimitReader(content, limit+1)})
 	if n > limit {
 		err = fmt.Errorf("the unpacked snapshot exceeds the limit of %d bytes; "+
@@ -47,9 +47,9 @@ func unpack(ctx context.Context, path string, limit int64) (plain string, cleanu
 	}
 	if err != nil {
 		cleanup()
-		return "", none, fmt.Errorf("cannot unpack %s to %s (set TMPDIR to use another temporary directory): %w", path, out.Name(), err)
+		return "", noCleanup, fmt.Errorf("cannot unpack %s to %s (set TMPDIR to use another temporary directory): %w", path, out.Name(), err)
 	}
-	return plain, cleanup, nil
+	return plainPath, cleanup, nil
 }
 
 // unlinkEarly deletes the temporary file f while f is still open, so that nothing stays on disk if the process is

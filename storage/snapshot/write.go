@@ -33,7 +33,6 @@ type Source struct {
 	Tables Tables
 }
 
-// writeBufferBytes is the size of the write buffer.
 const writeBufferBytes = 64 << 10
 
 // Writer writes a snapshot. It is not safe for concurrent use.

@@ -112,7 +112,7 @@ func RunBucket(tb testing.TB) *Bucket {
 
 // Eventually is a polling helper: it calls the given function until the result is nil. Use it when there is no other
 // way to observe another process's state.
-func Eventually(tb testing.TB, what string, try func(context.Context) error) {
+func Eventually(tb testing.TB, description string, try func(context.Context) error) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), hangTimeout)
 	defer cancel()
@@ -121,7 +121,7 @@ func Eventually(tb testing.TB, what string, try func(context.Context) error) {
 	for err := try(ctx); err != nil; err = try(ctx) {
 		select {
 		case <-ctx.Done():
-			tb.Fatalf("timed out waiting until %s: %v", what, err)
+			tb.Fatalf("timed out waiting until %s: %v", description, err)
 		case <-ticker.C():
 		}
 	}

@@ -54,10 +54,10 @@ func (b *Bucket) NewProxy(tb testing.TB) *Proxy {
 }
 
 // Fail sets the fraction of requests that fail.
-func (p *Proxy) Fail(share float64) {
+func (p *Proxy) Fail(failureRate float64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.failureRate = share
+	p.failureRate = failureRate
 }
 
 // Failed returns how many requests have failed.
@@ -82,7 +82,7 @@ func (p *Proxy) pickFault() int {
 
 // ServeHTTP implements http.Handler.
 func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	switch fate := p.pickFault(); fate {
+	switch fault := p.pickFault(); fault {
 	case noFault:
 		p.bucket.ServeHTTP(w, r)
 		return
@@ -92,7 +92,7 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case answerLost, answerCut:
 		answer := httptest.NewRecorder()
 		p.bucket.ServeHTTP(answer, r)
-		if fate == answerCut && r.Method == http.MethodGet && answer.Code < 300 && !r.URL.Query().Has("location") {
+		if fault == answerCut && r.Method == http.MethodGet && answer.Code < 300 && !r.URL.Query().Has("location") {
 			for name, values := range answer.Header() {
 				w.Header()[name] = values
 			}

@@ -139,23 +139,23 @@ func (r Repository) CompareMoments(tb testing.TB, source *clientv3.Client, spans
 	for i := range n {
 		s := spans[random.IntN(len(spans))]
 		revision := s.From.Revision + random.Int64N(s.To.Revision-s.From.Revision+1)
-		at, when := fmt.Sprint(revision), s.From.Time.Add(time.Duration(random.Int64N(int64(s.To.Time.Sub(s.From.Time))))).Truncate(time.Millisecond)
+		at, targetTime := fmt.Sprint(revision), s.From.Time.Add(time.Duration(random.Int64N(int64(s.To.Time.Sub(s.From.Time))))).Truncate(time.Millisecond)
 		if i%2 == 1 {
-			at = when.UTC().Format(time.RFC3339Nano)
+			at = targetTime.UTC().Format(time.RFC3339Nano)
 		}
 		dir := filepath.Join(tb.TempDir(), "data")
 		urls, err := server.FreeURLs(1)
 		require.NoError(tb, err)
-		said := r.Run(tb, "restore", "--at="+at, "--data-dir="+dir, "--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
+		output := r.Run(tb, "restore", "--at="+at, "--data-dir="+dir, "--initial-cluster=default="+urls[0], "--initial-advertise-peer-urls="+urls[0])
 		// Read the restored revision from the command's output. The restored member's current revision may be higher,
 		// because leases can expire after the member starts.
 		var restoredAt int64
-		_, err = fmt.Sscanf(said[strings.LastIndex(said, ", revision "):], ", revision %d", &restoredAt)
-		require.NoError(tb, err, said)
+		_, err = fmt.Sscanf(output[strings.LastIndex(output, ", revision "):], ", revision %d", &restoredAt)
+		require.NoError(tb, err, output)
 		if i%2 == 1 {
 			// Revision times are accurate only to about a second, so accept any revision of the previous two seconds.
-			earliest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: when.Add(-2 * time.Second).UnixMilli()}})
-			latest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: when.UnixMilli()}})
+			earliest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: targetTime.Add(-2 * time.Second).UnixMilli()}})
+			latest, _ := history(tb, source, &historypb.Moment{At: &historypb.Moment_Time{Time: targetTime.UnixMilli()}})
 			require.LessOrEqual(tb, earliest, restoredAt, at)
 			require.LessOrEqual(tb, restoredAt, latest, at)
 			revision = restoredAt

@@ -111,8 +111,8 @@ type Server struct {
 	startup time.Duration
 }
 
-// New returns a member that is not running. Start it with [Server.Restart] or [Server.StartAsync] before calling any method
-// that uses its process. [Server.Kill], however, may be called at any time.
+// New returns a member that is not running. Start it with [Server.Restart] or [Server.StartAsync] before calling any
+// method that uses its process. [Server.Kill], however, may be called at any time.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err

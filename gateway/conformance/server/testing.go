@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// IDPattern matches the ID of a member, a cluster or a lease in etcdctl's output. The length varies because etcdctl omits
-// leading zeros.
+// IDPattern matches the ID of a member, a cluster or a lease in etcdctl's output. The length varies because etcdctl
+// omits leading zeros.
 var IDPattern = regexp.MustCompile(`\b[0-9a-f]{11,16}\b`)
 
 // RunTests is the body of a TestMain. It sets *target to the program under test, and returns the tests' exit code.

@@ -109,7 +109,7 @@ func (b *Bucket) List(ctx context.Context, dir string, fn func(name string, size
 func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.ObjectInfo) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	alive := b.cancelWhenIdle(ctx, cancel, requestTimeout)
+	idleTimer := b.cancelWhenIdle(ctx, cancel, requestTimeout)
 	prefix := b.prefix
 	if dir != "" {
 		prefix += dir + "/"
@@ -118,7 +118,7 @@ func (b *Bucket) list(ctx context.Context, dir string, fn func(string, minio.Obj
 		if o.Err != nil {
 			return cmp.Or(context.Cause(ctx), o.Err)
 		}
-		alive.Reset(requestTimeout)
+		idleTimer.Reset(requestTimeout)
 		// Skip the empty objects that web consoles create to represent folders.
 		if !strings.HasSuffix(o.Key, "/") {
 			if err := fn(strings.TrimPrefix(o.Key, b.prefix), o); err != nil {

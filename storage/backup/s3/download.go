@@ -24,7 +24,7 @@ type download struct {
 
 	// body is the body of the current response, or nil.
 	body io.ReadCloser
-	// idleTimer is a timer that cancels the request if the bucket stops sending.
+	// idleTimer cancels the request if the bucket stops sending.
 	idleTimer clock.Timer
 	cancel    context.CancelCauseFunc
 }
@@ -46,7 +46,7 @@ func (d *download) request() error {
 		}
 	}
 	ctx, cancel := context.WithCancelCause(d.ctx)
-	silence := d.b.cancelWhenIdle(ctx, cancel, requestTimeout)
+	idleTimer := d.b.cancelWhenIdle(ctx, cancel, requestTimeout)
 	body, info, header, err := d.b.client.GetObject(ctx, d.b.name, d.key, options)
 	if err != nil {
 		cancel(nil)
@@ -59,8 +59,8 @@ func (d *download) request() error {
 		}
 		return err
 	}
-	silence.Stop()
-	d.body, d.idleTimer, d.cancel = body, silence, cancel
+	idleTimer.Stop()
+	d.body, d.idleTimer, d.cancel = body, idleTimer, cancel
 	switch {
 	case d.offset == 0:
 		d.size, d.etag = info.Size, info.ETag
