@@ -64,15 +64,15 @@ func (a *admitter) waitEnded(ctx context.Context, req any, err error) {
 // serveList serves an admitted list request. It takes over the request's seats, and may hold them until the answer is
 // sent. The caller must not call v.Leave.
 func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, handler grpc.UnaryHandler) (any, error) {
-	held := false
+	seatsHeld := false
 	defer func() {
-		if !held {
+		if !seatsHeld {
 			v.Leave()
 		}
 	}()
-	share := cpuSlot{visit: &v}
-	defer share.release()
-	if err := a.waitForProcessor(ctx, &share, req); err != nil {
+	cpu := cpuSlot{visit: &v}
+	defer cpu.release()
+	if err := a.waitForProcessor(ctx, &cpu, req); err != nil {
 		return nil, err
 	}
 	list, ok := req.(*pb.RangeRequest)
@@ -89,8 +89,8 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 		}
 	}
 	if mayBeLong && err == errAnswerTooLong { //nolint:errorlint // The sentinel is never wrapped.
-		held = true
-		return a.serveLongList(ctx, v, list, &share, handler)
+		seatsHeld = true
+		return a.serveLongList(ctx, v, list, &cpu, handler)
 	}
 	r, ok := resp.(*pb.RangeResponse)
 	if err != nil || !ok {
@@ -102,20 +102,20 @@ func (a *admitter) serveList(ctx context.Context, v admission.Visit, req any, ha
 	}
 	// Encode the answer here, so that this work counts against the CPU limit for list requests. gRPC would encode it
 	// later, outside that limit.
-	resp, held = holdUntilSent(r, &a.codec.buffers, v), true
+	resp, seatsHeld = holdUntilSent(r, &a.codec.buffers, v), true
 	return resp, nil
 }
 
 // serveLongList answers a list that is too long to hold in memory. The list keeps its seats until its last part is
 // queued for sending, or until maxSeatHoldTime has passed.
 func (a *admitter) serveLongList(
-	ctx context.Context, v admission.Visit, r *pb.RangeRequest, share *cpuSlot, handler grpc.UnaryHandler,
+	ctx context.Context, v admission.Visit, r *pb.RangeRequest, cpu *cpuSlot, handler grpc.UnaryHandler,
 ) (any, error) {
 	h := heldVisit{visit: v}
 	h.timer = time.AfterFunc(maxSeatHoldTime, h.leave)
 	defer h.leave()
 	defer h.timer.Stop()
-	l, err := a.sendLongList(ctx, r, share)
+	l, err := a.sendLongList(ctx, r, cpu)
 	if err == errPaddingExceedsLimit { //nolint:errorlint // The sentinel is never wrapped.
 		return handler(evaluate.WithMaxAnswer(evaluate.WithRepeat(ctx), 0), r)
 	}
@@ -127,25 +127,25 @@ func (a *admitter) serveLongList(
 }
 
 // waitForProcessor blocks until a wide list has a CPU slot.
-func (a *admitter) waitForProcessor(ctx context.Context, share *cpuSlot, req any) error {
-	if !share.visit.IsWideList() {
+func (a *admitter) waitForProcessor(ctx context.Context, cpu *cpuSlot, req any) error {
+	if !cpu.visit.IsWideList() {
 		return nil
 	}
 	// A serializable list can take a CPU slot at once. A linearizable list blocks while the cluster has no quorum, and
 	// must not hold a slot while it is blocked. So it first checks for a quorum with ReadIndex.
 	if r, ok := req.(*pb.RangeRequest); !ok || r.Serializable {
-		return share.acquire(ctx)
+		return cpu.acquire(ctx)
 	}
 	for isFirst := true; ; isFirst = false {
 		if _, err := a.store.ReadIndex(ctx); err != nil {
 			return toGRPC(err)
 		}
-		if err := share.acquire(ctx); err != nil || !isFirst || a.store.Leader() != 0 {
+		if err := cpu.acquire(ctx); err != nil || !isFirst || a.store.Leader() != 0 {
 			return err
 		}
 		// This member lost its leader while the request waited for a CPU slot. Give the slot back, and check again for
 		// a quorum.
-		share.release()
+		cpu.release()
 	}
 }
 

@@ -102,7 +102,8 @@ func (a *alarms) load() {
 	}
 }
 
-// hasCorruptAlarm reports whether there is a CORRUPT alarm for the given member. An alarm for member 0 applies to all members.
+// hasCorruptAlarm reports whether there is a CORRUPT alarm for the given member. An alarm for member 0 applies to all
+// members.
 func (s *alarmSet) hasCorruptAlarm(id uint64) bool {
 	return s.corrupt && slices.ContainsFunc(s.list, func(a alarm.Alarm) bool {
 		return a.Kind == alarm.Corrupt && (a.Member == id || a.Member == 0)
@@ -119,8 +120,8 @@ func (a *alarms) quotaReached() bool {
 func (s *alarmSet) members() []*pb.AlarmMember {
 	var out []*pb.AlarmMember
 	for _, a := range s.list {
-		same := func(m *pb.AlarmMember) bool { return m.MemberID == a.Member && m.Alarm == pb.AlarmType(a.Kind) }
-		if !slices.ContainsFunc(out, same) {
+		isSameAlarm := func(m *pb.AlarmMember) bool { return m.MemberID == a.Member && m.Alarm == pb.AlarmType(a.Kind) }
+		if !slices.ContainsFunc(out, isSameAlarm) {
 			out = append(out, &pb.AlarmMember{MemberID: a.Member, Alarm: pb.AlarmType(a.Kind)})
 		}
 	}
@@ -137,7 +138,7 @@ func (a *alarms) change(ctx context.Context, raise bool, al alarm.Alarm) ([]alar
 		}
 		var changed []alarm.Alarm
 		var writes []mvcc.RecordWrite
-		if _, there := rows[al.Row()]; raise && !there {
+		if _, exists := rows[al.Row()]; raise && !exists {
 			changed = append(changed, al)
 			writes = append(writes, mvcc.RecordWrite{Key: al.Row(), Value: []byte{}})
 		}

@@ -123,11 +123,11 @@ func (b *backupSender) announce(files []member.CheckpointFile) (n int, err error
 	var msg backuppb.Files
 	for read := int64(0); n < len(files) && n < maxAnnouncedFiles && read < maxAnnouncedBytes; n++ {
 		f := files[n]
-		sum, more, err := b.Sum(b.stream.Context(), f)
+		sum, bytesRead, err := b.Sum(b.stream.Context(), f)
 		if err != nil {
 			return 0, err
 		}
-		read += more
+		read += bytesRead
 		msg.Files = append(msg.Files, &backuppb.File{Name: f.Name, Size: uint64(f.Size), Sha256: sum[:]})
 	}
 	return n, b.stream.Send(&backuppb.CreateResponse{What: &backuppb.CreateResponse_Files{Files: &msg}})

@@ -105,8 +105,8 @@ type Config struct {
 	Tokens auth.TokensFactory
 	// BcryptCost is the cost of password hashes. A value out of range means bcrypt's default.
 	BcryptCost int
-	// ClientCertAuth enables identification by certificate. If a client sends no token, the common name of its certificate
-	// is its user name.
+	// ClientCertAuth enables identification by certificate. If a client sends no token, the common name of its
+	// certificate is its user name.
 	ClientCertAuth bool
 
 	// DisableJSON turns off the JSON API below /v3/.

@@ -20,8 +20,8 @@ type corruptionMonitor struct{ *serviceBase }
 // triggers a comparison on every tick. The second (CompactHashCheckTime) does so only after a new compaction.
 // Compactions up to checkedRev count as already checked.
 func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
-	always, stopAlways := m.tickEvery(m.cfg.CorruptCheckTime)
-	defer stopAlways()
+	periodicTicks, stopPeriodic := m.tickEvery(m.cfg.CorruptCheckTime)
+	defer stopPeriodic()
 	compactions, stopCompactions := m.tickEvery(m.cfg.CompactHashCheckTime)
 	defer stopCompactions()
 	// attempts counts the comparisons since the compacted revision last changed.
@@ -30,7 +30,7 @@ func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-always:
+		case <-periodicTicks:
 		case <-compactions:
 			if m.store.Compacted() == checkedRev {
 				continue // There is no new compaction to check.
@@ -49,7 +49,7 @@ func (m corruptionMonitor) run(ctx context.Context, checkedRev int64) {
 }
 
 // tickEvery returns a channel that ticks at the interval d. If d is 0, the channel never ticks.
-func (m corruptionMonitor) tickEvery(d time.Duration) (when <-chan time.Time, stop func()) {
+func (m corruptionMonitor) tickEvery(d time.Duration) (ticks <-chan time.Time, stop func()) {
 	if d == 0 {
 		return nil, func() {}
 	}
@@ -71,12 +71,12 @@ func (m corruptionMonitor) compareMembers(ctx context.Context) bool {
 	m.log.Info("compared the data of the members", slog.Int64("revision", c.Revision),
 		slog.Int("members", len(c.Compared)), slog.Int("missing", len(c.Missing)),
 		slog.Int("different", len(c.Different)), slog.Duration("took", m.clock.Since(began)))
-	suspects := c.Different
+	corruptIDs := c.Different
 	if c.IsTie() {
-		suspects = []uint64{0} // As in etcd, ID 0 means that the corrupt member is unknown.
+		corruptIDs = []uint64{0} // As in etcd, ID 0 means that the corrupt member is unknown.
 	}
 	complete := len(c.Missing) == 0
-	for _, id := range suspects {
+	for _, id := range corruptIDs {
 		if !m.alarms.raise(ctx, alarm.Alarm{Kind: alarm.Corrupt, Member: id}) {
 			complete = false
 		}

@@ -99,12 +99,12 @@ type fieldDecoder struct {
 
 // next returns the tag of the next field, and its value as a number or as bytes. The tag is 0 at the end.
 func (f *fieldDecoder) next() (tag byte, n uint64, v []byte) {
-	const number, length, more = 0, 2, 0x80
+	const number, length, continuationBit = 0, 2, 0x80
 	if len(f.b) == 0 || f.unsupported {
 		return 0, 0, nil
 	}
 	size := -1
-	if tag = f.b[0]; tag < more {
+	if tag = f.b[0]; tag < continuationBit {
 		switch tag & 7 {
 		case number:
 			n, size = protowire.ConsumeVarint(f.b[1:])

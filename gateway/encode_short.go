@@ -81,12 +81,12 @@ func appendTxn(b []byte, r *pb.TxnResponse) ([]byte, bool) {
 	if r.Succeeded {
 		b = pbencode.AppendNum(b, txnSucceeded, 1)
 	}
-	most := len(b) + transport.MaxShort
+	maxLen := len(b) + transport.MaxShort
 	for _, op := range r.Responses {
 		outer := len(b) + 2
 		b = append(b, txnAnswers, 0)
 		var ok bool
-		if b, ok = appendOp(b, op); !ok || len(b) > most {
+		if b, ok = appendOp(b, op); !ok || len(b) > maxLen {
 			return b, false
 		}
 		b = endField(b, outer)
@@ -113,9 +113,9 @@ func appendOp(b []byte, op *pb.ResponseOp) (to []byte, ok bool) {
 // byte, endField shifts the field to make room.
 func endField(b []byte, at int) []byte {
 	n := len(b) - at
-	if more := protowire.SizeVarint(uint64(n)) - 1; more > 0 {
-		b = append(b, make([]byte, more)...)
-		copy(b[at+more:], b[at:])
+	if extraBytes := protowire.SizeVarint(uint64(n)) - 1; extraBytes > 0 {
+		b = append(b, make([]byte, extraBytes)...)
+		copy(b[at+extraBytes:], b[at:])
 	}
 	protowire.AppendVarint(b[:at-1], uint64(n))
 	return b

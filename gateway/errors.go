@@ -109,8 +109,8 @@ func toGRPC(err error) error {
 	if err == nil {
 		return nil
 	}
-	if sending, ok := errors.AsType[streamError](err); ok {
-		return sending.error
+	if streamErr, ok := errors.AsType[streamError](err); ok {
+		return streamErr.error
 	}
 	for i := range translations {
 		if errors.Is(err, translations[i].storage) {

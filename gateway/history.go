@@ -66,9 +66,9 @@ func (s *historyServer) Versions(r *historypb.VersionsRequest, stream versionsSt
 			if bytes += proto.Size(v); bytes < s.cfg.StreamChunkBytes {
 				return nil
 			}
-			full := chunk
+			fullChunk := chunk
 			chunk, bytes = new(historypb.VersionsResponse), 0
-			return send(full)
+			return send(fullChunk)
 		})
 	if err == nil && len(chunk.Versions) > 0 {
 		err = send(chunk)
@@ -84,7 +84,7 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 		return err
 	}
 	defer done()
-	theirs := func(err error) error {
+	wrapSendError := func(err error) error {
 		if err != nil {
 			return streamError{err}
 		}
@@ -92,13 +92,13 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 	}
 	err = s.store.Versions(ctx, req,
 		func(h *member.VersionsHead) error {
-			return theirs(begin(&historypb.Head{
+			return wrapSendError(begin(&historypb.Head{
 				ClusterId: s.clusterID, MemberId: s.memberID,
 				Revision: h.Revision, From: h.From, To: h.To, Since: h.Since, SinceTime: toMillis(h.SinceTime),
 				Partly: h.PartlyDisabled, NotKept: h.NotKept,
 			}))
 		},
-		func(v *member.PastVersion) error { return theirs(emit(fromVersion(v))) })
+		func(v *member.PastVersion) error { return wrapSendError(emit(fromVersion(v))) })
 	return toGRPC(err)
 }
 

@@ -48,9 +48,9 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 // grant creates a lease. If the client specified no ID, grant picks a random ID, and retries if that ID is taken or
 // the leader changes. The retries stop when ctx ends.
 func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
-	id, lost := r.ID, false
+	id, maybeGranted := r.ID, false
 	for try := 1; ; try++ {
-		if r.ID == 0 && !lost {
+		if r.ID == 0 && !maybeGranted {
 			id = rand.Int64() // As in etcd, generated IDs are never negative.
 		}
 		res, err := s.writer.doAs(ctx, by, &evaluate.LeaseGrant{ID: id, TTL: r.TTL}, func(_ context.Context, by Caller) error {
@@ -61,7 +61,7 @@ func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequ
 			return &pb.LeaseGrantResponse{Header: s.header(res.Revision), ID: id, TTL: res.TTL}, nil
 		case r.ID != 0:
 			return nil, err
-		case err == rpctypes.ErrGRPCLeaseExist && lost: //nolint:errorlint // doAs returns the sentinel.
+		case err == rpctypes.ErrGRPCLeaseExist && maybeGranted: //nolint:errorlint // doAs returns the sentinel.
 			// An earlier attempt did create the lease. The ID is random, so the lease is not another client's.
 			info, err := s.store.LeaseTimeToLive(ctx, id, false)
 			if err != nil {
@@ -73,7 +73,7 @@ func (s *leaseServer) grant(ctx context.Context, by Caller, r *pb.LeaseGrantRequ
 			if err := ctx.Err(); err != nil {
 				return nil, err
 			}
-			lost = true
+			maybeGranted = true
 		default:
 			return nil, err
 		}

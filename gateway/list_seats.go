@@ -13,8 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/bufferpool"
 )
 
-// maxSeatHoldTime limits how long a list keeps its seats while its answer is sent, so that a stalled client cannot block
-// others.
+// maxSeatHoldTime limits how long a list keeps its seats while its answer is sent, so that a stalled client cannot
+// block others.
 const maxSeatHoldTime = 10 * time.Second
 
 // heldVisit holds a request's admission seats. Several goroutines may try to release the seats, and only the first
@@ -49,11 +49,11 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 	h.buffers, _ = encodeRange(r, pool)
 	// To learn when the answer has been sent, append an empty buffer. gRPC returns this buffer to its pool after
 	// sending, and that pool (sentNotifyPool) then releases the seats.
-	mark := pool.Get(bufferpool.MinBytes) // Ask for MinBytes, because gRPC does not recycle tiny buffers.
-	*mark = (*mark)[:0]
-	h.buffers = append(h.buffers, mem.NewBuffer(mark, &sentNotifyPool{h, pool}))
-	// Release the seats after maxSeatHoldTime at the latest. This timer is essential if the connection breaks, because gRPC
-	// then never returns the buffer.
+	sentinel := pool.Get(bufferpool.MinBytes) // Ask for MinBytes, because gRPC does not recycle tiny buffers.
+	*sentinel = (*sentinel)[:0]
+	h.buffers = append(h.buffers, mem.NewBuffer(sentinel, &sentNotifyPool{h, pool}))
+	// Release the seats after maxSeatHoldTime at the latest. This timer is essential if the connection breaks, because
+	// gRPC then never returns the buffer.
 	h.timer = time.AfterFunc(maxSeatHoldTime, h.leave)
 	return h
 }
@@ -61,8 +61,8 @@ func holdUntilSent(r *pb.RangeResponse, pool *bufferpool.Pool, v admission.Visit
 // WireBuffers implements wireMessage. gRPC calls it once.
 func (h *heldAnswer) WireBuffers() mem.BufferSlice { return h.buffers }
 
-// sentNotifyPool is a buffer pool that detects when a list's answer has been sent. Only the answer's last buffer belongs to
-// this pool. gRPC returns that buffer with Put after sending it, and Put then releases the list's seats.
+// sentNotifyPool is a buffer pool that detects when a list's answer has been sent. Only the answer's last buffer
+// belongs to this pool. gRPC returns that buffer with Put after sending it, and Put then releases the list's seats.
 type sentNotifyPool struct {
 	answer *heldAnswer
 	pool   *bufferpool.Pool

@@ -62,9 +62,9 @@ type longList struct {
 }
 
 // sendLongList reads the range r from the store, and sends it to the client in parts.
-func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, share *cpuSlot) (*longList, error) {
+func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, cpu *cpuSlot) (*longList, error) {
 	l := &longList{
-		admitter: a, ctx: ctx, cpu: share, guard: a.stalls.newGuard(pb.KV_Range_FullMethodName),
+		admitter: a, ctx: ctx, cpu: cpu, guard: a.stalls.newGuard(pb.KV_Range_FullMethodName),
 		part: listPart{pool: &a.codec.buffers, maxBytes: streamChunkBytes},
 	}
 	defer l.part.drop()

@@ -187,7 +187,7 @@ func (m *serverMetrics) addMethods(cfg *Config, g grpcServer) {
 		Help: "Requests by method and by the resource of their first key. Resources that are not listed in " +
 			"--resource-groups are counted as \"other\".",
 	}, []string{"method", "resource"})
-	routed := cfg.Routes.Resources()
+	resourceIndex := cfg.Routes.Resources()
 
 	m.methods = map[string]*methodMetrics{}
 	for service, info := range g.GetServiceInfo() {
@@ -213,8 +213,8 @@ func (m *serverMetrics) addMethods(cfg *Config, g grpcServer) {
 				}
 			}
 			if service == "etcdserverpb.KV" && slices.Contains(keyedMethods, method.Name) {
-				mm.resourceIndex = routed
-				for _, name := range routed.Names() {
+				mm.resourceIndex = resourceIndex
+				for _, name := range resourceIndex.Names() {
 					mm.resources = append(mm.resources, byResource.WithLabelValues(method.Name, name))
 				}
 			}
@@ -248,13 +248,13 @@ func (m *serverMetrics) countVersion(version string, stream bool) {
 	if len(version) > maxClientVersionLen {
 		version = "other"
 	}
-	known, ok := m.versions.Load(version)
+	entry, ok := m.versions.Load(version)
 	if !ok {
 		full := m.versionCount.Add(1) > maxClientVersions
 		if full {
 			version = "other"
 		}
-		known, ok = m.versions.LoadOrStore(version, &[2]prometheus.Counter{
+		entry, ok = m.versions.LoadOrStore(version, &[2]prometheus.Counter{
 			m.clientRequests.WithLabelValues("unary", version),
 			m.clientRequests.WithLabelValues("stream", version),
 		})
@@ -262,7 +262,7 @@ func (m *serverMetrics) countVersion(version string, stream bool) {
 			m.versionCount.Add(-1) // The map is full, or a concurrent call has already added this version.
 		}
 	}
-	counters := known.(*[2]prometheus.Counter)
+	counters := entry.(*[2]prometheus.Counter)
 	if stream {
 		counters[1].Inc()
 	} else {

@@ -47,8 +47,8 @@ type migrationServer struct {
 	mirrors chan struct{}
 }
 
-// withMigrationRecords checks that the client is an administrator, and then calls fn with the current migration records. If fn fails
-// because the records have changed meanwhile, retry reads them again and repeats the call.
+// withMigrationRecords checks that the client is an administrator, and then calls fn with the current migration
+// records. If the records change meanwhile and fn fails for that reason, fn is called again with the new records.
 func (s *migrationServer) withMigrationRecords(ctx context.Context, fn func(context.Context, migrations) error) error {
 	if err := s.users.CheckLatest(ctx, users.Admin); err != nil {
 		return toGRPC(err)
@@ -81,8 +81,8 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		case m.running == nil:
 			// Check that this cluster is empty before starting the migration. A running migration blocks client writes,
 			// so it would disrupt a cluster that is in use.
-			if what, err := s.contents(ctx); err != nil || what != "" {
-				return cmp.Or(err, errNotEmpty(what))
+			if contents, err := s.contents(ctx); err != nil || contents != "" {
+				return cmp.Or(err, errNotEmpty(contents))
 			}
 			m.running = &migration{ClusterID: from.ClusterId, Name: from.Name, Base: r.Base}
 			if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
@@ -108,15 +108,15 @@ func (s *migrationServer) Begin(ctx context.Context, r *migrationpb.BeginRequest
 		if _, err := s.store.Do(ctx, &evaluate.Mirror{After: mvcc.FirstRevision}, evaluate.TableVersion{}); err != nil {
 			return err
 		}
-		what, err := s.contents(ctx)
+		contents, err := s.contents(ctx)
 		if err != nil {
 			return err
 		}
-		if what != "" {
+		if contents != "" {
 			if err := s.writeRow(ctx, m, member.MirrorOn, nil); err != nil {
 				return err
 			}
-			return errNotEmpty(what)
+			return errNotEmpty(contents)
 		}
 		m.running.Empty = true
 		if err := s.writeRow(ctx, m, member.MirrorOn, m.running); err != nil {
@@ -174,14 +174,14 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 		return nil, toGRPC(err)
 	}
 	resp := &migrationpb.StatusResponse{Header: s.header(revision), CompactRevision: s.store.Compacted()}
-	of := m.finished
+	record := m.finished
 	if m.running != nil {
-		of, resp.On = m.running, true
+		record, resp.On = m.running, true
 		resp.NoRoom = s.writer.lowSpaceWarning()
 	}
-	if of != nil {
-		resp.Source = &migrationpb.Source{ClusterId: of.ClusterID, Name: of.Name}
-		resp.Base, resp.FinishedRevision = of.Base, of.Revision
+	if record != nil {
+		resp.Source = &migrationpb.Source{ClusterId: record.ClusterID, Name: record.Name}
+		resp.Base, resp.FinishedRevision = record.Base, record.Revision
 	}
 	return resp, nil
 }
@@ -297,8 +297,8 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 		if err == nil && s.IsCorrupt() {
 			err = rpctypes.ErrGRPCCorrupt
 		}
-		if why := s.writer.lowSpaceWarning(); err == nil && why != "" {
-			err = status.Error(codes.ResourceExhausted, "pebbledash: not enough free quota: "+why)
+		if warning := s.writer.lowSpaceWarning(); err == nil && warning != "" {
+			err = status.Error(codes.ResourceExhausted, "pebbledash: not enough free quota: "+warning)
 		}
 		if err == nil {
 			// The imported users and roles take effect immediately. So if a later step fails, the client must log in
@@ -324,7 +324,7 @@ func (s *migrationServer) Finish(ctx context.Context, r *migrationpb.FinishReque
 
 // importUsers copies the source cluster's users and roles into this cluster, unless they are already there.
 func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.Row) error {
-	version, there, err := s.store.LinearizableRecords(ctx, auth.Table)
+	version, existing, err := s.store.LinearizableRecords(ctx, auth.Table)
 	if err != nil {
 		return err
 	}
@@ -332,20 +332,20 @@ func (s *migrationServer) importUsers(ctx context.Context, rows []*migrationpb.R
 	var writes []mvcc.RecordWrite
 	for _, row := range rows {
 		next[row.Key] = row.Value
-		if have, ok := there[row.Key]; !ok || !bytes.Equal(have, row.Value) {
+		if have, ok := existing[row.Key]; !ok || !bytes.Equal(have, row.Value) {
 			writes = append(writes, mvcc.RecordWrite{Key: row.Key, Value: append([]byte{}, row.Value...)})
 		}
 	}
 	// Ignore the token-signing secret when comparing the tables. The source never sends a secret, but any login to this
 	// cluster can create one.
 	isSurplus := func(key string) bool { _, ok := next[key]; return !ok && !auth.IsSecret(key) }
-	if len(writes) == 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(there)), isSurplus) {
+	if len(writes) == 0 && !slices.ContainsFunc(slices.Collect(maps.Keys(existing)), isSurplus) {
 		return nil
 	}
 	if _, err := auth.Load(version+1, next); err != nil {
 		return status.Errorf(codes.InvalidArgument, "pebbledash: the source's users or roles are invalid: %v", err)
 	}
-	if len(there) > 0 {
+	if len(existing) > 0 {
 		return status.Error(codes.FailedPrecondition, "pebbledash: the destination cluster already has users or roles, and they differ from the source's")
 	}
 	_, err = s.store.WriteRecords(ctx, auth.Table, version, writes)

@@ -58,8 +58,8 @@ func (w *writer) refusal(op evaluate.Op) (raise *alarm.Alarm, err error) {
 	case now.noSpace, now.groups != 0 && w.cost(op, now.groups) > 0:
 		return nil, rpctypes.ErrGRPCNoSpace
 	}
-	for g, most := range w.groupQuotas {
-		room := most - w.store.GroupBytes(g.ID)
+	for g, quota := range w.groupQuotas {
+		room := quota - w.store.GroupBytes(g.ID)
 		if n < room {
 			continue
 		}
@@ -76,13 +76,13 @@ func (w *writer) refusal(op evaluate.Op) (raise *alarm.Alarm, err error) {
 // lowSpaceWarning returns a warning if a quota is over 90% full or a NOSPACE alarm is raised, and "" otherwise.
 func (w *writer) lowSpaceWarning() string {
 	const text = "%s uses %d bytes, over 90%% of its quota of %d: restart the members with a higher %s"
-	short := func(used, most int64) bool { return most > 0 && used > most-most/10 }
-	if used := w.store.Bytes(); short(used, w.cfg.QuotaBytes) {
+	isNearlyFull := func(used, quota int64) bool { return quota > 0 && used > quota-quota/10 }
+	if used := w.store.Bytes(); isNearlyFull(used, w.cfg.QuotaBytes) {
 		return fmt.Sprintf(text, "the store", used, w.cfg.QuotaBytes, "--quota-backend-bytes")
 	}
-	for g, most := range w.groupQuotas {
-		if used := w.store.GroupBytes(g.ID); short(used, most) {
-			return fmt.Sprintf(text, "group "+g.Name, used, most, "--group-quota-backend-bytes")
+	for g, quota := range w.groupQuotas {
+		if used := w.store.GroupBytes(g.ID); isNearlyFull(used, quota) {
+			return fmt.Sprintf(text, "group "+g.Name, used, quota, "--group-quota-backend-bytes")
 		}
 	}
 	if w.alarms.quotaReached() {

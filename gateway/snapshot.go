@@ -62,9 +62,9 @@ func (s *snapshotSender) Write(p []byte) (int, error) {
 		if body := s.left - snapshotChecksumBytes - int64(len(s.buf)); body > 0 {
 			room = int(min(int64(room), body))
 		}
-		take := min(room, len(p))
-		s.buf, p = append(s.buf, p[:take]...), p[take:]
-		if take == room {
+		toCopy := min(room, len(p))
+		s.buf, p = append(s.buf, p[:toCopy]...), p[toCopy:]
+		if toCopy == room {
 			if err := s.flush(); err != nil {
 				return 0, err
 			}

@@ -113,9 +113,9 @@ func (m *eventsMessage) sendFragments(limit int, send func(any) error) error {
 	events := m.events
 	defer func() { m.events = events }()
 	m.fragment = true
-	bare := m.sizeWithoutEvents()
+	baseSize := m.sizeWithoutEvents()
 	for from, to := 0, 0; from < len(events); from = to {
-		for size := bare; to < len(events); to++ {
+		for size := baseSize; to < len(events); to++ {
 			size += pbencode.SizeField(len(events[to]))
 			if to > from && size >= limit {
 				break

@@ -86,8 +86,8 @@ func (ws *watchStream) deliverLarge(ctx context.Context, w *watch, d *watchcache
 func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchcache.Delivery) (compacted int64, err error) {
 	m := eventsMessage{id: w.id, fragment: true}
 	ws.server.fillHeader(&m.header, d.Revision)
-	limit, bare := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeWithoutEvents()
-	size := bare
+	limit, baseSize := ws.server.cfg.MaxRequestBytes+recvOverhead, m.sizeWithoutEvents()
+	size := baseSize
 	client := guardedStream{ws.rpc, ws.stallGuard()}
 	compacted, err = ws.events.ReadLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
 		n := pbencode.SizeField(len(ev))
@@ -95,7 +95,7 @@ func (ws *watchStream) sendInFragments(ctx context.Context, w *watch, d *watchca
 			if err := client.SendMsg(&m); err != nil {
 				return err
 			}
-			m.events, size = m.events[:0], bare
+			m.events, size = m.events[:0], baseSize
 		}
 		m.events = append(m.events, ev)
 		size += n
@@ -221,18 +221,18 @@ func (ws *watchStream) sendAssembled(
 ) (compacted int64, err error) {
 	r := &wholeResponse{}
 	r.add(head.sizeWithoutEvents(), head.appendWithoutEvents)
-	bare, held := r.size, ws.server.metrics.largeWatchBytes
-	defer func() { held.Sub(float64(r.size - bare)) }()
+	baseSize, heldGauge := r.size, ws.server.metrics.largeWatchBytes
+	defer func() { heldGauge.Sub(float64(r.size - baseSize)) }()
 	compacted, err = ws.events.ReadLarge(ctx, d, ws.eventEncoder(w, func(ev []byte) error {
 		n := pbencode.SizeField(len(ev))
 		if r.size+n > ws.server.cfg.MaxWatchResponseBytes {
 			return errLargeResponse
 		}
 		r.add(n, func(b []byte) []byte { return appendEvent(b, ev) })
-		held.Add(float64(n))
+		heldGauge.Add(float64(n))
 		return nil
 	}))
-	if err != nil || r.size == bare {
+	if err != nil || r.size == baseSize {
 		return compacted, err
 	}
 	return 0, ws.sendAndWait(ctx, r)

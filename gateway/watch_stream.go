@@ -22,12 +22,12 @@ import (
 type watchStream struct {
 	server *watchServer
 	rpc    watchRPC
-	// underlying is the call's gRPC stream, for use with ws.arrivals. It is nil if ws.arrivals is nil, or if the client
-	// has finished sending.
+	// underlying is the call's gRPC stream, for use with ws.asyncReceiver. It is nil if ws.asyncReceiver is nil, or if
+	// the client has finished sending.
 	underlying *serverStream
 	// asyncReceiver is used to receive requests without blocking. It is nil if the transport does not support this.
 	asyncReceiver transport.AsyncReceiver
-	// requests and recvErr carry the results of the goroutine ws.receive, which runs only if ws.arrivals is nil.
+	// requests and recvErr carry the results of the goroutine ws.receive, which runs only if ws.asyncReceiver is nil.
 	requests chan *pb.WatchRequest
 	recvErr  chan error
 	// corker lets the streams of one connection share a socket write. It is nil with grpc-go.
@@ -62,18 +62,18 @@ func (ws *watchStream) wake() {
 	ws.events.Notify()
 }
 
-// initTransport arranges for ws.wake to be called when a request arrives. If possible, it also lets the stream share socket
-// writes with other streams.
+// initTransport arranges for ws.wake to be called when a request arrives. If possible, it also lets the stream share
+// socket writes with other streams.
 func (ws *watchStream) initTransport() {
 	if rpc, ok := ws.rpc.(*grpc.GenericServerStream[pb.WatchRequest, pb.WatchResponse]); ok {
-		if below, ok := rpc.ServerStream.(*serverStream); ok {
-			if ws.corker, _ = below.ServerStream.(transport.Corker); ws.corker != nil {
+		if inner, ok := rpc.ServerStream.(*serverStream); ok {
+			if ws.corker, _ = inner.ServerStream.(transport.Corker); ws.corker != nil {
 				ws.corker.UseCorks()
 				ws.events.OnFanOut(ws.corker.Cork)
 			}
-			if arrivals, ok := below.ServerStream.(transport.AsyncReceiver); ok {
-				ws.underlying, ws.asyncReceiver = below, arrivals
-				arrivals.OnArrival(ws.wake)
+			if receiver, ok := inner.ServerStream.(transport.AsyncReceiver); ok {
+				ws.underlying, ws.asyncReceiver = inner, receiver
+				receiver.OnArrival(ws.wake)
 				return
 			}
 		}

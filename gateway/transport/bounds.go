@@ -39,7 +39,8 @@ const (
 	maxUnreadBytes = 64 << 20
 	// maxCharge caps how much one answer counts toward maxUnreadBytes, so that one large list cannot delay other calls.
 	maxCharge = maxUnreadBytes / 8
-	// hardMaxUnreadBytes is the hard limit of one [budget]. Beyond it, the client gets an error instead of a large answer.
+	// hardMaxUnreadBytes is the hard limit of one [budget]. Beyond it, the client gets an error instead of a large
+	// answer.
 	//
 	// Unread answers can exceed maxUnreadBytes because the server keeps the answer to every write: a write must not run
 	// twice. For a read-only request, the server can drop the answer and run the request again later.

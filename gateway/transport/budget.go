@@ -27,7 +27,8 @@ func (b *budget) full() bool { return b.bytes >= maxUnreadBytes }
 // if a client stops reading its large list responses. This matters when several clients share one connection through a
 // proxy.
 const (
-	// smallOrWriteAnswers covers small answers and the answers to writes. When their budget is full, new calls must wait.
+	// smallOrWriteAnswers covers small answers and the answers to writes. When their budget is full, new calls must
+	// wait.
 	smallOrWriteAnswers = iota
 	// readsWithinWindow covers large read results that fit into the stream's flow-control window.
 	readsWithinWindow
@@ -37,7 +38,8 @@ const (
 	answerKinds
 )
 
-// errUnread is sent instead of a large answer when the client has left too many answers unread (see hardMaxUnreadBytes).
+// errUnread is sent instead of a large answer when the client has left too many answers unread (see
+// hardMaxUnreadBytes).
 //
 // NB: the request may be a write that has taken effect. So the status code must not be one that makes clients retry.
 var errUnread = status.Error(codes.Unknown,

@@ -78,7 +78,7 @@ type Call struct {
 	budgetElem *list.Element
 	// charge is the number of bytes that the call's answer takes from the memory budget.
 	charge int32
-	// activeElem is the call's element in conn.line, or nil if the call is not waiting for its turn to send.
+	// activeElem is the call's element in conn.activeCalls, or nil if the call is not waiting for its turn to send.
 	activeElem *list.Element
 	// sendWindow is the stream's send window.
 	sendWindow int64
@@ -175,12 +175,12 @@ func (s *Call) decode(v any) error {
 // If too many answers are already queued for the client, a large answer to a read-only call is discarded to save
 // memory. The call then stays open, and its handler runs again later.
 func (s *Call) answer(answer any, err error) {
-	if again := s.sendAnswer(answer, err); !again {
+	if rerun := s.sendAnswer(answer, err); !rerun {
 		s.end(context.Canceled)
 	}
 }
 
-func (s *Call) sendAnswer(answer any, err error) (again bool) {
+func (s *Call) sendAnswer(answer any, err error) (rerun bool) {
 	var data mem.BufferSlice
 	var prefix [messagePrefix]byte
 	c := s.conn
@@ -212,7 +212,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	case wait:
 		s.answerDropped, s.charge = true, chargeOf(size)
 		s.header, s.trailer, s.onEnd, s.timeLimit = nil, nil, nil, time.Time{}
-		again = c.postponeLocked(s, b)
+		rerun = c.postponeLocked(s, b)
 	case large && b.bytes >= hardMaxUnreadBytes:
 		s.endLocked(statusOf(errUnread))
 	default:
@@ -226,7 +226,7 @@ func (s *Call) sendAnswer(answer any, err error) (again bool) {
 	}
 	c.mu.Unlock()
 	data.Free() // Do this after unlocking, because the buffer pool may lock c.mu.
-	return again
+	return rerun
 }
 
 // answerShort tries to encode an answer directly into the output buffer, and reports whether it succeeded. A failed
@@ -261,7 +261,7 @@ func (s *Call) answerShort(answer any) bool {
 
 // sendLocked sends a message, and queues the part that flow control holds back. It takes ownership of both arguments.
 //
-// REQUIRES: s.over is false.
+// REQUIRES: s.closed is false.
 func (s *Call) sendLocked(prefix []byte, data mem.BufferSlice) {
 	s.sendHeaderLocked()
 	s.beginQueueLocked()

@@ -10,9 +10,9 @@ import (
 )
 
 // open creates the call for a new stream. The call is started later, by startOpened.
-func (c *conn) open(stream uint32, complete bool) {
+func (c *conn) open(stream uint32, requestComplete bool) {
 	r := c.requestOf()
-	if r.malformed || complete && r.length > 0 {
+	if r.malformed || requestComplete && r.length > 0 {
 		c.reset(stream, codeProtocol)
 		return
 	}
@@ -26,7 +26,7 @@ func (c *conn) open(stream uint32, complete bool) {
 		s.openStream()
 		c.ready = append(c.ready, s)
 	}
-	if complete {
+	if requestComplete {
 		c.handleEndStream(s)
 	}
 }
@@ -119,12 +119,12 @@ func (c *conn) registerLocked(s *Call) {
 	// in between.
 	s.sendWindow += c.initialWindow
 	var code errorCode
-	switch most := c.server.cfg.MaxStreams; {
+	switch maxStreams := c.server.cfg.MaxStreams; {
 	case c.closing.refuses():
 		s.closed = true // Drop the call silently. Our GOAWAY tells the client that new calls are refused.
 		c.releaseRequestLocked(s)
 		return
-	case most > 0 && len(c.calls) >= int(most), s.request.http && c.httpRequests == maxHTTPRequests:
+	case maxStreams > 0 && len(c.calls) >= int(maxStreams), s.request.http && c.httpRequests == maxHTTPRequests:
 		code = codeRefused
 	case s.sendWindow > maxWindow:
 		code = codeFlowControl

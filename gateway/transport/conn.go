@@ -128,14 +128,14 @@ func (c *conn) sendPreface() {
 func (c *conn) serve(onReady func()) {
 	c.sendPreface()
 	err := c.read(onReady)
-	if broken, ok := errors.AsType[*connError](err); ok {
-		c.sendGoAway(broken)
+	if connErr, ok := errors.AsType[*connError](err); ok {
+		c.sendGoAway(connErr)
 	}
 	c.close(err)
 	c.mu.Lock()
-	left := slices.Collect(maps.Values(c.calls))
+	openCalls := slices.Collect(maps.Values(c.calls))
 	c.mu.Unlock()
-	for _, s := range left {
+	for _, s := range openCalls {
 		c.abandon(s, context.Canceled)
 	}
 	c.flush() // The connection is closed, so this only frees the unsent output.
@@ -159,10 +159,10 @@ func (c *conn) close(err error) {
 }
 
 // sendGoAway sends GOAWAY and gives the client a moment to read it.
-func (c *conn) sendGoAway(why *connError) {
+func (c *conn) sendGoAway(connErr *connError) {
 	c.mu.Lock()
 	out := c.outLocked()
-	out.b = appendGoAway(out.b, c.lastID, why.code, why.reason)
+	out.b = appendGoAway(out.b, c.lastID, connErr.code, connErr.reason)
 	c.mu.Unlock()
 	_ = c.nc.SetDeadline(now().Add(lingerTime))
 	if c.endSending() {
@@ -180,8 +180,8 @@ func (c *conn) endSending() bool {
 	}
 	c.writeClosed = true
 	c.mu.Unlock()
-	half, ok := c.nc.(interface{ CloseWrite() error })
-	return ok && half.CloseWrite() == nil
+	halfCloser, ok := c.nc.(interface{ CloseWrite() error })
+	return ok && halfCloser.CloseWrite() == nil
 }
 
 // removeLocked removes a call from the connection. Nothing more is sent for the call.

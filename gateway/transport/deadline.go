@@ -49,7 +49,7 @@ func (d *deadlines) stopLocked() {
 
 // expire cancels the calls whose deadline has passed. It also runs the [Call.OnEnd] callbacks that are due.
 func (c *conn) expire() {
-	present := now()
+	scanTime := now()
 	var expired, late []*Call
 	c.mu.Lock()
 	c.deadlines.next = time.Time{}
@@ -59,7 +59,7 @@ func (c *conn) expire() {
 			next = at
 		}
 	}
-	passed := func(at time.Time) bool { return !at.IsZero() && !at.After(present) }
+	passed := func(at time.Time) bool { return !at.IsZero() && !at.After(scanTime) }
 	for _, s := range c.calls {
 		switch {
 		case s.expired:

@@ -135,8 +135,8 @@
 //     TestHTTP.
 //  5. LongMessage.Wait blocks until the stream's queue is short. If the client never reads, a unary call is reset
 //     after the long timeout. TestSendersAreWoken.
-//  6. A large upload waits for its turn. At most 64 uploads, totaling at most 96 MiB, run at a time. When an
-//     upload ends, or delivers less than 16 KiB in two ticks, releaseSlotLocked gives its turn to another upload.
+//  6. A large upload waits for a slot. At most 64 uploads, totaling at most 96 MiB, run at a time. When an
+//     upload ends, or delivers less than 16 KiB in two ticks, releaseSlotLocked gives its slot to another upload.
 //     TestStalledUploads.
 //  7. A unary call waits for DATA frames with the rest of its request. If the client never sends them, the call is
 //     reset after the long timeout. If incomplete messages hold more than 64 MiB, the short timeout applies instead.

@@ -99,7 +99,7 @@ func kindOf(name, value string) fieldKind {
 // parseTimeout parses a grpc-timeout value: up to eight digits, followed by a unit. It returns a negative
 // duration for anything else.
 func parseTimeout(s string) time.Duration {
-	const most = 1<<63 - 1
+	const maxDuration = 1<<63 - 1
 	if len(s) < 2 || len(s) > 9 {
 		return -1
 	}
@@ -128,8 +128,8 @@ func parseTimeout(s string) time.Duration {
 		}
 		n = 10*n + time.Duration(c-'0')
 	}
-	if n > most/unit {
-		return most
+	if n > maxDuration/unit {
+		return maxDuration
 	}
 	return n * unit
 }

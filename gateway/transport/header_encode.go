@@ -157,11 +157,11 @@ func appendField(b []byte, name, value string) []byte {
 }
 
 func appendString(b []byte, s string) []byte {
-	const most = 1<<7 - 1
-	if n := len(s); n < most {
+	const maxPrefix = 1<<7 - 1
+	if n := len(s); n < maxPrefix {
 		b = append(b, byte(n))
 	} else {
-		b = binary.AppendUvarint(append(b, most), uint64(n-most))
+		b = binary.AppendUvarint(append(b, maxPrefix), uint64(n-maxPrefix))
 	}
 	return append(b, s...)
 }
@@ -219,7 +219,7 @@ func encodeMessage(text string, room int) string {
 		return text
 	}
 	var b []byte
-	taken := 0
+	textBytes := 0
 	for _, r := range text {
 		before := len(b)
 		if escaped(r) {
@@ -229,7 +229,7 @@ func encodeMessage(text string, room int) string {
 		} else {
 			b = append(b, byte(r))
 		}
-		if taken += utf8.RuneLen(r); taken > maxStatusMessageBytes || len(b) > room {
+		if textBytes += utf8.RuneLen(r); textBytes > maxStatusMessageBytes || len(b) > room {
 			return strings.TrimRight(string(b[:before]), " ") // HTTP/2 forbids trailing spaces in header values.
 		}
 	}

@@ -106,7 +106,7 @@ func (d *decoder) add(f *field) {
 func (d *decoder) decode(b []byte, maxList int) error {
 	clear(d.fields)
 	d.fields, d.timeout = d.fields[:0], nil
-	list, begun := 0, false
+	list, sawField := 0, false
 	for len(b) > 0 {
 		var f *field
 		var err error
@@ -121,7 +121,7 @@ func (d *decoder) decode(b []byte, maxList int) error {
 			}
 		case c&0xe0 == 0x20: // a table size update, which must precede all fields
 			var size uint64
-			if size, b, err = readNumber(b, 5); err != nil || size > tableBytes || begun {
+			if size, b, err = readNumber(b, 5); err != nil || size > tableBytes || sawField {
 				return errMalformedBlock
 			}
 			d.maxSize = int(size)
@@ -137,7 +137,7 @@ func (d *decoder) decode(b []byte, maxList int) error {
 				return err
 			}
 		}
-		begun = true
+		sawField = true
 		if list += f.size(); list > maxList {
 			continue // Keep decoding, because later fields may change HPACK's dynamic table.
 		}
@@ -198,10 +198,10 @@ func (d *decoder) literal(b []byte, bits uint) (f *field, rest []byte, err error
 
 // readNumber reads an integer that starts in the low bits of b[0] (RFC 7541, 5.1).
 func readNumber(b []byte, bits uint) (n uint64, rest []byte, err error) {
-	most := uint64(1)<<bits - 1
-	n = uint64(b[0]) & most
+	maxPrefix := uint64(1)<<bits - 1
+	n = uint64(b[0]) & maxPrefix
 	b = b[1:]
-	if n < most {
+	if n < maxPrefix {
 		return n, b, nil
 	}
 	const maxShift = 28 // A valid index, length or table size never needs a larger shift.

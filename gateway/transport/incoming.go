@@ -87,9 +87,9 @@ func (in *incoming) next(maxSize int, wait bool) (compressed byte, message []byt
 			if uint64(n) > uint64(maxSize) {
 				return 0, nil, tooLarge(uint64(n), maxSize).Err()
 			}
-			if whole := messagePrefix + int(n); len(rest) >= whole {
-				in.at += whole
-				return rest[0], rest[messagePrefix:whole], in.charge(0)
+			if totalSize := messagePrefix + int(n); len(rest) >= totalSize {
+				in.at += totalSize
+				return rest[0], rest[messagePrefix:totalSize], in.charge(0)
 			}
 		}
 		if err := in.charge(len(rest)); err != nil {

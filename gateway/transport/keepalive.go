@@ -110,7 +110,7 @@ func (c *conn) flushBatch() {
 func (c *conn) tick(now uint32) {
 	cfg := &c.server.cfg
 	c.mu.Lock()
-	reached := c.deliveredOffsetLocked(now)
+	deliveredOffset := c.deliveredOffsetLocked(now)
 	// Close the connection if output is waiting and the client has read nothing for WriteTimeout.
 	undelivered := (c.queued > 0 || c.closing.step == stepEmpty) && c.backlogBytes > 0
 	if (c.writing || undelivered) && now-c.progressAt >= c.server.inTicks(cfg.WriteTimeout) {
@@ -122,9 +122,9 @@ func (c *conn) tick(now uint32) {
 		c.answerProbeLocked()
 	}
 	c.closing.tickLocked(c, now)
-	quiet := now - c.lastReadAt.Load()
+	idleTicks := now - c.lastReadAt.Load()
 	switch {
-	case quiet < c.server.inTicks(cfg.KeepaliveInterval):
+	case idleTicks < c.server.inTicks(cfg.KeepaliveInterval):
 		c.pingedAt = 0
 	case c.pingedAt == 0:
 		c.pingedAt = now
@@ -135,7 +135,7 @@ func (c *conn) tick(now uint32) {
 		go c.close(errKeepaliveTimeout)
 		return
 	}
-	stalled := c.resetStalledLocked(reached, now)
+	stalled := c.resetStalledLocked(deliveredOffset, now)
 	c.mu.Unlock()
 	c.reportStalled(stalled)
 	c.flushAsync()

@@ -88,8 +88,9 @@ func (c *conn) outputLen() int {
 	return c.out.len()
 }
 
-// mayBypassQueueLocked reports whether a call may send right away, without waiting for its turn in c.line. To keep the
-// calls in c.line from starving, a call may overtake them only while the output buffer is less than half full.
+// mayBypassQueueLocked reports whether a call may send right away, without waiting for its turn in c.activeCalls. To
+// keep the calls in c.activeCalls from starving, a call may overtake them only while the output buffer is less than
+// half full.
 func (c *conn) mayBypassQueueLocked() bool {
 	if c.activeCalls.Len() > 0 {
 		return c.outputLen() < maxOutput/2
@@ -152,7 +153,7 @@ func (c *conn) sendFrameLocked(s *Call) bool {
 	return true
 }
 
-// pumpLocked sends the queued data of the calls in c.line. The calls take turns, one frame at a time.
+// pumpLocked sends the queued data of the calls in c.activeCalls. The calls take turns, one frame at a time.
 func (c *conn) pumpLocked() {
 	for c.activeCalls.Len() > 0 && c.sendWindow > 0 && c.outputLen() < maxOutput {
 		s := c.activeCalls.Front().Value.(*Call)

@@ -40,11 +40,11 @@ type Config struct {
 	// Codec encodes and decodes messages. The default is protobuf.
 	Codec encoding.CodecV2
 	// DecodeNoCopy, if set, decodes a request without copying. The decoded request may point into the message's bytes,
-	// because the server never overwrites them. If Sharing cannot decode a message, it must leave the request empty and
+	// because the server never overwrites them. If it cannot decode a message, it must leave the request empty and
 	// return false. The server then uses Codec.
 	DecodeNoCopy func(message []byte, request any) bool
-	// EncodeShort, if set, encodes an answer of at most MaxShort bytes and appends it to b. It returns false to fall back to
-	// Codec. It runs with the connection locked.
+	// EncodeShort, if set, encodes an answer of at most MaxShort bytes and appends it to b. It returns false to fall
+	// back to Codec. It runs with the connection locked.
 	EncodeShort func(b []byte, answer any) ([]byte, bool)
 	// Tap is called with the header of each call. It must not block.
 	Tap tap.ServerInHandle
@@ -195,8 +195,8 @@ func (s *Server) RegisterService(desc *grpc.ServiceDesc, impl any) {
 }
 
 func (s *Server) add(desc *grpc.ServiceDesc, impl any, name string, unary *grpc.MethodDesc, stream *grpc.StreamDesc) {
-	full := "/" + desc.ServiceName + "/" + name
-	s.methods[full] = &method{name: full, service: impl, unary: unary, stream: stream}
+	fullName := "/" + desc.ServiceName + "/" + name
+	s.methods[fullName] = &method{name: fullName, service: impl, unary: unary, stream: stream}
 }
 
 // GetServiceInfo returns the registered services by name.
@@ -244,18 +244,18 @@ func (s *Server) isStopping() bool {
 
 // accept accepts connections until the listener fails permanently.
 func (s *Server) accept(l net.Listener) error {
-	const first, most = 5 * time.Millisecond, time.Second
-	pause := first
+	const minPause, maxPause = 5 * time.Millisecond, time.Second
+	pause := minPause
 	for {
 		nc, err := l.Accept()
 		if err == nil {
-			pause = first
+			pause = minPause
 			s.accepting.Add(1)
 			go s.serveConn(nc)
 			continue
 		}
-		var passing interface{ Temporary() bool }
-		if !errors.As(err, &passing) || !passing.Temporary() {
+		var tempErr interface{ Temporary() bool }
+		if !errors.As(err, &tempErr) || !tempErr.Temporary() {
 			return err
 		}
 		timer := s.cfg.Clock.NewTimer(pause)
@@ -265,7 +265,7 @@ func (s *Server) accept(l net.Listener) error {
 			timer.Stop()
 			return nil
 		}
-		pause = min(2*pause, most)
+		pause = min(2*pause, maxPause)
 	}
 }
 

@@ -8,31 +8,31 @@ const shortTimeoutDivisor = 12
 
 // resetStalledLocked resets the calls whose client has stopped reading or sending, and returns them.
 func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []*Call) {
-	long := c.server.inTicks(c.server.cfg.WriteTimeout)
-	short := max(long/shortTimeoutDivisor, uploadStallTicks)
+	longTimeout := c.server.inTicks(c.server.cfg.WriteTimeout)
+	shortTimeout := max(longTimeout/shortTimeoutDivisor, uploadStallTicks)
 	streamed := 0 // total bytes queued for streamed answers that the client has stopped reading
 	for _, s := range c.calls {
-		if len(s.queue) > 0 && c.unreadForLocked(s, deliveredOffset, now) >= short {
+		if len(s.queue) > 0 && c.unreadForLocked(s, deliveredOffset, now) >= shortTimeout {
 			streamed += s.unbudgetedBytesLocked()
 		}
 	}
 	for _, s := range c.calls {
 		var idle uint32
-		var crowded, mayStay bool
+		var underPressure, mayStay bool
 		code := codeInternal // If a reset has this error code, etcd's clients resume their watches.
 		switch {
 		case len(s.queue) > 0 && s.budget != nil:
-			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), s.activeElem == nil && s.budget.waiting.Len() > 0
+			idle, underPressure = c.unreadForLocked(s, deliveredOffset, now), s.activeElem == nil && s.budget.waiting.Len() > 0
 		case len(s.queue) > 0:
-			idle, crowded = c.unreadForLocked(s, deliveredOffset, now), streamed > maxUnreadBytes
+			idle, underPressure = c.unreadForLocked(s, deliveredOffset, now), streamed > maxUnreadBytes
 			mayStay = s.incoming != nil && !s.ending // As in etcd, a client may pause a watch indefinitely.
 		case s.incoming == nil && !s.requestComplete && !s.ending && s.budgetElem == nil && s.uploadElem == nil:
-			idle, crowded, code = now-s.progressAt, c.incompleteBytes > maxIncompleteBytes/2, codeRefused
+			idle, underPressure, code = now-s.progressAt, c.incompleteBytes > maxIncompleteBytes/2, codeRefused
 			if idle >= uploadStallTicks {
 				c.uploads.releaseSlotLocked(c, s)
 			}
 		}
-		if crowded && idle >= short || !mayStay && idle >= long {
+		if underPressure && idle >= shortTimeout || !mayStay && idle >= longTimeout {
 			streamed -= s.unbudgetedBytesLocked()
 			c.sendResetLocked(s.id, code)
 			c.removeLocked(s)
@@ -54,25 +54,25 @@ func (s *Call) unbudgetedBytesLocked() int {
 // unreadForLocked returns how long the client has left the call's answer unread, in clock ticks. Any progress in
 // reading the answer restarts the count.
 func (c *conn) unreadForLocked(s *Call, deliveredOffset int64, now uint32) uint32 {
-	sent, moved := s.lastDataEnd, s.progressAt
+	sent, progressAt := s.lastDataEnd, s.progressAt
 	if s.activeElem != nil {
 		// The call is queued behind other calls. So it counts as stalled only if the whole connection is stalled.
-		sent, moved = c.lastDataEnd, max(s.progressAt, c.lastDataAt)
+		sent, progressAt = c.lastDataEnd, max(s.progressAt, c.lastDataAt)
 	}
 	if sent > deliveredOffset {
 		// This is not a stall: the data is still on its way to the client.
 		s.progressAt = now
 		return 0
 	}
-	return now - moved
+	return now - progressAt
 }
 
 // reportStalled cancels the calls that resetStalledLocked has reset, and passes their method names to Config.Stalled.
 func (c *conn) reportStalled(stalled []*Call) {
 	for _, s := range stalled {
 		s.cancelHandler(context.Canceled)
-		if tell := c.server.cfg.Stalled; tell != nil && s.request.method != nil {
-			tell(s.Method())
+		if onStalled := c.server.cfg.Stalled; onStalled != nil && s.request.method != nil {
+			onStalled(s.Method())
 		}
 	}
 }

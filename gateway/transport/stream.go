@@ -128,8 +128,8 @@ func (ss *serverStream) receive(m any, wait bool) error {
 		return io.EOF
 	}
 	compressed, message, err := s.incoming.next(srv.cfg.MaxMessageBytes, wait)
-	one := !s.request.method.stream.ClientStreams
-	if err == io.EOF && one { //nolint:errorlint // The sentinel is never wrapped.
+	singleRequest := !s.request.method.stream.ClientStreams
+	if err == io.EOF && singleRequest { //nolint:errorlint // The sentinel is never wrapped.
 		return cardinalityViolation("no request message").Err()
 	}
 	if err != nil {
@@ -138,7 +138,7 @@ func (ss *serverStream) receive(m any, wait bool) error {
 	if err := srv.decode(s.request, compressed, message, m); err != nil {
 		return err
 	}
-	if one {
+	if singleRequest {
 		ss.requestRead = true
 		switch _, _, err := s.incoming.next(srv.cfg.MaxMessageBytes, true); {
 		case err == nil:

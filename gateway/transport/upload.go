@@ -72,11 +72,11 @@ func (c *conn) handleData(stream uint32, flags byte, p []byte) error {
 
 // collect appends a part of a unary request to s.body. It returns false if the call has ended.
 func (c *conn) collect(s *Call, p []byte) bool {
-	most := c.server.cfg.MaxMessageBytes
+	limit := c.server.cfg.MaxMessageBytes
 	length := lengthOf(s.body, p)
 	n := len(s.body) + len(p)
-	if length > most {
-		s.refusal = tooLarge(uint64(length), most)
+	if length > limit {
+		s.refusal = tooLarge(uint64(length), limit)
 	} else if n > length+messagePrefix {
 		s.refusal = cardinalityViolation(multipleMessagesText)
 	}
@@ -159,11 +159,11 @@ func (c *conn) growBody(s *Call, n, totalSize int) bool {
 	// Allocate no more than the stream's flow-control window allows the client to send.
 	room := max(n, min(totalSize, maxAllocRatio*n, n+s.recvWindow-s.neededWindow))
 	grown := room - int(s.heldBytes)
-	most := maxIncompleteBytes
+	limit := maxIncompleteBytes
 	if totalSize <= minMaxFrame {
-		most += shortReserve
+		limit += shortReserve
 	}
-	if c.incompleteBytes+grown > most {
+	if c.incompleteBytes+grown > limit {
 		c.resetLocked(s.id, codeEnhanceYourCalm)
 		c.mu.Unlock()
 		return false
@@ -180,7 +180,7 @@ func (c *conn) growBody(s *Call, n, totalSize int) bool {
 type uploads struct {
 	// active counts the large requests that are allowed to upload now. bytes is the sum of their declared lengths.
 	active, bytes int
-	// waiting is the queue of the calls that wait for their turn to upload.
+	// waiting is the queue of the calls that wait for an upload slot.
 	waiting list.List
 }
 

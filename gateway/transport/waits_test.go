@@ -332,6 +332,6 @@ func TestEndingIsLinear(t *testing.T) {
 	}
 	require.Zero(t, c.activeCalls.Len())
 	// Ending the calls should cost about as much CPU time as queueing them. If each call had to be searched for in
-	// c.line, the cost would be over 30 times as high.
+	// c.activeCalls, the cost would be over 30 times as high.
 	require.Less(t, sysmon.CPUTime()-queued, 20*(queued-began))
 }

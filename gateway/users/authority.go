@@ -27,8 +27,8 @@ type Store interface {
 type Config struct {
 	Store  Store
 	Tokens auth.Tokens
-	// ClientCertAuth enables identification by certificate. If a client sends no token, the common name of its certificate
-	// is its user name.
+	// ClientCertAuth enables identification by certificate. If a client sends no token, the common name of its
+	// certificate is its user name.
 	ClientCertAuth bool
 	// BcryptCost is the cost of new password hashes. 0 or a cost out of range means bcrypt's default.
 	BcryptCost int
@@ -123,8 +123,8 @@ func (a *Authority) latest(ctx context.Context) (*auth.State, error) {
 // load decodes the table of users and roles. The argument err is the error, if any, from reading the table. If reading
 // or decoding has failed, load returns a state that permits nothing.
 func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth.State {
-	st, bad := auth.Load(version, rows)
-	if err = errors.Join(err, bad); err != nil {
+	st, loadErr := auth.Load(version, rows)
+	if err = errors.Join(err, loadErr); err != nil {
 		if skipped, ok := a.readLogThrottle.Allow(a.cfg.Clock.Now()); ok {
 			a.cfg.Logger.Error("cannot read users and roles; refusing requests",
 				slog.Any("error", err), slog.Int("suppressed", skipped))

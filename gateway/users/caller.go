@@ -91,8 +91,8 @@ func (c Caller) Recheck(may Rule) error {
 	if !mayBeNewer(st, c.State) {
 		return nil
 	}
-	// Identify the caller again if authentication was off, because the credentials were ignored then. Do the same if the
-	// user was recreated or has a new password, because the credentials may be outdated.
+	// Identify the caller again if authentication was off, because the credentials were ignored then. Do the same if
+	// the user was recreated or has a new password, because the credentials may be outdated.
 	if u, err := st.User(c.User()); !c.State.Enabled() || err == nil && u.PasswordRevision > c.State.Revision() {
 		now, err := c.authority.identify(c.callCtx, st)
 		if err != nil {

@@ -85,7 +85,6 @@ func isLocal(r *http.Request) bool {
 	return err == nil && from.Addr().Unmap().IsLoopback()
 }
 
-// isIPOrLocalhost reports whether host is an IP address or localhost.
 func isIPOrLocalhost(host string) bool {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name
@@ -101,7 +100,7 @@ func (a *Authority) tokenFor(ctx context.Context, name, password string, logIn L
 		// Reuse the cached token only if it is valid and has the current auth revision. After a change of users or
 		// roles, an older JSON Web Token passes Verify but no longer grants any permissions.
 		st := a.Current()
-		if who, good := a.cfg.Tokens.Verify(st, token); good && who.Revision >= st.Revision() {
+		if claims, valid := a.cfg.Tokens.Verify(st, token); valid && claims.Revision >= st.Revision() {
 			return token, nil
 		}
 	}

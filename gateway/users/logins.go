@@ -52,12 +52,12 @@ func (l *logins) get(name, password string) (token string, ok bool) {
 }
 
 func (l *logins) put(name, password, token string) {
-	fresh := &login{hash: hashLogin(name, password), token: token}
+	entry := &login{hash: hashLogin(name, password), token: token}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.byUser == nil || len(l.byUser) >= maxLogins {
 		l.byUser = map[string]*login{}
 	}
 	// Copy the name, because it may share memory with the password. The cache must not keep the password in memory.
-	l.byUser[strings.Clone(name)] = fresh
+	l.byUser[strings.Clone(name)] = entry
 }

@@ -133,26 +133,26 @@ func (h *Hub) resolveBulks() {
 	// Clear the flag first, so that a bulk delete that is queued concurrently sets it again.
 	h.hasPendingBulks.Store(false)
 	h.bulksMu.Lock()
-	all := h.pendingBulks
+	pending := h.pendingBulks
 	h.pendingBulks = nil
 	h.bulksMu.Unlock()
 	h.mu.Lock()
-	appended := h.appendedRev
+	appendedRev := h.appendedRev
 	h.mu.Unlock()
-	var later []*bulk
-	for _, b := range all {
+	var deferred []*bulk
+	for _, b := range pending {
 		switch {
-		case b.revision > appended:
-			later = append(later, b)
+		case b.revision > appendedRev:
+			deferred = append(deferred, b)
 		case b.touched:
 			h.load(b, nil)
 		default:
 			b.releaseView()
 		}
 	}
-	if len(later) > 0 {
+	if len(deferred) > 0 {
 		h.bulksMu.Lock()
-		h.pendingBulks = append(later, h.pendingBulks...)
+		h.pendingBulks = append(deferred, h.pendingBulks...)
 		h.bulksMu.Unlock()
 		h.hasPendingBulks.Store(true)
 	}

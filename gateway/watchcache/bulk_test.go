@@ -89,7 +89,8 @@ func TestBulkOfNobody(t *testing.T) {
 	r.hub.resources.close()
 }
 
-// TestBulkAfterReadError checks that a failed load of a bulk delete's events affects watchers only while the store fails.
+// TestBulkAfterReadError checks that a failed load of a bulk delete's events affects watchers only while the store
+// fails.
 func TestBulkAfterReadError(t *testing.T) {
 	r := newRig(t, Config{})
 	defer r.hub.resources.close()

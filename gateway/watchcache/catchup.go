@@ -102,7 +102,7 @@ func (s *Stream) readWindow(w *Watcher, p position) {
 	defer func() { clear(s.hits) }() // Clear the scratch slice, so that it does not keep old events in memory.
 	for {
 		next = max(next, p.seg.base+1) // Skip any revisions between two segments, because they have no events.
-		following := p.seg.next.Load() // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.
+		nextSeg := p.seg.next.Load()   // Load seg.next before seg.n: once seg.next is set, seg.n no longer changes.
 		batches := p.seg.batches[p.i:p.seg.n.Load()]
 		if b := bulkOf(p.seg, batches); b != nil && b.revision >= w.next && b.touches(w.key, w.end) {
 			if !s.readBulk(w, b) {
@@ -111,7 +111,7 @@ func (s *Stream) readWindow(w *Watcher, p position) {
 			}
 			last = b.revision
 			visited++
-		} else if following != nil && sorted {
+		} else if nextSeg != nil && sorted {
 			clear(s.hits)
 			s.hits = p.seg.byKey().find(w.key, w.end, s.hits[:0])
 			for _, hit := range s.hits {
@@ -148,11 +148,11 @@ func (s *Stream) readWindow(w *Watcher, p position) {
 		if len(batches) > 0 {
 			next = max(next, batches[len(batches)-1].revision+1)
 		}
-		if following == nil || visited >= s.hub.cfg.ChunkRevisions {
+		if nextSeg == nil || visited >= s.hub.cfg.ChunkRevisions {
 			w.next = next
 			return
 		}
-		p = position{following, 0}
+		p = position{nextSeg, 0}
 	}
 }
 
@@ -164,12 +164,12 @@ func (s *Stream) readBuffer(w *Watcher) bool {
 		return false
 	}
 	next := h.window.published.Load() + 1
-	most := 4 * h.cfg.ChunkEvents
-	events, ok := r.buffer.read(w.next, most, s.recent[:0])
-	if ok && len(events) == most {
+	maxEvents := 4 * h.cfg.ChunkEvents
+	events, ok := r.buffer.read(w.next, maxEvents, s.recent[:0])
+	if ok && len(events) == maxEvents {
 		// The read stopped at its limit, so the events of the last revision may be incomplete. Leave that revision for
 		// the next read.
-		next = events[most-1].revision
+		next = events[maxEvents-1].revision
 		ok = events[0].revision < next
 	}
 	var last int64

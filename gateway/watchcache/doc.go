@@ -59,8 +59,8 @@
 // A revision passes three watermarks, in this order:
 //
 //	window.published  its events are in the window
-//	Hub.appended      its events are in the spans' logs
-//	Hub.fanned        its watchers have been notified
+//	Hub.appendedRev   its events are in the spans' logs
+//	Hub.fannedOutRev  its watchers have been notified
 //
 // The following always holds:
 //
@@ -71,8 +71,9 @@
 //     up to revision Hub.appendedRev. It grows by whole revisions.
 //  3. A watcher joins a span only after catching up to revision Hub.appendedRev, so it misses no event. It joins under
 //     Hub.mu, starts at the end of the span's log, and skips any events that it has already received.
-//  4. The hub first queues all watchers with undelivered events up to revision R, and then sets Hub.fannedOutRev to R. So
-//     if a stream reads R from Hub.fannedOutRev and then finds a watcher idle, that watcher has received everything up to R.
+//  4. The hub first queues all watchers with undelivered events up to revision R, and then sets Hub.fannedOutRev to R.
+//     So if a stream reads R from Hub.fannedOutRev and then finds a watcher idle, that watcher has received everything
+//     up to R.
 //  5. Next reports revision R as progress only after it has delivered all events up to R. R is never lower than a
 //     revision that the stream has already sent to its client.
 //  6. Publish never waits for a client. It waits only for short look-ups in the window or in an event buffer, for
@@ -84,5 +85,6 @@
 // # Concurrency
 //
 // Publish, Restored and Start may be called concurrently, but calls of Publish must be in revision order. A [Stream]
-// belongs to one goroutine, but any goroutine may call Poke. The events that a Stream returns are shared and read-only.
+// belongs to one goroutine, but any goroutine may call Notify. The events that a Stream returns are shared and
+// read-only.
 package watchcache

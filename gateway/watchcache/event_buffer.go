@@ -19,12 +19,12 @@ type eventBuffer struct {
 	// mu guards the fields below. Those with an atomic type may be read without the lock. No other lock is taken while
 	// mu is held.
 	mu sync.Mutex
-	// events[head:] are the retained events. They have consecutive sequence numbers, starting at eventBuffer.firstSeq. The
-	// numbers can be negative, because older events can be prepended to the buffer.
+	// events[head:] are the retained events. They have consecutive sequence numbers, starting at eventBuffer.firstSeq.
+	// The numbers can be negative, because older events can be prepended to the buffer.
 	events   []*Event
 	head     int
 	firstSeq int64
-	// Invariant: the buffer has every event with a revision above start.
+	// Invariant: the buffer has every event with a revision above startRev.
 	startRev int64
 	// nextSeq is the sequence number that the next appended event will get.
 	nextSeq atomic.Int64
@@ -89,15 +89,15 @@ func (b *eventBuffer) reset(revision int64) {
 }
 
 // prepend adds older events at the front of b. The events cover the revisions (base, to]. prepend does nothing unless
-// this range ends exactly at b.start.
+// this range ends exactly at b.startRev.
 func (b *eventBuffer) prepend(base, to int64, events []*Event) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.startRev != to {
 		return
 	}
-	if over := min(len(events)+len(b.events)-b.head-b.maxEvents, len(events)); over > 0 {
-		base, events = events[over-1].revision, events[over:]
+	if excess := min(len(events)+len(b.events)-b.head-b.maxEvents, len(events)); excess > 0 {
+		base, events = events[excess-1].revision, events[excess:]
 	}
 	b.events, b.head = append(events[:len(events):len(events)], b.events[b.head:]...), 0
 	b.firstSeq -= int64(len(events))

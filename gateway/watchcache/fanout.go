@@ -45,11 +45,11 @@ func (h *Hub) behindWindow() bool {
 //
 // REQUIRES: there are no live watchers (h.index is empty).
 func (h *Hub) skipToTailLocked() {
-	at, appended := h.window.tail()
-	if appended != h.appendedRev {
+	at, appendedRev := h.window.tail()
+	if appendedRev != h.appendedRev {
 		h.prevKVCache.clear()
 	}
-	h.pos, h.appendedRev = at, appended
+	h.pos, h.appendedRev = at, appendedRev
 	if !h.wakePending {
 		h.fannedOutRev.Store(h.appendedRev)
 	}
@@ -97,16 +97,16 @@ func (h *Hub) wakeStreams() {
 
 	h.mu.Lock()
 	h.wakePending = false
-	// Watchers have been notified of all their events up to revision h.appended, so streams may now report that
+	// Watchers have been notified of all their events up to revision h.appendedRev, so streams may now report that
 	// revision as progress.
 	//
-	// NB: another goroutine might have advanced h.appended meanwhile. That is safe, because other goroutines skip only
-	// events that have no live watchers.
-	fanned := h.appendedRev
-	h.fannedOutRev.Store(fanned)
+	// NB: another goroutine might have advanced h.appendedRev meanwhile. That is safe, because other goroutines skip
+	// only events that have no live watchers.
+	fannedOutRev := h.appendedRev
+	h.fannedOutRev.Store(fannedOutRev)
 	h.mu.Unlock()
 	if h.waitingCount.Load() > 0 {
-		h.wakeWaiting(fanned)
+		h.wakeWaiting(fannedOutRev)
 	}
 }
 
@@ -186,7 +186,7 @@ func (h *Hub) appendLocked() {
 	h.touched = h.touched[:0]
 }
 
-// dropOldLocked visits the next n logs in the queue h.logs, and drops their old events. An event is old once it has
+// dropOldLocked visits the next n logs in h.cleanupQueue, and drops their old events. An event is old once it has
 // left h.window.
 func (h *Hub) dropOldLocked(n int) {
 	start := h.window.start.Load()

@@ -121,8 +121,8 @@ type Hub struct {
 	// already dropped.
 	resources resources
 
-	// fannedOutRev is the revision up to which the fan-out is complete: watchers have been notified of all events up to this
-	// revision (invariant 4 in doc.go). It is written only under mu.
+	// fannedOutRev is the revision up to which the fan-out is complete: watchers have been notified of all events up to
+	// this revision (invariant 4 in doc.go). It is written only under mu.
 	fannedOutRev atomic.Int64
 	// asleep is set while the hub's goroutine waits for a wake-up.
 	asleep    atomic.Bool
@@ -168,8 +168,8 @@ type Hub struct {
 	prevKVWatchers int
 	// prevKVCache is the cache that supplies PrevKv. It is updated only while at least one watcher wants PrevKv.
 	prevKVCache previousValues
-	// cleanupQueue[cleanupHead:] is a queue of the spans whose logs are not empty. The hub takes spans from the front of the queue
-	// and drops their old events. No span appears twice.
+	// cleanupQueue[cleanupHead:] is a queue of the spans whose logs are not empty. The hub takes spans from the front
+	// of the queue and drops their old events. No span appears twice.
 	cleanupQueue []*span
 	cleanupHead  int
 
@@ -329,9 +329,9 @@ func (h *Hub) join(w *Watcher) bool {
 // leave stops live delivery to the given watchers. It works in batches, to hold h.mu only briefly.
 func (h *Hub) leave(watchers ...*Watcher) {
 	const atOnce = 256
-	for some := range slices.Chunk(watchers, atOnce) {
+	for batch := range slices.Chunk(watchers, atOnce) {
 		h.mu.Lock()
-		for _, w := range some {
+		for _, w := range batch {
 			h.leaveLocked(w)
 		}
 		h.mu.Unlock()
@@ -346,9 +346,9 @@ func (h *Hub) leaveLocked(w *Watcher) {
 	w.span = nil
 	sp.mu.Lock()
 	sp.leaveLocked(w)
-	gone := sp.watchers == 0 && !sp.ended
+	isUnused := sp.watchers == 0 && !sp.ended
 	sp.mu.Unlock()
-	if gone {
+	if isUnused {
 		h.index.remove(sp)
 	}
 }

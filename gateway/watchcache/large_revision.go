@@ -28,8 +28,8 @@ func (d *Delivery) AsLarge(first int) *Delivery {
 	return &Delivery{Watcher: d.Watcher, Events: d.Events[first:end], Large: true, Revision: revision}
 }
 
-// fillLargeDelivery fills d with a placeholder for revision w.large, whose events are too large for memory. The caller
-// of [Stream.Next] must then fetch the events with [Stream.ReadLarge].
+// fillLargeDelivery fills d with a placeholder for revision w.largeRevision, whose events are too large for memory. The
+// caller of [Stream.Next] must then fetch the events with [Stream.ReadLarge].
 func (s *Stream) fillLargeDelivery(w *Watcher, d *Delivery) {
 	d.Watcher, d.Revision, d.Large = w, w.largeRevision, true
 	s.maxSentRevision = max(s.maxSentRevision, w.largeRevision)
@@ -63,35 +63,35 @@ func (s *Stream) PeekLarge(ctx context.Context, d *Delivery, fn func([]*Event) e
 		}
 		return 0, nil
 	}
-	var some []*Event
-	size, begun := 0, false
-	var refused error
-	give := func() error {
-		refused = fn(some)
-		clear(some)
-		some, size = some[:0], 0
-		return refused
+	var batch []*Event
+	size, sawEvent := 0, false
+	var fnErr error
+	flush := func() error {
+		fnErr = fn(batch)
+		clear(batch)
+		batch, size = batch[:0], 0
+		return fnErr
 	}
 	err = h.source.Changes(ctx, w.key, w.end, d.Revision, d.Revision, func(ev *mvccpb.Event) error {
-		begun = true
+		sawEvent = true
 		e := newEvent(ev)
 		if !w.wants(e) {
 			return nil
 		}
 		e.unshared = true
-		some = append(some, e)
-		if size += e.bytes; len(some) < h.cfg.ChunkEvents && size < h.cfg.ChunkBytes {
+		batch = append(batch, e)
+		if size += e.bytes; len(batch) < h.cfg.ChunkEvents && size < h.cfg.ChunkBytes {
 			return nil
 		}
-		return give()
+		return flush()
 	})
-	if err == nil && len(some) > 0 {
-		err = give()
+	if err == nil && len(batch) > 0 {
+		err = flush()
 	}
-	if refused != nil {
-		return 0, refused
+	if fnErr != nil {
+		return 0, fnErr
 	}
-	if compacted = h.source.Compacted(); err != nil && !begun && ctx.Err() == nil && d.Revision < compacted {
+	if compacted = h.source.Compacted(); err != nil && !sawEvent && ctx.Err() == nil && d.Revision < compacted {
 		s.Remove(w)
 		return compacted, nil
 	}

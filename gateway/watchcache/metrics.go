@@ -38,17 +38,17 @@ func (h *Hub) register(reg prometheus.Registerer) {
 		Help: "Total number of events sent by this member.",
 	}, func() float64 { return float64(h.sent.Load()) })
 
-	our := func(name, help string, value func() int64) {
+	cacheGauge := func(name, help string, value func() int64) {
 		auto.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: "pebbledash", Subsystem: "watchcache", Name: name, Help: help,
 		}, func() float64 { return float64(value()) })
 	}
-	our("window_bytes", "Bytes of recent events in memory.", h.window.bytes.Load)
-	our("window_limit_bytes", "Maximum bytes of recent events to keep in memory (the limit for window_bytes).", h.window.limit)
-	our("window_events", "Recent events in memory.", h.window.events.Load)
-	our("watchers_limit", "Maximum number of watchers (the limit for etcd_debugging_mvcc_watcher_total).", func() int64 { return h.cfg.MaxWatchers })
-	our("watch_key_bytes", "Total length of the watchers' keys and range ends.", h.keyBytes.Load)
-	our("lag_revisions", "Revisions that have reached the watch cache but have not been distributed to watchers yet.", h.lag)
+	cacheGauge("window_bytes", "Bytes of recent events in memory.", h.window.bytes.Load)
+	cacheGauge("window_limit_bytes", "Maximum bytes of recent events to keep in memory (the limit for window_bytes).", h.window.limit)
+	cacheGauge("window_events", "Recent events in memory.", h.window.events.Load)
+	cacheGauge("watchers_limit", "Maximum number of watchers (the limit for etcd_debugging_mvcc_watcher_total).", func() int64 { return h.cfg.MaxWatchers })
+	cacheGauge("watch_key_bytes", "Total length of the watchers' keys and range ends.", h.keyBytes.Load)
+	cacheGauge("lag_revisions", "Revisions that have reached the watch cache but have not been distributed to watchers yet.", h.lag)
 	count := func(name, help string, value *atomic.Int64, labels prometheus.Labels) {
 		auto.NewCounterFunc(prometheus.CounterOpts{
 			Namespace: "pebbledash", Subsystem: "watchcache", Name: name, Help: help, ConstLabels: labels,
@@ -64,15 +64,15 @@ func (h *Hub) register(reg prometheus.Registerer) {
 	count("catchup_chunks_total", catchup, &h.caughtUpBuffer, prometheus.Labels{"source": "history"})
 	count("catchup_chunks_total", catchup, &h.caughtUpStore, prometheus.Labels{"source": "store"})
 	count("evicted_objects_total", "Times that the cached objects of a resource were evicted to free memory.", &h.resources.evicted, nil)
-	our("previous_bytes", "Memory used by cached previous values (prev_kv) and the events that they belong to, in "+
+	cacheGauge("previous_bytes", "Memory used by cached previous values (prev_kv) and the events that they belong to, in "+
 		"bytes.", h.attachments.bytes.Load)
-	our("previous_limit_bytes", "Maximum bytes of cached events that include their previous values (the limit for "+
+	cacheGauge("previous_limit_bytes", "Maximum bytes of cached events that include their previous values (the limit for "+
 		"previous_bytes).", h.attachments.limit)
 	count("dropped_previous_total", "Previous values that were dropped to make room. Watchers read them from the store.",
 		&h.attachments.dropped, nil)
-	our("bytes", "Bytes that the watch cache holds in memory for all resources: recent events, their previous values, "+
+	cacheGauge("bytes", "Bytes that the watch cache holds in memory for all resources: recent events, their previous values, "+
 		"and cached objects.", h.resources.bytes.Load)
-	our("limit_bytes", "Limit of pebbledash_watchcache_bytes.", func() int64 { return h.cfg.MaxBytes })
+	cacheGauge("limit_bytes", "Limit of pebbledash_watchcache_bytes.", func() int64 { return h.cfg.MaxBytes })
 	reg.MustRegister(&h.resources)
 }
 
@@ -103,16 +103,16 @@ func (rs *resources) Describe(descs chan<- *prometheus.Desc) {
 func (rs *resources) Collect(metrics chan<- prometheus.Metric) {
 	for _, r := range rs.resourcesToReport() {
 		hits, misses := r.hits.Load(), r.misses.Load()
-		tell := func(d *prometheus.Desc, kind prometheus.ValueType, v int64) {
+		emit := func(d *prometheus.Desc, kind prometheus.ValueType, v int64) {
 			metrics <- prometheus.MustNewConstMetric(d, kind, float64(v), r.name) //nolint:promlinter // The linter cannot follow a parameter.
 		}
 		objects, size, lag := r.objects.count()
-		tell(descHits, prometheus.CounterValue, hits)
-		tell(descMisses, prometheus.CounterValue, misses)
-		tell(descBytes, prometheus.GaugeValue, size+r.buffer.bytes.Load())
-		tell(descEvents, prometheus.GaugeValue, r.buffer.nextSeq.Load()-r.buffer.oldest())
-		tell(descObjects, prometheus.GaugeValue, objects)
-		tell(descLag, prometheus.GaugeValue, lag)
+		emit(descHits, prometheus.CounterValue, hits)
+		emit(descMisses, prometheus.CounterValue, misses)
+		emit(descBytes, prometheus.GaugeValue, size+r.buffer.bytes.Load())
+		emit(descEvents, prometheus.GaugeValue, r.buffer.nextSeq.Load()-r.buffer.oldest())
+		emit(descObjects, prometheus.GaugeValue, objects)
+		emit(descLag, prometheus.GaugeValue, lag)
 	}
 }
 
@@ -120,8 +120,8 @@ func (rs *resources) Collect(metrics chan<- prometheus.Metric) {
 // resource name, including the API group.
 const maxLabelBytes = 320
 
-// resourcesToReport returns the resources whose metrics are exported. If there are more than maxReportedResources, it prefers
-// built-in resources, and then those that were cached first.
+// resourcesToReport returns the resources whose metrics are exported. If there are more than maxReportedResources, it
+// prefers built-in resources, and then those that were cached first.
 func (rs *resources) resourcesToReport() []*resource {
 	custom := func(r *resource) int { return min(1, strings.Count(r.name, ".")) }
 	all := slices.SortedFunc(maps.Values(*rs.byPath.Load()), func(a, b *resource) int {
@@ -129,12 +129,12 @@ func (rs *resources) resourcesToReport() []*resource {
 	})
 	// Skip inactive resources. Also skip names that are duplicates or unfit for a metric label. Such names can occur
 	// because they come from keys, which clients choose freely.
-	named := map[string]bool{}
+	seenNames := map[string]bool{}
 	all = slices.DeleteFunc(all, func(r *resource) bool {
-		if r.activity() == 0 || named[r.name] || len(r.name) > maxLabelBytes || !utf8.ValidString(r.name) {
+		if r.activity() == 0 || seenNames[r.name] || len(r.name) > maxLabelBytes || !utf8.ValidString(r.name) {
 			return true
 		}
-		named[r.name] = true
+		seenNames[r.name] = true
 		return false
 	})
 	return all[:min(len(all), maxReportedResources)]

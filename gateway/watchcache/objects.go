@@ -128,25 +128,25 @@ func (o *objects) applyEventsLocked() (ok bool) {
 	if o.buffer.nextSeq.Load() == o.next {
 		return true
 	}
-	fresh, ok := o.buffer.readFromSeq(o.next, o.newEvents[:0])
+	newEvents, ok := o.buffer.readFromSeq(o.next, o.newEvents[:0])
 	if !ok {
 		o.clearLocked()
 		return false
 	}
 	delta := int64(0)
-	for _, e := range fresh {
-		var was *mvccpb.KeyValue
+	for _, e := range newEvents {
+		var old *mvccpb.KeyValue
 		if kv := e.kv; e.kind == mvccpb.Event_DELETE {
-			was, _ = o.tree.Delete(kv)
+			old, _ = o.tree.Delete(kv)
 		} else {
-			was, _ = o.tree.Set(kv)
+			old, _ = o.tree.Set(kv)
 			delta += objectBytes(kv)
 		}
-		o.replaced = append(o.replaced, was)
+		o.replaced = append(o.replaced, old)
 	}
-	o.next += int64(len(fresh))
-	clear(fresh)
-	o.newEvents = fresh[:0]
+	o.next += int64(len(newEvents))
+	clear(newEvents)
+	o.newEvents = newEvents[:0]
 	o.growLocked(delta)
 	// o.replaced keeps old versions for reads at past revisions. Those reads go back at most maxUndo events, so drop
 	// the excess from time to time.
@@ -165,8 +165,8 @@ func (o *objects) applyEventsLocked() (ok bool) {
 
 // forgetLocked drops the n oldest versions from o.replaced.
 func (o *objects) forgetLocked(n int) {
-	for _, was := range o.replaced[:n] {
-		o.growLocked(-objectBytes(was))
+	for _, old := range o.replaced[:n] {
+		o.growLocked(-objectBytes(old))
 	}
 	o.replaced = slices.Clone(o.replaced[n:])
 	o.oldest += int64(n)

@@ -93,12 +93,12 @@ func (a *attachments) setPrevious(e *Event, prev *mvccpb.KeyValue) {
 }
 
 // setWireWithPrev caches the encoding of e with PrevKv included. It clears e.prev, which is no longer needed.
-func (a *attachments) setWireWithPrev(e *Event, full []byte) {
+func (a *attachments) setWireWithPrev(e *Event, wireWithPrev []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	e.wireWithPrev.Store(&full)
+	e.wireWithPrev.Store(&wireWithPrev)
 	e.prev.Store(nil)
-	a.countLocked(e, int64(len(full)))
+	a.countLocked(e, int64(len(wireWithPrev)))
 }
 
 // countLocked records that e's previous value takes n bytes. It evicts older values if memory runs short.
@@ -141,8 +141,8 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 	if e.creates() || e.revision-1 < h.source.Compacted() {
 		return e.wire, nil
 	}
-	if full := e.wireWithPrev.Load(); full != nil {
-		return *full, nil
+	if wireWithPrev := e.wireWithPrev.Load(); wireWithPrev != nil {
+		return *wireWithPrev, nil
 	}
 	prev := e.prev.Load()
 	if prev == nil {
@@ -150,8 +150,8 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 		mu := &h.prevKVMu[e.revision%numPreviousLocks]
 		mu.Lock()
 		defer mu.Unlock()
-		if full := e.wireWithPrev.Load(); full != nil {
-			return *full, nil
+		if wireWithPrev := e.wireWithPrev.Load(); wireWithPrev != nil {
+			return *wireWithPrev, nil
 		}
 		h.prevKVReads.Add(1)
 		// As in etcd, a compacted value counts as absent.
@@ -165,11 +165,11 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 		e.wireWithPrev.Store(&e.wire)
 		return e.wire, nil
 	}
-	full := pbencode.WithPrevious(e.wire, prev)
+	wireWithPrev := pbencode.WithPrevious(e.wire, prev)
 	if !e.unshared {
-		h.attachments.setWireWithPrev(e, full)
+		h.attachments.setWireWithPrev(e, wireWithPrev)
 	}
-	return full, nil
+	return wireWithPrev, nil
 }
 
 // addPrevKVWatchers adds delta to the number of watchers that want PrevKv.

@@ -42,14 +42,14 @@ func (s *Stream) allBegun(revision int64) bool {
 func (s *Stream) Synced(w *Watcher) (revision int64, ok bool) {
 	// First read the hub's revision, and then read w.queued. In the opposite order, an event could arrive between the
 	// two reads, and we would report its revision before delivering it.
-	fanned := s.hub.fannedOutRev.Load()
+	fannedOutRev := s.hub.fannedOutRev.Load()
 	s.mu.Lock()
 	queued := w.queued
 	s.mu.Unlock()
-	if queued || !w.idle || w.removed || fanned < w.start {
+	if queued || !w.idle || w.removed || fannedOutRev < w.start {
 		return 0, false
 	}
-	revision = max(fanned, w.next-1)
+	revision = max(fannedOutRev, w.next-1)
 	s.maxSentRevision = max(s.maxSentRevision, revision)
 	return revision, true
 }
@@ -75,40 +75,40 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 	need := max(s.minProgress, s.maxSentRevision)
 	// First read the hub's revision, and then look for undelivered events. In the opposite order, an event could arrive
 	// in between, and we would report its revision before delivering it.
-	fanned := s.hub.fannedOutRev.Load()
-	if fanned < need {
+	fannedOutRev := s.hub.fannedOutRev.Load()
+	if fannedOutRev < need {
 		s.hub.wakeAtRevision(s, need)
-		fanned = s.hub.fannedOutRev.Load()
+		fannedOutRev = s.hub.fannedOutRev.Load()
 	}
 	s.mu.Lock()
 	s.collectLocked()
 	s.mu.Unlock()
 
-	reached := fanned
-	for _, busy := range [...][]*Watcher{s.work[s.workAt:], s.nextWork} {
-		for _, w := range busy {
+	progressRev := fannedOutRev
+	for _, queue := range [...][]*Watcher{s.work[s.workAt:], s.nextWork} {
+		for _, w := range queue {
 			if !w.removed {
-				reached = min(reached, w.next-1)
+				progressRev = min(progressRev, w.next-1)
 			}
 		}
 	}
-	if reached < need {
+	if progressRev < need {
 		if s.barrier = 0; s.behind == 0 {
 			s.barrier = need
 		}
 		return false
 	}
 	s.minProgress, s.barrier = 0, 0
-	if s.lastRequested > reached {
+	if s.lastRequested > progressRev {
 		s.minProgress = s.lastRequested
 	}
-	if !s.allBegun(reached) {
+	if !s.allBegun(progressRev) {
 		// Drop the progress request if a watcher starts in the future, as etcd does. Reporting revision 10 to a watcher
 		// that starts at 20 would make its client resume too early after a reconnect.
 		return s.maybeProgress(d)
 	}
-	s.maxSentRevision = reached
-	*d = Delivery{Revision: reached}
+	s.maxSentRevision = progressRev
+	*d = Delivery{Revision: progressRev}
 	return true
 }
 
@@ -117,7 +117,7 @@ func (s *Stream) maybeProgress(d *Delivery) bool {
 func (h *Hub) wakeAtRevision(s *Stream, revision int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()
-	if earlier, ok := h.waiting[s]; !ok || revision < earlier {
+	if existing, ok := h.waiting[s]; !ok || revision < existing {
 		h.waiting[s] = revision
 	}
 	h.waitingCount.Store(int32(len(h.waiting)))
@@ -130,13 +130,13 @@ func (h *Hub) cancelWakeAtRevision(s *Stream) {
 	h.waitingCount.Store(int32(len(h.waiting)))
 }
 
-func (h *Hub) wakeWaiting(fanned int64) {
+func (h *Hub) wakeWaiting(fannedOutRev int64) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()
 	for s, revision := range h.waiting {
-		if revision <= fanned {
+		if revision <= fannedOutRev {
 			delete(h.waiting, s)
-			// NB: call Poke even if the stream is awake, because the stream may be about to sleep.
+			// NB: call Notify even if the stream is awake, because the stream may be about to sleep.
 			s.Notify()
 		}
 	}

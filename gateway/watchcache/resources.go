@@ -32,8 +32,8 @@ const (
 	// objectsShare keeps large resources out of the cache. A resource's objects are loaded only if their total size is
 	// at most Config.MaxBytes/objectsShare. Once loaded, they may grow to twice that limit.
 	objectsShare = 8
-	// hitsBeforeUnused is the number of consecutive cache hits on other resources that makes a resource count as unused. An
-	// unused resource's objects may be evicted to make room for another resource.
+	// hitsBeforeUnused is the number of consecutive cache hits on other resources that makes a resource count as
+	// unused. An unused resource's objects may be evicted to make room for another resource.
 	hitsBeforeUnused = 100
 )
 
@@ -47,7 +47,8 @@ type resource struct {
 	// hits counts the reads that were served from memory. misses counts the reads that had to use the store.
 	hits, misses atomic.Int64
 	// missedLists counts the lists that have missed the cache since the last load or eviction. When it reaches
-	// missesBeforeLoad, the resource's objects are loaded. A failed load makes the count negative, to delay the next attempt.
+	// missesBeforeLoad, the resource's objects are loaded. A failed load makes the count negative, to delay the next
+	// attempt.
 	missedLists atomic.Int64
 	// lastRead is the logical time (resources.clock) of this resource's last cache hit. It is used for LRU eviction.
 	lastRead atomic.Int64
@@ -64,7 +65,8 @@ type resources struct {
 	mapper   Resources // nil if keys are not grouped into resources
 	maxBytes int64
 	recent   *recentLimit
-	// defaultBufferSize is the default capacity of an event buffer. An entry in the sizes map overrides it for one resource.
+	// defaultBufferSize is the default capacity of an event buffer. An entry in the sizes map overrides it for one
+	// resource.
 	defaultBufferSize int
 	sizes             map[string]int
 
@@ -151,9 +153,9 @@ func (rs *resources) getOrCreate(path []byte) *resource {
 	r.buffer.total, r.buffer.bufferTotal, r.objects.total = &rs.bytes, &rs.eventBytes, &rs.bytes
 	r.objects.buffer = &r.buffer
 	r.objects.maxBytes = 2 * rs.maxBytes / objectsShare
-	more := maps.Clone(all)
-	more[r.path] = r
-	rs.byPath.Store(&more)
+	updated := maps.Clone(all)
+	updated[r.path] = r
+	rs.byPath.Store(&updated)
 	return r
 }
 
@@ -244,8 +246,8 @@ func (rs *resources) shrinkBuffers() {
 	}
 }
 
-// enforceSizeLimit shrinks the cache to rs.maxBytes. It evicts the objects of the least recently read resources. If that is not
-// enough, it drops r's oldest events.
+// enforceSizeLimit shrinks the cache to rs.maxBytes. It evicts the objects of the least recently read resources. If
+// that is not enough, it drops r's oldest events.
 func (rs *resources) enforceSizeLimit(r *resource) {
 	for rs.bytes.Load() > rs.maxBytes {
 		if oldest := rs.leastRecentlyRead(nil); oldest != nil {

@@ -13,7 +13,7 @@ type span struct {
 
 	// newEvents holds new events until flush appends them to span.log. Hub.mu guards it.
 	newEvents []*Event
-	// inCleanupQueue is set while the span is in the hub's cleanup queue (Hub.cleanupQueue). This field is guarded by Hub.mu.
+	// inCleanupQueue is set while the span is in Hub.cleanupQueue. Hub.mu guards it.
 	inCleanupQueue bool
 	// spare is an empty slice that is kept for reuse. Only the hub's goroutine uses this field.
 	spare []*Watcher
@@ -60,7 +60,7 @@ func contains(start, end, key []byte) bool {
 
 func (sp *span) endSeqLocked() int64 { return sp.base + int64(len(sp.log)-sp.head) }
 
-// flush moves sp.fresh to the log, and returns the idle watchers to wake. The hub's goroutine calls it with Hub.mu
+// flush moves sp.newEvents to the log, and returns the idle watchers to wake. The hub's goroutine calls it with Hub.mu
 // held.
 func (sp *span) flush() (idle []*Watcher) {
 	sp.mu.Lock()

@@ -40,7 +40,7 @@ const (
 const maxSteps = 64
 
 // Stream is a set of watchers that one goroutine serves. The goroutine calls Next, and waits for Wake when Next returns
-// Idle. Other goroutines may call only Poke.
+// Idle. Other goroutines may call only Notify.
 //
 // Next works in cycles. A cycle serves each watcher at most once, so a busy watcher cannot starve the others.
 type Stream struct {
@@ -107,7 +107,7 @@ func (h *Hub) NewStream() *Stream {
 // It might still run after Close.
 //
 // REQUIRES: the stream has had no watcher yet.
-func (s *Stream) OnFanOut(announce func()) { s.onFanOut = announce }
+func (s *Stream) OnFanOut(fn func()) { s.onFanOut = fn }
 
 // InCycle reports whether [Stream.Next] is partway through serving a list of watchers that have new events. If so,
 // calling Next again will probably return a delivery right away.
@@ -330,9 +330,9 @@ func (s *Stream) beginCycle() bool {
 		// postpone the watchers that have reached revision s.barrier. The slower watchers must catch up first, because
 		// a progress notification needs all watchers at the same revision.
 		s.work = slices.DeleteFunc(s.work, func(w *Watcher) bool {
-			waits := w.isWaiting()
-			s.hasWaiters = s.hasWaiters || waits
-			held := (s.barrier != 0 && w.next > s.barrier || waits) && !w.removed
+			isWaiting := w.isWaiting()
+			s.hasWaiters = s.hasWaiters || isWaiting
+			held := (s.barrier != 0 && w.next > s.barrier || isWaiting) && !w.removed
 			if held {
 				s.nextWork = append(s.nextWork, w)
 			}
@@ -348,7 +348,7 @@ func (s *Stream) read(w *Watcher) (revision int64) {
 	sp := w.span
 	// Load the revision up to which the hub has distributed events. Do this before reading sp.log, so that the log is
 	// sure to include the events up to that revision (invariant 4 in doc.go).
-	fanned := s.hub.fannedOutRev.Load()
+	fannedOutRev := s.hub.fannedOutRev.Load()
 	sp.mu.Lock()
 	if w.cursor < sp.base {
 		sp.mu.Unlock()
@@ -385,7 +385,7 @@ func (s *Stream) read(w *Watcher) (revision int64) {
 		sp.mu.Unlock()
 		s.fallBehind(w)
 	default:
-		w.next = max(w.next, last+1, fanned+1)
+		w.next = max(w.next, last+1, fannedOutRev+1)
 		w.idle = true
 		sp.parkLocked(w)
 		sp.mu.Unlock()

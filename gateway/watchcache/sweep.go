@@ -10,7 +10,7 @@ func (h *Hub) Sweep() {
 	rs := &h.resources
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	all, kept := *rs.byPath.Load(), map[string]*resource{}
+	all, retained := *rs.byPath.Load(), map[string]*resource{}
 	if len(all) >= maxResources {
 		// The cache is full, so it may have turned resources away and missed their events. If such a resource is cached
 		// later, its event buffer must start after the missed events. So advance the start revision of new buffers.
@@ -18,15 +18,15 @@ func (h *Hub) Sweep() {
 	}
 	for path, r := range all {
 		if now := r.activity(); now != r.sweptActivity {
-			r.sweptActivity, kept[path] = now, r
+			r.sweptActivity, retained[path] = now, r
 			continue
 		}
-		// Drop the resource's events. Advance rs.origin, where new buffers start, so that a future buffer does not
-		// claim to cover the dropped revisions.
+		// Drop the resource's events. Advance rs.bufferStartRev, where new buffers start, so that a future buffer does
+		// not claim to cover the dropped revisions.
 		rs.bufferStartRev = max(rs.bufferStartRev, r.buffer.retire())
 		r.objects.clear()
 	}
-	rs.byPath.Store(&kept)
+	rs.byPath.Store(&retained)
 }
 
 // activity counts the events and reads of r.

@@ -180,7 +180,7 @@ func (w *window) limit() int64 { return w.recent.limit(w.maxBytes) }
 func (w *window) isFullLocked(oldestEnd int64) bool {
 	size := w.bytes.Load()
 	// w.limit() is a soft limit. It applies only once the hub has distributed the oldest segment's events to watchers.
-	// w.fanned is the last distributed revision.
+	// w.fannedOutRev is the last distributed revision.
 	//
 	// NB: use <, not <=. The hub's read position can stay in a segment until the hub distributes a later revision.
 	return size > w.maxBytes || w.events.Load() > w.maxEvents || size > w.limit() && oldestEnd < w.fannedOutRev.Load()
@@ -251,17 +251,17 @@ func (w *window) prepend(base, lastRevision int64, revisions []batch) (done bool
 		return false
 	}
 	var segments []*segment
-	for some := range slices.Chunk(revisions, segmentBatches) {
+	for batches := range slices.Chunk(revisions, segmentBatches) {
 		seg := &segment{base: base}
-		n := copy(seg.batches[:], some)
+		n := copy(seg.batches[:], batches)
 		seg.n.Store(int32(n))
-		for _, b := range some {
+		for _, b := range batches {
 			seg.events += int64(len(b.events))
 			seg.bytes += bytesOf(b.events)
 		}
 		w.bytes.Add(seg.bytes)
 		w.events.Add(seg.events)
-		base = some[n-1].revision
+		base = batches[n-1].revision
 		segments = append(segments, seg)
 	}
 	if len(segments) == 0 {
