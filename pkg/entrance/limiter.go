@@ -120,6 +120,7 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 }
 
 // perHostLimit returns the part of a connection limit that a single client address may use: three quarters.
+// HTTPLimiter uses the same fraction for its busy connections.
 func perHostLimit(n int) int { return n - n/4 }
 
 // victimLocked picks a connection to evict among those that have not finished their handshake, or returns nil. If a

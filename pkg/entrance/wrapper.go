@@ -21,9 +21,9 @@ func (w Wrapper) SyscallConn() (syscall.RawConn, error) {
 
 // CloseWrite shuts down the sending side.
 func (w Wrapper) CloseWrite() error {
-	half, ok := w.Conn.(interface{ CloseWrite() error })
+	halfCloser, ok := w.Conn.(interface{ CloseWrite() error })
 	if !ok {
 		return errors.ErrUnsupported
 	}
-	return half.CloseWrite()
+	return halfCloser.CloseWrite()
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/pkg/invariants"
 )
 
-// maxRawBytes and maxRawParts limit the data in one syscall.RawSyscall. Such a call must return quickly, because it holds
-// a P of Go's scheduler and delays the garbage collector.
+// maxRawBytes and maxRawParts limit the data in one syscall.RawSyscall. Such a call must return quickly, because it
+// holds a P of Go's scheduler and delays the garbage collector.
 const (
 	maxRawBytes = 64 << 10
 	maxRawParts = 16

@@ -33,9 +33,9 @@ func KeepAwake(ctx context.Context, c clock.Clock, writeCount func() int64) {
 }
 
 func keepAwake(ctx context.Context, c clock.Clock, writes func() int64, cpuTime func() time.Duration, hold func()) {
-	for moderate := false; ctx.Err() == nil; {
+	for isModerateLoad := false; ctx.Err() == nil; {
 		began, writesBefore, cpuBefore := c.Now(), writes(), cpuTime()
-		if moderate {
+		if isModerateLoad {
 			for ctx.Err() == nil && c.Since(began) < sampleInterval {
 				hold()
 			}
@@ -49,7 +49,7 @@ func keepAwake(ctx context.Context, c clock.Clock, writes func() int64, cpuTime 
 		}
 		elapsed := c.Since(began)
 		rate := float64(writes()-writesBefore) / elapsed.Seconds()
-		moderate = rate >= minRate && rate <= maxRate && cpuTime()-cpuBefore <= maxProcessors*elapsed
+		isModerateLoad = rate >= minRate && rate <= maxRate && cpuTime()-cpuBefore <= maxProcessors*elapsed
 	}
 }
 

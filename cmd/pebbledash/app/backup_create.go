@@ -23,7 +23,7 @@ If the cluster still has all changes since the previous backup, the new backup i
 stores only those changes. Once the incremental backups add up to the size of the last full
 backup, the next backup is a full backup.`
 	cmd.Args = noArguments
-	where := addRepositoryFlags(cmd, environ)
+	repoFlags := addRepositoryFlags(cmd, environ)
 	full := cmd.Flags().Bool("full", false, "Take a full backup. Files that are already in the repository are not transferred again.")
 	var f clientFlags
 	f.add(cmd.Flags())
@@ -33,7 +33,7 @@ backup, the next backup is a full backup.`
 			return err
 		}
 		began := time.Now()
-		r, err := where.open(cmd.Context(), backup.OpenOrCreate)
+		r, err := repoFlags.open(cmd.Context(), backup.OpenOrCreate)
 		if err != nil {
 			return err
 		}

@@ -31,7 +31,7 @@ repository.
 
 List all members in --endpoints. If authentication is enabled, only root may run this command.`
 	cmd.Args = noArguments
-	where, fs := addRepositoryFlags(cmd, environ), cmd.Flags()
+	repoFlags, fs := addRepositoryFlags(cmd, environ), cmd.Flags()
 	var client clientFlags
 	client.add(fs)
 	cfg := backupclient.FollowConfig{Clock: clock.Real{}, Retention: backup.Retention{Within: 24 * time.Hour, Hourly: 48, Daily: 7, Weekly: 4}}
@@ -49,7 +49,7 @@ List all members in --endpoints. If authentication is enabled, only root may run
 		if r := cfg.Retention; min(r.Last, r.Hourly, r.Daily, r.Weekly) < 0 || r.Within < 0 {
 			return usageError{errors.New("the --keep flags must not be negative")}
 		}
-		if cfg.Repository, err = where.config(); err != nil {
+		if cfg.Repository, err = repoFlags.config(); err != nil {
 			return err
 		}
 		first, err := client.config(cmd, environ)

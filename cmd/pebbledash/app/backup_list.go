@@ -65,11 +65,11 @@ func newBackupList(environ []string) *cobra.Command {
 gaps between them. Each backup belongs to a "line", which is one unbroken sequence of revisions.
 A new line begins when the cluster is restored or replaced.`
 	cmd.Args = noArguments
-	where := addRepositoryFlags(cmd, environ)
+	repoFlags := addRepositoryFlags(cmd, environ)
 	onlyCoverage := cmd.Flags().Bool("coverage", false, "List only the periods that can be restored and the gaps "+
 		"between them. Without this flag, the \"simple\" and \"json\" formats list only the backups.")
 	addWriteOutFlag(cmd, []string{formatTable, formatSimple, formatJSON}, func(cmd *cobra.Command, _ []string, format string) error {
-		return where.read(cmd.Context(), func(_ *backup.Repository, c *backup.Catalog) error {
+		return repoFlags.read(cmd.Context(), func(_ *backup.Repository, c *backup.Catalog) error {
 			out := cmd.OutOrStdout()
 			if !*onlyCoverage {
 				if err := writeReports(out, format, backupHeader, backupReports(c)); err != nil || format != formatTable {

@@ -29,14 +29,14 @@ remaining backup needs. It always keeps the newest backup, and the one that "res
 use. --keep-hourly, --keep-daily and --keep-weekly count only the hours, days and weeks that have a
 backup.`
 	cmd.Args = noArguments
-	where := addRepositoryFlags(cmd, environ)
+	repoFlags := addRepositoryFlags(cmd, environ)
 	var retention backup.Retention
 	addRetentionFlags(cmd.Flags(), &retention)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if retention == (backup.Retention{}) && !cmd.Flags().Changed("keep") {
 			return usageError{errors.New("at least one of --keep, --keep-within, --keep-hourly, --keep-daily and --keep-weekly is required")}
 		}
-		r, err := where.open(cmd.Context(), backup.Open)
+		r, err := repoFlags.open(cmd.Context(), backup.Open)
 		if err != nil {
 			return err
 		}

@@ -41,7 +41,7 @@ With --namespace, the command creates no data directory. It prints the namespace
 manifests, like "pebbledash history manifests":
 
     pebbledash backup restore --at="3 hours ago" -n shop > shop.yaml`
-	where, fs := addRepositoryFlags(cmd, environ), cmd.Flags()
+	repoFlags, fs := addRepositoryFlags(cmd, environ), cmd.Flags()
 	f := backupRestoreFlags{scratch: scratchFlag(cmd)}
 	f.add(fs)
 	fs.StringVar(&f.at, "at", "", "Moment: "+historyclient.MomentHelp+". \"now\" means the newest moment in the repository.")
@@ -72,7 +72,7 @@ manifests, like "pebbledash history manifests":
 		if err != nil {
 			return err
 		}
-		return where.read(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
+		return repoFlags.read(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
 			p, err := f.plan(cmd, c, args, at)
 			if err != nil {
 				return err
@@ -107,12 +107,12 @@ func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, cf
 	if err != nil {
 		return err
 	}
-	what := "backup " + p.Backup.ID
+	label := "backup " + p.Backup.ID
 	if len(p.Segments) > 0 {
-		what = fmt.Sprintf("%v of backup line %s (from %s and %d segments of changes)", p.Point, p.Line, what, len(p.Segments))
+		label = fmt.Sprintf("%v of backup line %s (from %s and %d segments of changes)", p.Point, p.Line, label, len(p.Segments))
 	}
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "restored %s to %s: member %s of cluster %s, revision %d, compacted at %d, %s\n",
-		what, cfg.Dir, member.FormatID(res.MemberID), member.FormatID(res.ClusterID), res.Revision, res.Compacted, humanBytes(p.Bytes()))
+		label, cfg.Dir, member.FormatID(res.MemberID), member.FormatID(res.ClusterID), res.Revision, res.Compacted, humanBytes(p.Bytes()))
 	return err
 }
 
@@ -123,10 +123,10 @@ func (f *backupRestoreFlags) printNamespace(cmd *cobra.Command, environ []string
 	if err != nil {
 		return err
 	}
-	itself := []byte(selected.prefix.Join("namespaces/" + f.namespace))
+	namespaceKey := []byte(selected.prefix.Join("namespaces/" + f.namespace))
 	inNamespace := func(key []byte) bool {
 		path := selected.prefix.ResourcePath(key)
-		return bytes.Equal(key, itself) || path != nil && bytes.HasPrefix(key[len(path):], []byte(f.namespace+"/"))
+		return bytes.Equal(key, namespaceKey) || path != nil && bytes.HasPrefix(key[len(path):], []byte(f.namespace+"/"))
 	}
 	var all []*unstructured.Unstructured
 	var unreadable []string

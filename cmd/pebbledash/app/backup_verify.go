@@ -44,7 +44,7 @@ same hash as the next backup.
 
 With --against-cluster, it restores only the newest revision in the repository, and compares its
 hash with the running cluster's hash. The cluster must not have compacted that revision yet.`
-	where, scratch := addRepositoryFlags(cmd, environ), scratchFlag(cmd)
+	repoFlags, scratch := addRepositoryFlags(cmd, environ), scratchFlag(cmd)
 	live := cmd.Flags().Bool("against-cluster", false, "Compare the newest revision in the repository with the running "+
 		"cluster at --endpoints.")
 	var client clientFlags
@@ -53,7 +53,7 @@ hash with the running cluster's hash. The cluster must not have compacted that r
 		if *live && len(args) > 0 {
 			return usageError{errors.New("--against-cluster cannot be combined with backup IDs")}
 		}
-		return where.read(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
+		return repoFlags.read(cmd.Context(), func(r *backup.Repository, c *backup.Catalog) error {
 			if !*live {
 				return verifyBackups(cmd, r, c, args, *scratch)
 			}

@@ -52,10 +52,10 @@ func envName(flag string) string { return strings.ToUpper(strings.ReplaceAll(fla
 
 // clientFlagsFromEnv sets the client flags from the ETCDCTL_ variables. A flag on the command line takes precedence.
 func clientFlagsFromEnv(flags *pflag.FlagSet, environ []string) error {
-	own := pflag.NewFlagSet("", pflag.ContinueOnError)
-	new(clientFlags).add(own)
+	envFlags := pflag.NewFlagSet("", pflag.ContinueOnError)
+	new(clientFlags).add(envFlags)
 	var errs []error
-	own.VisitAll(func(flag *pflag.Flag) {
+	envFlags.VisitAll(func(flag *pflag.Flag) {
 		prefix := clientEnv + envName(flag.Name) + "="
 		for _, e := range environ {
 			if value, ok := strings.CutPrefix(e, prefix); ok && value != "" && !flags.Changed(flag.Name) {
@@ -85,8 +85,8 @@ func (f *clientFlags) config(cmd *cobra.Command, environ []string) (dial.Config,
 	if f.user == "" || f.password != "" {
 		return cfg, nil
 	}
-	var given bool
-	if cfg.User, cfg.Password, given = strings.Cut(f.user, ":"); given {
+	var isSet bool
+	if cfg.User, cfg.Password, isSet = strings.Cut(f.user, ":"); isSet {
 		return cfg, nil
 	}
 	stdin, ok := cmd.InOrStdin().(*os.File)

@@ -2,7 +2,8 @@ package app
 
 import "time"
 
-// codePageReleaseInterval is how often code pages are dropped from memory. Reloading the needed ones takes under a millisecond.
+// codePageReleaseInterval is how often code pages are dropped from memory. Reloading the needed ones takes under a
+// millisecond.
 const codePageReleaseInterval = time.Minute
 
 // startCodePageRelease periodically drops the program's code pages from memory. Startup alone loads 30 MiB of code that

@@ -46,8 +46,8 @@ type daemonError struct{ error }
 // Unwrap returns the underlying error.
 func (e daemonError) Unwrap() error { return e.error }
 
-// stopTimeout is how long the command may take to stop. The limit is shorter than the 30 seconds that Kubernetes waits
-// before it kills a pod. The command reaches the limit only if the disk stalls.
+// stopTimeout is how long the command may take to stop. The timeout is shorter than the 30 seconds that Kubernetes
+// waits before it kills a pod. The command reaches the timeout only if the disk stalls.
 const stopTimeout = 25 * time.Second
 
 // printTimeout is how long a stopping process waits for stderr to accept its error message.
@@ -65,7 +65,7 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return 0
 	}
 	if errors.As(err, &daemonError{}) {
-		// A daemon must exit even if stderr is blocked. Cancel ctx to start the printTimeout timeout below.
+		// A daemon must exit even if stderr is blocked. Cancel ctx to start the printTimeout below.
 		stop()
 	}
 	_ = withStopTimeout(ctx, clock.Real{}, printTimeout, func() error {
@@ -79,9 +79,9 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 }
 
 func printError(stderr io.Writer, err error) {
-	var many utilerrors.Aggregate
-	if errors.As(err, &many) {
-		for _, e := range many.Errors() {
+	var aggregate utilerrors.Aggregate
+	if errors.As(err, &aggregate) {
+		for _, e := range aggregate.Errors() {
 			fmt.Fprintf(stderr, "error: %s\n", e)
 		}
 	} else {
@@ -92,8 +92,8 @@ func printError(stderr io.Writer, err error) {
 	}
 }
 
-// withStopTimeout runs fn and returns its result. Once ctx is done, it gives up on fn after the given limit.
-func withStopTimeout(ctx context.Context, c clock.Clock, limit time.Duration, fn func() error) error {
+// withStopTimeout runs fn and returns its result. Once ctx is done, it gives up on fn after the timeout.
+func withStopTimeout(ctx context.Context, c clock.Clock, timeout time.Duration, fn func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- fn() }()
 	select {
@@ -101,13 +101,13 @@ func withStopTimeout(ctx context.Context, c clock.Clock, limit time.Duration, fn
 		return err
 	case <-ctx.Done():
 	}
-	timer := c.NewTimer(limit)
+	timer := c.NewTimer(timeout)
 	defer timer.Stop()
 	select {
 	case err := <-done:
 		return err
 	case <-timer.C():
-		return fmt.Errorf("gave up after waiting %v for the process to stop; the disk may be stalled", limit)
+		return fmt.Errorf("gave up after waiting %v for the process to stop; the disk may be stalled", timeout)
 	}
 }
 
@@ -116,8 +116,8 @@ func execute(ctx context.Context, run runFunc, args, environ []string, stdout, s
 	cmd.SetOut(stdout)
 	cmd.SetErr(stderr)
 	cmd.SetArgs(options.DoubleDash(cmd.Flags(), args))
-	ran, err := cmd.ExecuteContextC(ctx)
-	if err != nil && (ran == cmd || ran.CommandPath() == "pebbledash backup follow") {
+	executed, err := cmd.ExecuteContextC(ctx)
+	if err != nil && (executed == cmd || executed.CommandPath() == "pebbledash backup follow") {
 		return daemonError{err}
 	}
 	return err

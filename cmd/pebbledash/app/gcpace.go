@@ -55,11 +55,11 @@ func (p *pacer) observe(elapsed time.Duration, collections, live uint64) int {
 	// little about the rate.
 	seconds := max(p.elapsed, time.Second).Seconds()
 	rate := float64(p.collections) / seconds
-	most := float64(p.collections+1) / seconds
+	maxRate := float64(p.collections+1) / seconds
 	switch {
 	case p.collections > 1 && (rate > highGCRate || rate*float64(live) > highMarkRate):
 		p.set(p.headroom * 2)
-	case p.elapsed >= shrinkDelay && most < lowGCRate && most*float64(live) < lowMarkRate:
+	case p.elapsed >= shrinkDelay && maxRate < lowGCRate && maxRate*float64(live) < lowMarkRate:
 		p.set(p.headroom / 2)
 	case p.collections > 1 && p.elapsed >= shrinkDelay:
 		p.set(p.headroom)

@@ -35,13 +35,13 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 	u.flags.add(cmd, environ)
 	cmd.Flags().BoolVarP(&u.flags.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
 	at := cmd.Flags().String("at", "", "Moment: "+historyclient.MomentHelp+".")
-	labelled := selectorFlag(cmd)
+	selectorText := selectorFlag(cmd)
 	cmd.Flags().StringSliceVar(&u.config.Managers, "managers", nil, "Additional field managers to treat as people "+
 		"rather than controllers, such as your deployment script. Use * as a wildcard.")
 	dryRun := cmd.Flags().Bool("dry-run", false, "Only show the plan.")
 	yes := cmd.Flags().BoolP("yes", "y", false, "Do not ask for confirmation.")
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
-		if u.targets, u.config.Selector, err = u.flags.selection(args, *labelled); err != nil {
+		if u.targets, u.config.Selector, err = u.flags.selection(args, *selectorText); err != nil {
 			return err
 		}
 		if *at == "" {

@@ -66,9 +66,9 @@ name them.`
 	to := cmd.Flags().String("to", "", "End of the time range, in the same format as --from. Defaults to the current time.")
 	wide := wideFlag(cmd)
 	withStatus := cmd.Flags().Bool("status", false, "Include status-only changes, and writes that changed nothing.")
-	labelled := selectorFlag(cmd)
+	selectorText := selectorFlag(cmd)
 	addWriteOutFlag(cmd, []string{formatTable, formatJSON}, func(cmd *cobra.Command, args []string, format string) error {
-		targets, selector, err := f.selection(args, *labelled)
+		targets, selector, err := f.selection(args, *selectorText)
 		if err != nil {
 			return err
 		}
@@ -83,7 +83,7 @@ name them.`
 		}
 		hr.onlyChanged = true
 		var all []*historyclient.Record
-		left, unreadable := 0, 0
+		numHidden, unreadable := 0, 0
 		before := historyclient.Describer{DescribeRaw: shortValue}
 		_, err = hr.distinctVersions(targets, func(t target, v *historypb.Version) error {
 			if !t.explicit && historyclient.IsHeartbeat(t.key, string(v.Key)) {
@@ -96,7 +96,7 @@ name them.`
 				unreadable++
 			case !matches(selector, before.Object, before.Before):
 			case !*withStatus && r.OnlyStatus():
-				left++
+				numHidden++
 			default:
 				all = append(all, r)
 			}
@@ -106,8 +106,8 @@ name them.`
 			return err
 		}
 		slices.SortStableFunc(all, func(a, b *historyclient.Record) int { return cmp.Compare(a.Revision, b.Revision) })
-		if left > 0 {
-			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d status-only changes are not shown; use --status to show them\n", left)
+		if numHidden > 0 {
+			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d status-only changes are not shown; use --status to show them\n", numHidden)
 		}
 		if unreadable > 0 {
 			fmt.Fprintf(cmd.ErrOrStderr(), "note: %d changes are not shown, because their labels cannot be read; they may be encrypted\n", unreadable)

@@ -33,9 +33,9 @@ not the data itself.
 	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "All namespaces, and cluster-wide objects.")
 	from := cmd.Flags().String("from", "1h", "Start of the time range: "+historyclient.MomentHelp+".")
 	to := cmd.Flags().String("to", "", "End of the time range, in the same format as --from. Defaults to the current time.")
-	labelled := selectorFlag(cmd)
+	selectorText := selectorFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		targets, selector, err := f.selection(args, *labelled)
+		targets, selector, err := f.selection(args, *selectorText)
 		if err != nil {
 			return err
 		}
@@ -190,9 +190,9 @@ To undo an accident, use "history apply", which runs many more checks.
 	f.add(cmd, environ)
 	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "Include objects from all namespaces, and cluster-scoped objects.")
 	at := cmd.Flags().String("at", "now", "Moment: "+historyclient.MomentHelp+".")
-	labelled := selectorFlag(cmd)
+	selectorText := selectorFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		targets, selector, err := f.selection(args, *labelled)
+		targets, selector, err := f.selection(args, *selectorText)
 		if err != nil {
 			return err
 		}

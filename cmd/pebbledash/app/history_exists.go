@@ -16,14 +16,14 @@ import (
 //
 // If it finds no key, it may return a hint for the user about how far back the history reaches.
 func (hr *historyReader) mayExist(t target) (ok bool, hint string, err error) {
-	ask, errFound := *hr, errors.New("found")
-	ask.from, ask.to, ask.onlyChanged, ask.withAuthors = nil, nil, false, false
-	err = ask.versions(t, func(*historypb.Version) error { return errFound })
+	reader, errFound := *hr, errors.New("found")
+	reader.from, reader.to, reader.onlyChanged, reader.withAuthors = nil, nil, false, false
+	err = reader.versions(t, func(*historypb.Version) error { return errFound })
 	if errors.Is(err, errFound) || isForbidden(err) {
 		return true, "", nil
 	}
 	// Tell the user where this member's history begins. Another member's history may reach further back.
-	if note := ask.coverageNote(); note != "" {
+	if note := reader.coverageNote(); note != "" {
 		hint = "\nnote: " + note
 	}
 	return false, hint, err
@@ -38,9 +38,9 @@ func (hr *historyReader) checkNames(prefix route.Prefix, targets []target) error
 		// aggregated API server, so accept it if the history contains objects of that resource.
 		if path, err := route.PathOf(objects.Resource(t.resource)); err == nil && !t.hasCRD && !objects.IsBuiltin(path) {
 			all := prefixTarget(prefix.Join(path) + "/")
-			if own := prefix.ResourcePath([]byte(t.key)); own != nil && !t.isCustom {
+			if resourcePath := prefix.ResourcePath([]byte(t.key)); resourcePath != nil && !t.isCustom {
 				// The user gave a key. Search under the prefix of its resource, such as /registry/pods/.
-				all = prefixTarget(string(own))
+				all = prefixTarget(string(resourcePath))
 			}
 			all.resource = t.resource
 			if err := hr.checkExists(all, fmt.Errorf("no such resource: %q", t.resource)); err != nil {

@@ -114,11 +114,11 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 				return f.objects(resources, names)
 			}
 		}
-		some, err := f.objects(resources, []string{name})
+		namedTargets, err := f.objects(resources, []string{name})
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, some...)
+		all = append(all, namedTargets...)
 	}
 	return all, nil
 }
@@ -171,12 +171,12 @@ func (f *historyFlags) checkNamed(scope objects.Scope, name string) error {
 	return nil
 }
 
-func (f *historyFlags) selection(args []string, labelled string) ([]target, labels.Selector, error) {
+func (f *historyFlags) selection(args []string, selectorText string) ([]target, labels.Selector, error) {
 	targets, err := f.targets(args)
 	if err != nil {
 		return nil, nil, err
 	}
-	selector, err := labels.Parse(labelled)
+	selector, err := labels.Parse(selectorText)
 	if err != nil {
 		return nil, nil, usageError{fmt.Errorf("--selector: %w", err)}
 	}

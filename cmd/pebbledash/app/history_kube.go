@@ -104,21 +104,21 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 		return usageError{fmt.Errorf("cannot look up the raw key %s through kube-apiserver: name an object, such as "+
 			"deployments/web, or set --endpoints", t.key)}
 	}
-	chosen := fields.Set{}
+	selectedFields := fields.Set{}
 	for name, value := range map[string]string{
 		v1alpha1.FieldResource: k.resourceOf(t), v1alpha1.FieldObjectName: t.object,
 		v1alpha1.FieldFrom: momentText(from), v1alpha1.FieldTo: momentText(to),
 	} {
 		if value != "" {
-			chosen[name] = value
+			selectedFields[name] = value
 		}
 	}
 	if k.rejectOldMembers {
 		// Members of older releases might return incomplete objects. Make them reject the request instead, by adding a
 		// field selector that they do not know.
-		chosen[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
+		selectedFields[v1alpha1.FieldChanged] = strconv.FormatBool(changed)
 	}
-	options := metav1.ListOptions{FieldSelector: chosen.AsSelector().String()}
+	options := metav1.ListOptions{FieldSelector: selectedFields.AsSelector().String()}
 	for first := true; first || options.Continue != ""; first = false {
 		list, err := k.list(ctx, t.kubeNamespace, options)
 		if apierrors.IsBadRequest(err) && strings.Contains(err.Error(), strconv.Quote(v1alpha1.FieldChanged)) {
@@ -145,9 +145,9 @@ func (k *kubeHistory) versions(ctx context.Context, t *target, from, to *history
 // Some names are ambiguous. In widgets.v2.example.com, "v2" may be part of the API group, but the server would read it
 // as the API version. For such a group, resourceOf adds an explicit version: widgets.v1.v2.example.com.
 func (k *kubeHistory) resourceOf(t *target) string {
-	exact, err := objects.PathOfStored(t.resource)
+	storedPath, err := objects.PathOfStored(t.resource)
 	parsed, _ := route.PathOf(objects.Resource(t.resource))
-	if err == nil && exact != parsed && strings.HasPrefix(t.key, k.prefix.Join(exact)+"/") {
+	if err == nil && storedPath != parsed && strings.HasPrefix(t.key, k.prefix.Join(storedPath)+"/") {
 		return strings.Replace(t.resource, ".", ".v1.", 1)
 	}
 	return t.resource

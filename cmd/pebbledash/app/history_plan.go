@@ -32,9 +32,9 @@ func (u *undoRun) plan() (*undo.Plan, error) {
 	u.config.Volumes = func(fn func(*undo.Change)) error {
 		t := prefixTarget(prefix.Join(persistentVolumesResource) + "/")
 		t.resource = persistentVolumesResource
-		ask := *u.history
-		ask.to = nil
-		return ask.changes(prefix, t, fn)
+		reader := *u.history
+		reader.to = nil
+		return reader.changes(prefix, t, fn)
 	}
 	u.targets = mostSpecificFirst(u.targets) // The plan uses the first target that selects an object.
 
@@ -89,10 +89,10 @@ func (u *undoRun) planOnce(prefix route.Prefix) (*undo.Plan, error) {
 // checkSelection returns an error if the user's arguments and label selector match no object at the requested moment.
 // Without this check, a user who made a typo would be told that there is nothing to undo.
 func (u *undoRun) checkSelection() error {
-	ask, found := *u.history, errors.New("found")
-	ask.to, ask.onlyChanged = ask.from, false
+	reader, found := *u.history, errors.New("found")
+	reader.to, reader.onlyChanged = reader.from, false
 	for _, t := range u.targets {
-		err := ask.versions(t, func(v *historypb.Version) error {
+		err := reader.versions(t, func(v *historypb.Version) error {
 			if obj, _ := decodeVersion(v); matches(u.config.Selector, obj) {
 				return found
 			}
@@ -105,7 +105,7 @@ func (u *undoRun) checkSelection() error {
 			return err
 		}
 	}
-	return ask.noMatchError(u.targets)
+	return reader.noMatchError(u.targets)
 }
 
 // checkCluster returns an error if the kubeconfig and the members belong to different clusters.
@@ -114,8 +114,8 @@ func (u *undoRun) checkCluster(prefix route.Prefix) error {
 	namespaces := corev1.SchemeGroupVersion.WithResource("namespaces")
 	live, err := u.config.Client.Resource(namespaces).Get(u.cmd.Context(), metav1.NamespaceSystem, metav1.GetOptions{})
 	if err == nil {
-		ask := *u.history
-		err = ask.versions(keyTarget(prefix.Join("namespaces/"+metav1.NamespaceSystem)), func(v *historypb.Version) error {
+		reader := *u.history
+		err = reader.versions(keyTarget(prefix.Join("namespaces/"+metav1.NamespaceSystem)), func(v *historypb.Version) error {
 			if stored, err := objects.Decode(v.Value); err == nil && stored.GetUID() != live.GetUID() {
 				return errors.New(`the kubeconfig and --endpoints point to different clusters; check --context (to copy objects between clusters, use "history manifests")`)
 			}

@@ -75,14 +75,14 @@ func isForbidden(err error) bool {
 // definitions searches the history of CRDs for the custom resources that match name. It includes every CRD that existed
 // at some time between hr.from and now.
 func (hr *historyReader) definitions(f *historyFlags, name string) (found []objects.CustomResource, err error) {
-	ask := *hr // The search needs a different time range, so use a copy of the reader.
-	ask.to, ask.onlyChanged = nil, false
-	look := func(definition string) error {
-		of, err := f.objects("customresourcedefinitions", []string{definition})
+	reader := *hr // The search needs a different time range, so use a copy of the reader.
+	reader.to, reader.onlyChanged = nil, false
+	readDefinition := func(definition string) error {
+		crdTargets, err := f.objects("customresourcedefinitions", []string{definition})
 		if err != nil {
 			return err
 		}
-		return ask.versions(of[0], func(v *historypb.Version) error {
+		return reader.versions(crdTargets[0], func(v *historypb.Version) error {
 			if obj, err := objects.Decode(v.Value); err == nil {
 				if c, ok := objects.CustomResourceOf(obj, name); ok && !slices.Contains(found, c) {
 					found = append(found, c)
@@ -93,10 +93,10 @@ func (hr *historyReader) definitions(f *historyFlags, name string) (found []obje
 	}
 	// Reading all CRDs can be slow, so first look for one with exactly this name. CRDs are named plural.group.
 	if strings.Contains(name, ".") {
-		err = look(strings.ToLower(name))
+		err = readDefinition(strings.ToLower(name))
 	}
 	if err == nil && len(found) == 0 {
-		err = look("")
+		err = readDefinition("")
 	}
 	return found, err
 }
@@ -143,7 +143,7 @@ func (hr *historyReader) versions(t target, fn func(*historypb.Version) error) e
 }
 
 func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error) (found bool, err error) {
-	tell := func(v *historypb.Version) error {
+	emit := func(v *historypb.Version) error {
 		if rest, ok := strings.CutPrefix(string(v.Key), t.key); t.shallow && (!ok || strings.Contains(rest, "/")) {
 			return nil
 		}
@@ -151,11 +151,11 @@ func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error)
 		return fn(v)
 	}
 	if hr.local != nil {
-		err = hr.local(t, tell)
+		err = hr.local(t, emit)
 		return found, err
 	}
 	if hr.kube != nil {
-		err = hr.kube.versions(hr.ctx, &t, hr.from, hr.to, hr.onlyChanged, hr.pinRevisions, tell)
+		err = hr.kube.versions(hr.ctx, &t, hr.from, hr.to, hr.onlyChanged, hr.pinRevisions, emit)
 		return found, err
 	}
 	ctx, cancel := context.WithCancel(hr.ctx)
@@ -182,7 +182,7 @@ func (hr *historyReader) versionsOf(t target, fn func(*historypb.Version) error)
 			hr.pinRevisions(msg.Head)
 		}
 		for _, v := range msg.Versions {
-			if err := tell(v); err != nil {
+			if err := emit(v); err != nil {
 				return found, err
 			}
 		}

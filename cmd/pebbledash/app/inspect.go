@@ -21,10 +21,10 @@ func newDataDirCommand(
 	fn func(cmd *cobra.Command, dir *inspect.Dir, out io.Writer, format string, args []string) error,
 ) *cobra.Command {
 	cmd := newSubcommand(name+" "+strings.Join(args, " "), short)
-	cmd.Args = func(_ *cobra.Command, given []string) error {
-		if len(given) != len(args) {
+	cmd.Args = func(_ *cobra.Command, cmdArgs []string) error {
+		if len(cmdArgs) != len(args) {
 			return usageError{fmt.Errorf("pebbledash %s expects %s, but got %d argument(s)",
-				name, strings.Join(args, " and "), len(given))}
+				name, strings.Join(args, " and "), len(cmdArgs))}
 		}
 		return nil
 	}
@@ -67,17 +67,17 @@ func noteUnapplied(w io.Writer, dir *inspect.Dir) error {
 		_, err = fmt.Fprintf(w, "note: the newest writes may be missing (%v); run \"pebbledash verify\"\n", err)
 		return err
 	}
-	var behind []string
+	var laggingGroups []string
 	for _, g := range groups {
 		if n := g.Unapplied(); n > 0 {
-			behind = append(behind, fmt.Sprintf("%s %d", g.Name, n))
+			laggingGroups = append(laggingGroups, fmt.Sprintf("%s %d", g.Name, n))
 		}
 	}
-	if len(behind) == 0 {
+	if len(laggingGroups) == 0 {
 		return nil
 	}
 	_, err = fmt.Fprintf(w, "note: some raft log entries are not applied yet (entries per group: %s), and may hold "+
 		"acknowledged writes; to apply them, start the member while its cluster has a quorum, and stop it again\n",
-		strings.Join(behind, ", "))
+		strings.Join(laggingGroups, ", "))
 	return err
 }

@@ -39,17 +39,17 @@ func newHistory(environ []string) *cobra.Command {
 The commands below query a running member. To read a stopped member instead, pass its data directory
 and a key: this prints every stored version of that key.`
 	args, run := cmd.Args, cmd.RunE
-	cmd.Args = func(cmd *cobra.Command, given []string) error {
-		if len(given) == 0 {
+	cmd.Args = func(cmd *cobra.Command, cmdArgs []string) error {
+		if len(cmdArgs) == 0 {
 			return nil
 		}
-		return args(cmd, given)
+		return args(cmd, cmdArgs)
 	}
-	cmd.RunE = func(cmd *cobra.Command, given []string) error {
-		if len(given) == 0 {
+	cmd.RunE = func(cmd *cobra.Command, cmdArgs []string) error {
+		if len(cmdArgs) == 0 {
 			return cmd.Help()
 		}
-		return run(cmd, given)
+		return run(cmd, cmdArgs)
 	}
 	cmd.AddCommand(newHistoryVersions(environ), newHistoryChanges(environ), newHistoryDiff(environ), newHistoryManifests(environ), newHistoryApply(environ))
 	return cmd

@@ -30,7 +30,7 @@ The exit code is 1 if anything is damaged, or could not be checked.`
 
 func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) error {
 	damaged, unfinished := 0, false
-	of := map[string]int{}
+	damageByGroup := map[string]int{}
 	var failed error
 	line := func(format string, args ...any) {
 		if failed == nil {
@@ -39,7 +39,7 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 	}
 	err := dir.Verify(ctx, func(d inspect.Damage) {
 		damaged++
-		if of[d.Group]++; of[d.Group] > maxDamage {
+		if damageByGroup[d.Group]++; damageByGroup[d.Group] > maxDamage {
 			return
 		}
 		if d.Group != "" {
@@ -48,8 +48,8 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 			line("damaged: %s", d.Description)
 		}
 	}, func(v inspect.VerifyResult) {
-		if more := of[v.Name] - maxDamage; more > 0 {
-			line("damaged: group %s: %d more problems are not shown", v.Name, more)
+		if numHidden := damageByGroup[v.Name] - maxDamage; numHidden > 0 {
+			line("damaged: group %s: %d more problems are not shown", v.Name, numHidden)
 		}
 		state := "ok"
 		if v.Damaged > 0 {
@@ -82,13 +82,13 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 
 // verifyHistory verifies the history in dir, and prints the result. It returns the number of faults found.
 func verifyHistory(ctx context.Context, dir *inspect.Dir, line func(string, ...any)) (damaged int, err error) {
-	v, there, err := dir.VerifyHistory(ctx, func(damage string) {
+	v, exists, err := dir.VerifyHistory(ctx, func(damage string) {
 		if damaged++; damaged <= maxDamage {
 			line("damaged: history: %s", damage)
 		}
 	})
 	switch {
-	case err != nil || !there:
+	case err != nil || !exists:
 	case damaged > 0:
 		line("history: damaged")
 	case v.Versions == 0:

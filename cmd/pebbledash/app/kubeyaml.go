@@ -15,13 +15,13 @@ import (
 // writeYAML writes kv's value as a YAML document, decoding it if it is a Kubernetes object. The key, revisions and
 // lease appear as YAML comments.
 func writeYAML(out io.Writer, kv *mvccpb.KeyValue, keysOnly bool) error {
-	about := fmt.Sprintf("revision %d, created at %d, version %d", kv.ModRevision, kv.CreateRevision, kv.Version)
+	summary := fmt.Sprintf("revision %d, created at %d, version %d", kv.ModRevision, kv.CreateRevision, kv.Version)
 	if kv.Version == 0 {
-		about = fmt.Sprintf("revision %d, deleted", kv.ModRevision)
+		summary = fmt.Sprintf("revision %d, deleted", kv.ModRevision)
 	} else if kv.Lease != 0 {
-		about += ", lease " + formatLease(kv.Lease)
+		summary += ", lease " + formatLease(kv.Lease)
 	}
-	if _, err := fmt.Fprintf(out, "---\n# %s\n# %s\n", printable(kv.Key), about); err != nil {
+	if _, err := fmt.Fprintf(out, "---\n# %s\n# %s\n", printable(kv.Key), summary); err != nil {
 		return err
 	}
 	if keysOnly || kv.Version == 0 {

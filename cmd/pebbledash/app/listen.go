@@ -25,7 +25,7 @@ type Listener struct {
 	// Group is the raft group named in --group-listen-client-urls, or "" if the URL comes from another flag. It is only
 	// a label: every listener serves the keys of all groups.
 	Group string
-	// The field Either is the TLS configuration of a socket that accepts both TLS and plain connections. It is nil for
+	// OptionalTLS is the TLS configuration of a socket that accepts both TLS and plain connections. It is nil for
 	// other sockets.
 	OptionalTLS *tls.Config
 }

@@ -87,8 +87,8 @@ func (m *manual) write(root *cobra.Command, sections cliflag.NamedFlagSets) {
 	m.macro("SH", "SYNOPSIS")
 	m.macro("B", root.UseLine())
 	m.macro("SH", "DESCRIPTION")
-	about, _, _ := strings.Cut(root.Long, commandsTitle)
-	m.text(about)
+	description, _, _ := strings.Cut(root.Long, commandsTitle)
+	m.text(description)
 	for _, name := range sections.Order {
 		m.macro("SH", strings.ToUpper(name)+" FLAGS")
 		m.flags(sections.FlagSets[name])

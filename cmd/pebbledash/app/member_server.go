@@ -322,11 +322,11 @@ func (s *memberServer) Serve() error {
 		go func() { served <- s.operators.Serve(l) }()
 	}
 	ready := s.member.Ready()
-	late := env.Clock.NewTimer(missingMembersDelay)
-	defer late.Stop()
-	for left := cap(served); left > 0; {
+	missingTimer := env.Clock.NewTimer(missingMembersDelay)
+	defer missingTimer.Stop()
+	for numServing := cap(served); numServing > 0; {
 		select {
-		case <-late.C():
+		case <-missingTimer.C():
 			if ready != nil {
 				s.logMissingMembers()
 			}
@@ -351,7 +351,7 @@ func (s *memberServer) Serve() error {
 			if err != nil {
 				return err
 			}
-			left--
+			numServing--
 		case err := <-s.failed:
 			return err
 		case <-s.lifetime.Done():

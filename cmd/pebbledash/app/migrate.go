@@ -28,9 +28,9 @@ type sideFlags struct {
 	insecureSkipVerify        bool
 }
 
-func (f *sideFlags) add(fs *pflag.FlagSet, side, what string, defaultURLs ...string) {
+func (f *sideFlags) add(fs *pflag.FlagSet, side, description string, defaultURLs ...string) {
 	f.side = side
-	options.ListVar(fs, &f.urls, side, defaultURLs, "Client URLs of "+what+", comma-separated. If one fails, the next is used.")
+	options.ListVar(fs, &f.urls, side, defaultURLs, "Client URLs of "+description+", comma-separated. If one fails, the next is used.")
 	fs.StringVar(&f.caFile, side+"-cacert", "", "File with the CA certificates used to verify the server certificate of --"+side+". If "+
 		"empty, the system's certificate authorities are used.")
 	fs.StringVar(&f.certFile, side+"-cert", "", "Client certificate for --"+side+".")
@@ -244,13 +244,13 @@ func (p *migrateProgress) report(now migrate.Progress) {
 	}
 	p.phase, p.revision = now.Phase, now.Revision
 	text := string(now.Phase)
-	done, of := now.Revision, now.SourceRevision
+	done, total := now.Revision, now.SourceRevision
 	switch now.Phase {
 	case migrate.Fetching:
-		done, of = now.Bytes, now.TotalBytes
+		done, total = now.Bytes, now.TotalBytes
 		text += fmt.Sprintf(": %s of %s", humanBytes(now.Bytes), humanBytes(now.TotalBytes))
 	case migrate.InStep:
-		of = 0
+		total = 0
 		text += fmt.Sprintf(" at revision %d, lag 0 revisions / %d ms", now.Revision, now.Lag.Milliseconds())
 		if now.SpaceWarning != "" {
 			text = fmt.Sprintf("cannot finish the migration (now at revision %d): %s", now.Revision, now.SpaceWarning)
@@ -261,8 +261,8 @@ func (p *migrateProgress) report(now migrate.Progress) {
 		text += fmt.Sprintf(": revision %d of %d, %d behind, %.0f/s", now.Revision, now.SourceRevision, now.SourceRevision-now.Revision, rate)
 	}
 	share := -1.0
-	if of > 0 {
-		share = float64(done) / float64(of)
+	if total > 0 {
+		share = float64(done) / float64(total)
 	}
 	p.line.show(at, share, text)
 }

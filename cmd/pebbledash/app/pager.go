@@ -25,8 +25,8 @@ func isTerminal(out io.Writer) bool {
 // pagerOf returns the shell command of the user's pager, or "".
 func pagerOf(environ []string) string {
 	kind, _ := lookupEnv(environ, "TERM")
-	pager, given := lookupEnv(environ, "PAGER")
-	if _, err := exec.LookPath("less"); !given && err == nil && kind != "dumb" {
+	pager, isSet := lookupEnv(environ, "PAGER")
+	if _, err := exec.LookPath("less"); !isSet && err == nil && kind != "dumb" {
 		return "less"
 	}
 	return pager
@@ -70,8 +70,8 @@ func output(cmd *cobra.Command, environ []string, write func(io.Writer) error) e
 	return writeBuffered(to, withColours)
 }
 
-func writeBuffered(to io.Writer, write func(*terminal.Writer) error) error {
-	out := bufio.NewWriterSize(terminal.Raw(to), 64<<10)
+func writeBuffered(w io.Writer, write func(*terminal.Writer) error) error {
+	out := bufio.NewWriterSize(terminal.Raw(w), 64<<10)
 	err := write(&terminal.Writer{To: out})
 	// Ignore a broken output pipe, as in "pebbledash ... | head". Detect it with Flush, which fails if any write to the
 	// output has failed. Checking err is not enough, because the connection to the server can also return EPIPE.
@@ -84,7 +84,7 @@ func writeBuffered(to io.Writer, write func(*terminal.Writer) error) error {
 
 // page shows the output in a pager. It returns when the user quits the pager, or when cmd's context is cancelled.
 func page(cmd *cobra.Command, shellCommand string, environ []string, write func(*terminal.Writer) error) error {
-	if _, given := lookupEnv(environ, "LESS"); !given {
+	if _, isSet := lookupEnv(environ, "LESS"); !isSet {
 		// FRX tells "less" to exit if the text fits the screen (F), show colours (R), and not clear the screen (X).
 		environ = append(slices.Clone(environ), "LESS=FRX")
 	}

@@ -94,8 +94,8 @@ func columnsOf(out io.Writer) int {
 // number of columns.
 func withBar(fraction float64, text string, columns int) string {
 	if width := min(maxBarWidth, columns-1-len("[] ")-max(len(text), barTextWidth)); width >= minBarWidth {
-		full := int(min(1, fraction) * float64(width))
-		return "[" + strings.Repeat("=", full) + strings.Repeat(" ", width-full) + "] " + text
+		filled := int(min(1, fraction) * float64(width))
+		return "[" + strings.Repeat("=", filled) + strings.Repeat(" ", width-filled) + "] " + text
 	}
 	// There is no room for a bar.
 	return text[:min(len(text), columns-1)]
@@ -126,8 +126,8 @@ type progress struct {
 }
 
 // newProgress returns a progress display for the given total number of bytes. Pass 0 if the total is not known yet.
-func newProgress(out io.Writer, what string, total int64) *progress {
-	p := &progress{line: newLiveLine(out), label: what, total: total, began: time.Now()}
+func newProgress(out io.Writer, label string, total int64) *progress {
+	p := &progress{line: newLiveLine(out), label: label, total: total, began: time.Now()}
 	p.line.shownAt = p.began
 	return p
 }

@@ -16,18 +16,18 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-// procsTuningThreshold is the threshold for tuning: GOMAXPROCS is doubled only on machines with fewer processors than this.
+// GOMAXPROCS is doubled only on machines with fewer than procsTuningThreshold processors.
 const procsTuningThreshold = 8
 
 // tuneGOMAXPROCS doubles GOMAXPROCS on a machine with few processors. An explicit GOMAXPROCS variable takes
 // precedence.
 func tuneGOMAXPROCS(logger *slog.Logger) {
 	before := runtime.GOMAXPROCS(0)
-	n, why := chooseGOMAXPROCS(runtime.NumCPU(), before, os.Getenv("GOMAXPROCS") != "")
+	n, reason := chooseGOMAXPROCS(runtime.NumCPU(), before, os.Getenv("GOMAXPROCS") != "")
 	if n != before {
 		runtime.GOMAXPROCS(n)
 	}
-	logger.Info("using GOMAXPROCS", "threads", n, "processors", runtime.NumCPU(), "reason", why)
+	logger.Info("using GOMAXPROCS", "threads", n, "processors", runtime.NumCPU(), "reason", reason)
 }
 
 // minKeepAwakeThreads is the lowest GOMAXPROCS at which sysmon.KeepAwake is started. KeepAwake needs a spare
@@ -43,9 +43,9 @@ func (s *memberServer) startSysmonKeepAwake() {
 }
 
 // chooseGOMAXPROCS returns the value for GOMAXPROCS, and the reason for it.
-func chooseGOMAXPROCS(processors, goDefault int, given bool) (n int, why string) {
+func chooseGOMAXPROCS(processors, goDefault int, isSet bool) (n int, reason string) {
 	switch {
-	case given:
+	case isSet:
 		return goDefault, "GOMAXPROCS is set"
 	case goDefault < processors:
 		// Keep Go's default. More threads would exhaust the CPU quota early. The kernel would then pause the whole
@@ -72,8 +72,9 @@ const (
 	memTableShare  = 64
 	minCacheMiB    = 8
 	minMemTableMiB = 4
-	// numMemTables is the number of Pebble memtables to reserve memory for: two for the state, and four for the raft log.
-	// (Older data directories keep the raft log in Pebble.) Further memtables take their memory from the block cache.
+	// numMemTables is the number of Pebble memtables to reserve memory for: two for the state, and four for the raft
+	// log. (Older data directories keep the raft log in Pebble.) Further memtables take their memory from the block
+	// cache.
 	numMemTables = 6
 	// 1/spareShare of the memory limit is reserved for stacks, code and kernel memory.
 	spareShare = 10
@@ -92,13 +93,13 @@ func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) {
 		return
 	}
 	heap := fitMemory(c, limit)
-	why := "the heap gets the remainder of the cgroup memory limit"
+	reason := "the heap gets the remainder of the cgroup memory limit"
 	if os.Getenv("GOMEMLIMIT") != "" {
-		heap, why = debug.SetMemoryLimit(-1), "GOMEMLIMIT is set"
+		heap, reason = debug.SetMemoryLimit(-1), "GOMEMLIMIT is set"
 	} else {
 		debug.SetMemoryLimit(heap)
 	}
-	logger.Info("memory", "limit_mib", limit>>20, "heap_mib", heap>>20, "reason", why,
+	logger.Info("memory", "limit_mib", limit>>20, "heap_mib", heap>>20, "reason", reason,
 		"block_cache_mib", c.CacheBytes>>20, "memtable_mib", c.MemTableBytes>>20, "watch_cache_mib", c.WatchCacheBytes>>20)
 }
 
@@ -106,16 +107,16 @@ func applyMemoryLimit(c *options.CompletedConfig, logger *slog.Logger) {
 // of bytes left for Go's heap.
 func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 	limitMiB := int64(min(limit, math.MaxInt64) >> 20)
-	fit := func(flag string, bytes, share, least int64) int64 {
-		most := max(limitMiB/share, least)
+	fit := func(flag string, bytes, share, floor int64) int64 {
+		maxMiB := max(limitMiB/share, floor)
 		for _, section := range c.Flags.FlagSets {
 			f := section.Lookup(flag)
-			if f == nil || f.Changed || bytes>>20 <= most {
+			if f == nil || f.Changed || bytes>>20 <= maxMiB {
 				continue
 			}
 			// Update the flag so that /flagz shows the new value. Set cannot fail for an integer.
-			_ = f.Value.Set(strconv.FormatInt(most, 10))
-			return most << 20
+			_ = f.Value.Set(strconv.FormatInt(maxMiB, 10))
+			return maxMiB << 20
 		}
 		return bytes
 	}
@@ -123,10 +124,10 @@ func fitMemory(c *options.CompletedConfig, limit uint64) (heap int64) {
 	c.MemTableBytes = uint64(fit("memtable-mib", int64(c.MemTableBytes), memTableShare, minMemTableMiB))
 	c.WatchCacheBytes = fit("watch-cache-max-mib", c.WatchCacheBytes, cacheShare, minCacheMiB)
 	heap = limitMiB << 20
-	least := heap / minHeapShare
+	floor := heap / minHeapShare
 	heap -= heap / spareShare
 	if engine.OutsideHeap {
 		heap -= c.CacheBytes + numMemTables*int64(c.MemTableBytes)
 	}
-	return max(heap, least)
+	return max(heap, floor)
 }

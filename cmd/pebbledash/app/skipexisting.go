@@ -30,11 +30,11 @@ func addSkipExisting(cmd *cobra.Command) {
 			return restore(cmd, args)
 		}
 		dir := filepath.Clean(cmp.Or(flags.Lookup("data-dir").Value.String(), flags.Lookup("name").Value.String()+".etcd"))
-		holds, err := member.HoldsMember(dir)
+		hasMember, err := member.HoldsMember(dir)
 		if err != nil {
 			return fmt.Errorf("--data-dir: %w", err)
 		}
-		if holds {
+		if hasMember {
 			_, err := fmt.Fprintf(cmd.OutOrStdout(), "skipping the restore: %s already contains a member's data\n", dir)
 			return err
 		}

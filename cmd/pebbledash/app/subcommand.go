@@ -22,11 +22,11 @@ func newSubcommand(use, short string) *cobra.Command {
 // refuseUnknownSubcommands makes cmd fail if it is given an unknown subcommand.
 func refuseUnknownSubcommands(cmd *cobra.Command, hint string) {
 	cmd.DisableFlagsInUseLine = true
-	cmd.SetFlagErrorFunc(func(given *cobra.Command, err error) error {
-		err = options.Explain(given.Flags(), err)
+	cmd.SetFlagErrorFunc(func(failedCmd *cobra.Command, err error) error {
+		err = options.Explain(failedCmd.Flags(), err)
 		// Add the hint only for cmd itself. Its subcommands inherit this error handler, but the hint does not apply to
 		// them.
-		if given == cmd {
+		if failedCmd == cmd {
 			err = fmt.Errorf("%w; %s", err, hint)
 		}
 		return usageError{err}
@@ -65,8 +65,8 @@ const (
 	formatYAML   = "yaml"
 )
 
-// addWriteOutFlag adds the --write-out flag to cmd, with formats[0] as the default. It also installs the given function as the
-// command's action. That function receives the chosen format.
+// addWriteOutFlag adds the --write-out flag to cmd, with formats[0] as the default. It also installs the given function
+// as the command's action. That function receives the chosen format.
 func addWriteOutFlag(cmd *cobra.Command, formats []string, run func(cmd *cobra.Command, args []string, format string) error) {
 	format := cmd.Flags().StringP("write-out", "w", formats[0], "Format of the output: "+strings.Join(formats, ", ")+".")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -88,19 +88,19 @@ func writeTable(w io.Writer, header []string, rows [][]string) error {
 		}
 		b.WriteString(right + "\n")
 	}
-	line := func(row []string, before func(room int) int) {
+	line := func(row []string, before func(padding int) int) {
 		for i, cell := range row {
-			room := widths[i] - utf8.RuneCountInString(cell)
-			left := before(room)
-			b.WriteString("│ " + strings.Repeat(" ", left) + cell + strings.Repeat(" ", room-left) + " ")
+			padding := widths[i] - utf8.RuneCountInString(cell)
+			left := before(padding)
+			b.WriteString("│ " + strings.Repeat(" ", left) + cell + strings.Repeat(" ", padding-left) + " ")
 		}
 		b.WriteString("│\n")
 	}
 	rule("┌", "┬", "┐")
-	line(header, func(room int) int { return room / 2 })
+	line(header, func(padding int) int { return padding / 2 })
 	rule("├", "┼", "┤")
 	for _, row := range rows {
-		line(row, func(room int) int { return room })
+		line(row, func(padding int) int { return padding })
 	}
 	rule("└", "┴", "┘")
 	_, err := io.WriteString(w, b.String())

@@ -61,11 +61,11 @@ func selfSign(config *serving.TLSConfig, side string, urls []url.URL, c *options
 	if err != nil {
 		return err
 	}
-	var made bool
-	if config.CertFile, config.KeyFile, made, err = serving.SelfSigned(folder, hosts, c.SelfSignedYears, clk.Now()); err != nil {
+	var created bool
+	if config.CertFile, config.KeyFile, created, err = serving.SelfSigned(folder, hosts, c.SelfSignedYears, clk.Now()); err != nil {
 		return err
 	}
-	if made {
+	if created {
 		logger.Warn("created a self-signed certificate", "file", config.CertFile, "hosts", hosts, "years", c.SelfSignedYears)
 	}
 	return nil

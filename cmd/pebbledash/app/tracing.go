@@ -21,7 +21,7 @@ import (
 // serviceName is the default name of the service in traces.
 const serviceName = "pebbledash"
 
-// traceExporter exports the traces of requests. A nil *traces means that tracing is disabled.
+// traceExporter exports the traces of requests. A nil *traceExporter means that tracing is disabled.
 type traceExporter struct {
 	tracing.TracerProvider
 	// perMillion is how many requests in a million are traced by default. Clients can ask for additional traces.
@@ -72,12 +72,12 @@ func newTraceExporter(c *options.CompletedConfig, logger *slog.Logger) (*traceEx
 	// nothing.
 	all := int32(1_000_000)
 	config.SamplingRatePerMillion = &all
-	of := []attribute.KeyValue{attribute.String("service.name", t.ServiceName)}
+	attributes := []attribute.KeyValue{attribute.String("service.name", t.ServiceName)}
 	if t.InstanceID != "" {
-		of = append(of, attribute.String("service.instance.id", t.InstanceID))
+		attributes = append(attributes, attribute.String("service.instance.id", t.InstanceID))
 	}
 	provider, err := tracing.NewProvider(context.Background(), config, nil,
-		[]resource.Option{resource.WithAttributes(of...)})
+		[]resource.Option{resource.WithAttributes(attributes...)})
 	if err != nil {
 		return nil, fmt.Errorf("cannot set up tracing: %w", err)
 	}

@@ -20,7 +20,7 @@ var services = [2]struct{ name, scheme string }{{"etcd-server-ssl", "https"}, {"
 // etcd-server or both.
 func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 	resolver := cmp.Or(cfg.Resolver, net.DefaultResolver)
-	own, err := addressesOf(ctx, resolver, cfg)
+	ownAddrs, err := addressesOf(ctx, resolver, cfg)
 	if err != nil {
 		return Cluster{}, err
 	}
@@ -38,7 +38,7 @@ func findInDomain(ctx context.Context, cfg Config) (Cluster, error) {
 			if err != nil {
 				cfg.Logger.Warn("an SRV record names a host that cannot be resolved", "host", host, "error", err)
 			}
-			switch scheme := own[address]; scheme {
+			switch scheme := ownAddrs[address]; scheme {
 			case "":
 			case service.scheme:
 				if found.Self != "" && found.Self != host {
@@ -102,13 +102,13 @@ func lookUpServices(ctx context.Context, resolver *net.Resolver, cfg Config) (re
 
 // addressesOf resolves this member's peer URLs. It returns a map from each ip:port to the scheme of its URL.
 func addressesOf(ctx context.Context, resolver *net.Resolver, cfg Config) (map[string]string, error) {
-	own := map[string]string{}
+	ownAddrs := map[string]string{}
 	for _, u := range cfg.PeerURLs {
 		address, err := member.ResolveTCPWith(ctx, resolver, u.Host)
 		if err != nil {
 			return nil, fmt.Errorf("--initial-advertise-peer-urls: %w", err)
 		}
-		own[address] = u.Scheme
+		ownAddrs[address] = u.Scheme
 	}
-	return own, nil
+	return ownAddrs, nil
 }

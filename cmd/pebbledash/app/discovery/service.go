@@ -147,15 +147,15 @@ func (s *service) members(ctx context.Context, clusterSize int) ([]string, int64
 		return nil, 0, err
 	}
 	var members []string
-	own := false
+	hasSelf := false
 	for _, kv := range answer.Kvs {
 		if strings.Contains(string(kv.Value), "=") && len(members) < clusterSize {
 			members = append(members, strings.TrimSpace(string(kv.Value)))
-			own = own || strings.HasSuffix(string(kv.Key), "/"+s.id)
+			hasSelf = hasSelf || strings.HasSuffix(string(kv.Key), "/"+s.id)
 		}
 	}
 	// Fail if other members have taken all places in the cluster.
-	if len(members) == clusterSize && !own {
+	if len(members) == clusterSize && !hasSelf {
 		return nil, 0, fmt.Errorf("the cluster already has its %d members: use another --discovery-token, or join with --initial-cluster-state=existing", clusterSize)
 	}
 	return members, answer.Header.Revision, nil
@@ -189,8 +189,8 @@ func (s *service) wait(ctx context.Context, revision int64) error {
 // retry repeats a request until it succeeds or ctx is done.
 func (s *service) retry(ctx context.Context, request func(context.Context) error) error {
 	for backoff := time.Second; ; backoff = min(2*backoff, maxBackoff) {
-		bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
-		err := request(bounded)
+		requestCtx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
+		err := request(requestCtx)
 		cancel()
 		if err == nil || ctx.Err() != nil {
 			return errors.Join(err, ctx.Err())

@@ -116,8 +116,8 @@ func (o *CheckOptions) applyTo(c *CompletedConfig) {
 		c.setPeerLocalAddr()
 	}
 	for _, name := range slices.Sorted(maps.Keys(on)) {
-		if why := gates[name]; why != "" {
-			c.Warnings = append(c.Warnings, fmt.Sprintf("--feature-gates=%s=%v has no effect: %s", name, on[name], why))
+		if reason := gates[name]; reason != "" {
+			c.Warnings = append(c.Warnings, fmt.Sprintf("--feature-gates=%s=%v has no effect: %s", name, on[name], reason))
 		}
 	}
 }

@@ -95,13 +95,13 @@ func (o *DiscoveryOptions) Validate(hasInitialCluster, hasData bool) []error {
 	if o.V2 != "" && !hasData {
 		errs = append(errs, errors.New("--discovery is not supported: "+whyNoV2Service))
 	}
-	given := 0
-	for _, way := range []bool{hasInitialCluster, o.SRV != "", len(o.Endpoints) > 0} {
-		if way {
-			given++
+	numMethods := 0
+	for _, isUsed := range []bool{hasInitialCluster, o.SRV != "", len(o.Endpoints) > 0} {
+		if isUsed {
+			numMethods++
 		}
 	}
-	if given > 1 {
+	if numMethods > 1 {
 		errs = append(errs, errors.New("--initial-cluster, --discovery-srv and --discovery-endpoints are mutually exclusive"))
 	}
 	if (o.Token == "") != (len(o.Endpoints) == 0) {
@@ -116,7 +116,7 @@ func (o *DiscoveryOptions) Validate(hasInitialCluster, hasData bool) []error {
 	if (o.CertFile == "") != (o.KeyFile == "") {
 		errs = append(errs, errors.New("--discovery-cert and --discovery-key must be given together"))
 	}
-	if user, _, both := strings.Cut(o.user, ":"); o.user != "" && !both && o.Password == "" {
+	if user, _, hasPassword := strings.Cut(o.user, ":"); o.user != "" && !hasPassword && o.Password == "" {
 		errs = append(errs, fmt.Errorf("--discovery-user has no password: set --discovery-password, or use "+
 			"--discovery-user=%s:PASSWORD", user))
 	}
@@ -130,7 +130,7 @@ func (o *DiscoveryOptions) applyTo(c *CompletedConfig) {
 	c.Discovery = o.DiscoveryConfig
 	c.Discovery.Endpoints = slices.Clone(o.Endpoints)
 	c.Discovery.User = o.user
-	if name, password, both := strings.Cut(o.user, ":"); both && o.Password == "" {
+	if name, password, hasPassword := strings.Cut(o.user, ":"); hasPassword && o.Password == "" {
 		c.Discovery.User, c.Discovery.Password = name, password
 	}
 }

@@ -22,13 +22,13 @@ func Explain(fs *pflag.FlagSet, err error) error {
 				names = append(names, f.Name)
 			}
 		})
-		given := unknown.GetSpecifiedName()
+		flagName := unknown.GetSpecifiedName()
 		// etcd accepts -name for --name. So the user might have meant a long flag, even with a single dash.
 		if short := unknown.GetSpecifiedShortnames(); short != "" {
-			given, _, _ = strings.Cut(short, "=")
+			flagName, _, _ = strings.Cut(short, "=")
 		}
-		if meant := nearest(given, names); meant != "" {
-			return fmt.Errorf("%w; did you mean --%s?", err, meant)
+		if suggestion := nearest(flagName, names); suggestion != "" {
+			return fmt.Errorf("%w; did you mean --%s?", err, suggestion)
 		}
 	case errors.As(err, &invalid) && errors.As(err, &number):
 		return fmt.Errorf("--%s must be %s, not %q", invalid.GetFlag().Name, expectedValue(number), invalid.GetValue())

@@ -155,25 +155,25 @@ func (r *fileReader) read(path string, n *yaml.Node, s section) {
 		r.errs = append(r.errs, err)
 		return
 	}
-	for _, given := range slices.Sorted(maps.Keys(keys)) {
-		value := keys[given]
-		key := strings.ToLower(given)
+	for _, fileKey := range slices.Sorted(maps.Keys(keys)) {
+		value := keys[fileKey]
+		key := strings.ToLower(fileKey)
 		if inner, ok := s.sections[key]; ok {
 			r.read(path+key+".", &value, inner)
 			continue
 		}
-		r.set(path+given, key, &value, s)
+		r.set(path+fileKey, key, &value, s)
 	}
 }
 
 // set sets the flag that corresponds to a key of the configuration file.
 func (r *fileReader) set(path, key string, n *yaml.Node, s section) {
-	why := s.ignoredKeys[key]
+	reason := s.ignoredKeys[key]
 	if s.onlyListed && s.flags[key] == "" {
-		why = "only CRLFile is read from this section"
+		reason = "only CRLFile is read from this section"
 	}
-	if why != "" {
-		r.warnings = append(r.warnings, path+" has no effect: "+why)
+	if reason != "" {
+		r.warnings = append(r.warnings, path+" has no effect: "+reason)
 		return
 	}
 	flag := r.lookup(key, s)
@@ -230,14 +230,13 @@ func (r *fileReader) reportUnknown(path, key string, n *yaml.Node, s section) {
 			known = append(known, name)
 		}
 	})
-	if meant := nearest(key, known); meant != "" {
-		r.addError(n, "%s: there is no such key; did you mean %s?", path, strings.TrimSuffix(path, path[strings.LastIndex(path, ".")+1:])+meant)
+	if suggestion := nearest(key, known); suggestion != "" {
+		r.addError(n, "%s: there is no such key; did you mean %s?", path, strings.TrimSuffix(path, path[strings.LastIndex(path, ".")+1:])+suggestion)
 		return
 	}
 	r.warnings = append(r.warnings, path+" has no effect: it is not a setting of Pebbledash or etcd")
 }
 
-// resolveAlias follows an alias.
 func resolveAlias(n *yaml.Node) *yaml.Node {
 	if n.Kind == yaml.AliasNode {
 		return n.Alias

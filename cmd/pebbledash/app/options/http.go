@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// wildcard is the wildcard that matches every origin or host.
+// wildcard matches every origin or host.
 const wildcard = "*"
 
 // HTTPOptions configure HTTP and JSON on the clients' ports.

@@ -174,9 +174,9 @@ func (c CompletedOptions) validateListeners() []error {
 			errs = append(errs, errors.New("--peer-cert-file and --peer-key-file are required to listen on "+u.String()))
 		}
 	}
-	listened := append(clients, c.o.Member.ListenPeerURLs...)
-	for i, u := range listened {
-		for _, other := range listened[:i] {
+	listenURLs := append(clients, c.o.Member.ListenPeerURLs...)
+	for i, u := range listenURLs {
+		for _, other := range listenURLs[:i] {
 			// A client address may be listed twice: once with TLS and once without.
 			if SameAddress(u, other) && (i >= len(shared) || Secure(u) == Secure(other)) {
 				errs = append(errs, fmt.Errorf("cannot listen on both %s and %s: "+

@@ -4,21 +4,21 @@ import "strings"
 
 // nearest returns the name that is most similar to input, or "" if none is similar.
 func nearest(input string, names []string) string {
-	squeeze := func(s string) string {
+	normalize := func(s string) string {
 		return strings.ToLower(strings.NewReplacer("-", "", "_", "", ".", "", " ", "").Replace(s))
 	}
-	input = squeeze(input)
+	input = normalize(input)
 	// Allow one typo for every four characters, and at least one.
-	best, meant := max(1, len(input)/4)+1, ""
+	bestDistance, suggestion := max(1, len(input)/4)+1, ""
 	for _, name := range names {
-		if len(input)-len(name) > best {
+		if len(input)-len(name) > bestDistance {
 			continue // The lengths differ too much, so skip the costly comparison.
 		}
-		if d := distance(input, squeeze(name)); d < best || d == best && meant != "" && name < meant {
-			best, meant = d, name
+		if d := distance(input, normalize(name)); d < bestDistance || d == bestDistance && suggestion != "" && name < suggestion {
+			bestDistance, suggestion = d, name
 		}
 	}
-	return meant
+	return suggestion
 }
 
 // distance returns the edit distance between two strings. An edit inserts, deletes or replaces one letter, or swaps two

@@ -38,8 +38,8 @@ type sideOptions struct {
 	AllowedNames   []string
 	AllowedHosts   []string
 	AutoTLS        bool
-	// SkipSANVerification disables the check that a peer's address matches its certificate. The addresses of clients are never
-	// checked.
+	// SkipSANVerification disables the check that a peer's address matches its certificate. The addresses of clients
+	// are never checked.
 	SkipSANVerification bool
 }
 
@@ -133,23 +133,23 @@ func (o *SecurityOptions) Validate() []error {
 
 func (o *sideOptions) validate() []error {
 	var errs []error
-	complain := func(format string, flags ...any) {
+	addError := func(format string, flags ...any) {
 		for i, flag := range flags {
 			flags[i] = "--" + o.prefix + flag.(string)
 		}
 		errs = append(errs, fmt.Errorf(format, flags...))
 	}
 	if (o.CertFile == "") != (o.KeyFile == "") {
-		complain("%s and %s must be given together", "cert-file", "key-file")
+		addError("%s and %s must be given together", "cert-file", "key-file")
 	}
 	if (o.DialCertFile == "") != (o.DialKeyFile == "") {
-		complain("%s and %s must be given together", "client-cert-file", "client-key-file")
+		addError("%s and %s must be given together", "client-cert-file", "client-key-file")
 	}
 	if o.ClientCertAuth && o.TrustedCAFile == "" && o.hasCert() {
-		complain("%s needs %s", "client-cert-auth", "trusted-ca-file")
+		addError("%s needs %s", "client-cert-auth", "trusted-ca-file")
 	}
 	if len(o.AllowedNames) > 0 && len(o.AllowedHosts) > 0 {
-		complain("%s and %s cannot be given together", o.flag("cert-allowed-cn"), o.flag("cert-allowed-hostname"))
+		addError("%s and %s cannot be given together", o.flag("cert-allowed-cn"), o.flag("cert-allowed-hostname"))
 	}
 	for _, f := range []struct {
 		flag  string
@@ -160,7 +160,7 @@ func (o *sideOptions) validate() []error {
 		{o.flag("cert-allowed-hostname"), len(o.AllowedHosts) > 0},
 	} {
 		if f.given && o.TrustedCAFile == "" {
-			complain("%s has no effect without %s", f.flag, "trusted-ca-file")
+			addError("%s has no effect without %s", f.flag, "trusted-ca-file")
 		}
 	}
 	return errs

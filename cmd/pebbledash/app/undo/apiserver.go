@@ -94,17 +94,17 @@ func inParallel(ctx context.Context, steps []*Step, fn func(context.Context, *St
 // when their deletion stops making progress. The result is true if there was anything to wait for; the caller must then
 // make a new plan.
 func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, remaining string)) (bool, error) {
-	left := map[Ref]string{}
+	pending := map[Ref]string{}
 	for _, ref := range p.deleting {
-		if _, told := left[ref]; !told {
-			left[ref] = ""
+		if _, isReported := pending[ref]; !isReported {
+			pending[ref] = ""
 			onProgress(ref, "")
 		}
 	}
 	progressed := time.Now()
 	err := wait.PollUntilContextCancel(ctx, pollInterval, true, func(ctx context.Context) (bool, error) {
 		limit := failingDeletionTimeout
-		for ref, before := range left {
+		for ref, before := range pending {
 			obj, err := p.get(ctx, ref)
 			if obj != nil && !isStuck(obj) {
 				limit = stalledDeletionTimeout
@@ -113,14 +113,14 @@ func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, rema
 			case err != nil:
 				return false, fmt.Errorf("%s: %w", ref, err)
 			case obj == nil || obj.GetDeletionTimestamp() == nil:
-				delete(left, ref)
+				delete(pending, ref)
 				progressed = time.Now()
 			case deletionStatus(obj) != before:
-				left[ref], progressed = deletionStatus(obj), time.Now()
-				onProgress(ref, left[ref])
+				pending[ref], progressed = deletionStatus(obj), time.Now()
+				onProgress(ref, pending[ref])
 			}
 		}
-		return len(left) == 0 || time.Since(progressed) > limit, nil
+		return len(pending) == 0 || time.Since(progressed) > limit, nil
 	})
 	return len(p.deleting) > 0, err
 }

@@ -62,21 +62,21 @@ func (s *Step) addsReplicas() bool {
 	return s.Action == Create || replicasOf(s.After) > replicasOf(s.Before)
 }
 
-// recreators returns the steps for the objects that would automatically recreate a missing PersistentVolumeClaim. It looks
-// first for the claim's StatefulSet. If there is none, it looks for the claim's direct and indirect owners.
+// recreators returns the steps for the objects that would automatically recreate a missing PersistentVolumeClaim. It
+// looks first for the claim's StatefulSet. If there is none, it looks for the claim's direct and indirect owners.
 func (u claimUsers) recreators(claim *Step) []*Step {
-	makers := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
-	if claim.old == nil || len(makers) > 0 {
-		return makers
+	recreators := u.statefulSets[Ref{claims, claim.Namespace, strings.TrimRight(claim.Name, "0123456789")}]
+	if claim.old == nil || len(recreators) > 0 {
+		return recreators
 	}
 	seen := map[types.UID]bool{}
 	for owners := claim.old.GetOwnerReferences(); len(owners) > 0; owners = owners[1:] {
 		if uid := owners[0].UID; !seen[uid] {
 			seen[uid] = true
-			makers, owners = append(makers, u.byOldUID[uid]...), append(owners, u.plan.ownersByUID[uid]...)
+			recreators, owners = append(recreators, u.byOldUID[uid]...), append(owners, u.plan.ownersByUID[uid]...)
 		}
 	}
-	return makers
+	return recreators
 }
 
 // resolveClaims finds the old volume of each PersistentVolumeClaim that the plan wants to recreate. If that volume is
@@ -90,8 +90,8 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		if s.Resource != claims {
 			continue
 		}
-		makers := users.recreators(s)
-		all := slices.Concat(makers, users.workloads[s.Ref])
+		recreators := users.recreators(s)
+		all := slices.Concat(recreators, users.workloads[s.Ref])
 		// An optional claim (s.onDemand) becomes required if the plan restores either the claim's namespace or a
 		// workload that uses the claim. Skip a claim that stays optional.
 		if s.onDemand = s.onDemand && len(all)+len(s.needs) == 0; s.onDemand && s.Writes() {
@@ -103,17 +103,17 @@ func (p *Plan) resolveClaims(ctx context.Context) error {
 		if errors.Is(s.refusal, errTerminating) {
 			p.guardDeletingClaim(ctx, s, all)
 		}
-		for _, maker := range makers {
+		for _, recreator := range recreators {
 			switch {
-			case !maker.Writes() || !maker.addsReplicas():
+			case !recreator.Writes() || !recreator.addsReplicas():
 			case s.Action == Create:
-				maker.needs = append(maker.needs, s)
+				recreator.needs = append(recreator.needs, s)
 			case s.Action != Refuse || s.keepsVolume:
-			case errors.Is(s.refusal, errDiskErased) || maker.specificity == ByName:
-				maker.Risk = strings.Replace(maker.Risk, riskMaybeEmptyClaims, riskEmptyClaims, 1)
-				maker.addRisk(riskEmptyClaims)
+			case errors.Is(s.refusal, errDiskErased) || recreator.specificity == ByName:
+				recreator.Risk = strings.Replace(recreator.Risk, riskMaybeEmptyClaims, riskEmptyClaims, 1)
+				recreator.addRisk(riskEmptyClaims)
 			default:
-				maker.skip(Refuse, fmt.Sprintf("it would start without the data of claim %s; to restore this workload "+
+				recreator.skip(Refuse, fmt.Sprintf("it would start without the data of claim %s; to restore this workload "+
 					"anyway, name it on the command line", s.Name))
 			}
 		}
@@ -221,10 +221,10 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 // Volumes cannot shrink, so the claim may have to keep its current storage request. In that case, isGrowing reports
 // whether the volume is being expanded to the requested size.
 func (s *Step) keepVolumeBinding() (isGrowing bool, err error) {
-	was, is := nestedString(s.old, "spec", "volumeName"), nestedString(s.newest, "spec", "volumeName")
-	if s.keepsVolume = was == "" || was == is; !s.keepsVolume {
+	oldVolume, currentVolume := nestedString(s.old, "spec", "volumeName"), nestedString(s.newest, "spec", "volumeName")
+	if s.keepsVolume = oldVolume == "" || oldVolume == currentVolume; !s.keepsVolume {
 		return false, fmt.Errorf("the claim was recreated and no longer uses its old volume %s; to go back to that "+
-			"volume, stop the workload that uses the claim, delete the claim, and try again", was)
+			"volume, stop the workload that uses the claim, delete the claim, and try again", oldVolume)
 	}
 	copyField(s.After, s.newest, "spec", "volumeName")
 	size := []string{"spec", "resources", "requests", "storage"}

@@ -84,12 +84,12 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 	}
 	// Kubernetes creates the default service account in every new namespace, so update the existing account.
 	return retry.RetryOnConflict(conflictBackoff, func() error {
-		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
+		current, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		if err != nil {
 			return err
 		}
-		obj := withChanges(is, &unstructured.Unstructured{}, s.After)
-		if slices.ContainsFunc(objects.Changes(is, obj), func(c objects.Change) bool { return c.Before != nil }) {
+		obj := withChanges(current, &unstructured.Unstructured{}, s.After)
+		if slices.ContainsFunc(objects.Changes(current, obj), func(c objects.Change) bool { return c.Before != nil }) {
 			return errChanged // Another client has already configured the service account.
 		}
 		_, err = client.Update(ctx, obj, updateOptions())
@@ -98,28 +98,28 @@ func (p *Plan) create(ctx context.Context, s *Step) error {
 }
 
 func (p *Plan) update(ctx context.Context, s *Step) error {
-	client, is := p.clientFor(s), s.newest
+	client, current := p.clientFor(s), s.newest
 	// Retry on conflicts, because controllers keep writing the status.
 	return retry.RetryOnConflict(conflictBackoff, func() (err error) {
-		if is == nil {
-			if is, err = client.Get(ctx, s.Name, metav1.GetOptions{}); err != nil {
+		if current == nil {
+			if current, err = client.Get(ctx, s.Name, metav1.GetOptions{}); err != nil {
 				return err
 			}
 		}
-		if is.GetDeletionTimestamp() != nil {
+		if current.GetDeletionTimestamp() != nil {
 			return errTerminating
 		}
-		if is.GetUID() != s.newest.GetUID() || !equal(s.guardedFields(is), s.Before) {
+		if current.GetUID() != s.newest.GetUID() || !equal(s.guardedFields(current), s.Before) {
 			return errChanged
 		}
-		obj := withChanges(is, s.Before, s.After)
+		obj := withChanges(current, s.Before, s.After)
 		if s.reserves {
 			// Remove the annotation that lets Kubernetes unbind the volume, because the volume must stay reserved for
 			// its claim.
 			unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "pv.kubernetes.io/bound-by-controller")
 		}
 		_, err = client.Update(ctx, obj, updateOptions())
-		is = nil
+		current = nil
 		return err
 	})
 }
@@ -130,34 +130,34 @@ func (p *Plan) update(ctx context.Context, s *Step) error {
 // Without this repair, the next server-side apply would report conflicts. Also, a later undo could not tell which
 // fields belong to controllers.
 func (p *Plan) restoreFieldManagers(ctx context.Context, s *Step) error {
-	former := s.old.GetManagedFields()
+	oldEntries := s.old.GetManagedFields()
 	// If the undo recreated the object, the controllers must regain ownership of their fields. Collect the controllers'
 	// managedFields entries from s.newest, the last version before the deletion.
-	var kept []metav1.ManagedFieldsEntry
+	var keptEntries []metav1.ManagedFieldsEntry
 	if s.Action == Create && s.Resource != volumes && s.Resource != claims {
 		by := p.owners(s.newest)
 		for i, e := range s.newest.GetManagedFields() {
 			if !by[i].person && e.Subresource != "status" {
-				kept = append(kept, e)
+				keptEntries = append(keptEntries, e)
 			}
 		}
 	}
 	isApplier := func(e metav1.ManagedFieldsEntry) bool { return e.Operation == metav1.ManagedFieldsOperationApply }
-	if len(kept) == 0 && !slices.ContainsFunc(former, isApplier) {
+	if len(keptEntries) == 0 && !slices.ContainsFunc(oldEntries, isApplier) {
 		return nil
 	}
 	client := p.clientFor(s)
 	return retry.RetryOnConflict(conflictBackoff, func() error {
-		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
+		current, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		if err != nil {
 			return err
 		}
-		entries, err := transferFields(is.GetManagedFields(), kept, former)
+		entries, err := transferFields(current.GetManagedFields(), keptEntries, oldEntries)
 		if err != nil {
 			return err
 		}
-		is.SetManagedFields(entries)
-		_, err = client.Update(ctx, is, updateOptions())
+		current.SetManagedFields(entries)
+		_, err = client.Update(ctx, current, updateOptions())
 		return err
 	})
 }

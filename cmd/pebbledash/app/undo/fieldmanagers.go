@@ -82,8 +82,8 @@ func (all owners) at(element fieldpath.PathElement) (found owners) {
 		if o.subfields == nil {
 			continue
 		}
-		if below, ok := o.subfields.Children.Get(element); ok || o.subfields.Members.Has(element) {
-			o.subfields = below
+		if children, ok := o.subfields.Children.Get(element); ok || o.subfields.Members.Has(element) {
+			o.subfields = children
 			found = append(found, o)
 		}
 	}
@@ -120,8 +120,8 @@ func (all owners) names(forPerson bool) string {
 	return strings.Join(names, ", ")
 }
 
-// isWrittenByPerson reports whether a person rather than a controller wrote obj. An object without field managers is assumed
-// to come from a person.
+// isWrittenByPerson reports whether a person rather than a controller wrote obj. An object without field managers is
+// assumed to come from a person.
 func (all owners) isWrittenByPerson(obj *unstructured.Unstructured) bool {
 	// Collect the managers of the object's content, which is everything except metadata and status. If controllers
 	// wrote all the content, the object counts as theirs even if a person added a label.
@@ -140,12 +140,12 @@ func (all owners) isWrittenByPerson(obj *unstructured.Unstructured) bool {
 // Each field goes to the first preferred manager whose entry contains the field. If there is none, the field goes to
 // every fallback manager whose entry contains it. The remaining fields get no new owner.
 func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([]metav1.ManagedFieldsEntry, error) {
-	ours := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
-	if ours < 0 {
+	undoIndex := slices.IndexFunc(entries, func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
+	if undoIndex < 0 {
 		return entries, nil
 	}
-	written := fieldsOf(entries[ours])
-	entries = slices.Delete(entries, ours, ours+1)
+	written := fieldsOf(entries[undoIndex])
+	entries = slices.Delete(entries, undoIndex, undoIndex+1)
 	for n, f := range slices.Concat(preferred, fallback) {
 		fields := fieldsOf(f).Intersection(written)
 		if n < len(preferred) {

@@ -128,25 +128,25 @@ func copyField(to, from *unstructured.Unstructured, path ...string) {
 // overlay applies the difference between oldManifest and newManifest to obj. It does not touch the fields that appear
 // in neither manifest.
 func overlay(obj, oldManifest, newManifest map[string]any) {
-	for name, was := range oldManifest {
-		if _, stays := newManifest[name]; stays {
+	for name, oldValue := range oldManifest {
+		if _, inNew := newManifest[name]; inNew {
 			continue
 		}
-		below, isMap := obj[name].(map[string]any)
-		if was, ok := was.(map[string]any); ok && isMap {
-			overlay(below, was, nil)
+		child, isMap := obj[name].(map[string]any)
+		if oldValue, ok := oldValue.(map[string]any); ok && isMap {
+			overlay(child, oldValue, nil)
 		}
-		if len(below) == 0 {
+		if len(child) == 0 {
 			delete(obj, name)
 		}
 	}
 	for name, v := range newManifest {
-		was, existed := oldManifest[name]
-		below, isMap := obj[name].(map[string]any)
+		oldValue, existed := oldManifest[name]
+		child, isMap := obj[name].(map[string]any)
 		if fields, ok := v.(map[string]any); ok && isMap {
-			was, _ := was.(map[string]any)
-			overlay(below, was, fields)
-		} else if !existed || !reflect.DeepEqual(was, v) {
+			oldValue, _ := oldValue.(map[string]any)
+			overlay(child, oldValue, fields)
+		} else if !existed || !reflect.DeepEqual(oldValue, v) {
 			obj[name] = v
 		}
 	}

@@ -31,22 +31,22 @@ type merger struct {
 	keptFields []string
 }
 
-func (m *merger) merge(path string, was, is field) field {
-	both := slices.Concat(was.owners, is.owners)
-	if !both.hasController() || was.exists == is.exists && reflect.DeepEqual(was.value, is.value) {
-		return was
+func (m *merger) merge(path string, old, current field) field {
+	allOwners := slices.Concat(old.owners, current.owners)
+	if !allOwners.hasController() || old.exists == current.exists && reflect.DeepEqual(old.value, current.value) {
+		return old
 	}
 	// If the elements of a map or list have their own field managers, merge each element separately. Otherwise choose
 	// either the old or the current value as a whole.
-	if element, divided := anyElement(both); divided && both.hasPerson() {
-		if element.FieldName != nil && isTypeOrAbsent[map[string]any](was) && isTypeOrAbsent[map[string]any](is) {
-			return m.mergeMaps(path, was, is)
+	if element, hasElements := anyElement(allOwners); hasElements && allOwners.hasPerson() {
+		if element.FieldName != nil && isTypeOrAbsent[map[string]any](old) && isTypeOrAbsent[map[string]any](current) {
+			return m.mergeMaps(path, old, current)
 		}
-		if merged, ok := m.mergeLists(path, element, was, is); ok {
+		if merged, ok := m.mergeLists(path, element, old, current); ok {
 			return merged
 		}
 	}
-	return m.choose(path, was, is)
+	return m.choose(path, old, current)
 }
 
 func isTypeOrAbsent[T any](f field) bool {
@@ -56,11 +56,11 @@ func isTypeOrAbsent[T any](f field) bool {
 
 // anyElement returns an arbitrary map key or list item that is owned by one of the given field managers.
 func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
-	take := func(e fieldpath.PathElement) { element, ok = e, true }
+	setElement := func(e fieldpath.PathElement) { element, ok = e, true }
 	for _, o := range all {
 		if o.subfields != nil {
-			o.subfields.Members.Iterate(take)
-			o.subfields.Children.Iterate(take)
+			o.subfields.Members.Iterate(setElement)
+			o.subfields.Children.Iterate(setElement)
 		}
 	}
 	return element, ok
@@ -68,34 +68,34 @@ func anyElement(all owners) (element fieldpath.PathElement, ok bool) {
 
 // choose returns the old version of a field. If the field was changed only by controllers, it returns the current
 // version instead.
-func (m *merger) choose(path string, was, is field) field {
+func (m *merger) choose(path string, old, current field) field {
 	// Find the field managers that changed the field. Normally these are its current owners. If the field was removed,
 	// assume that its former owners removed it, because Kubernetes does not record who did.
-	writers := is.owners
-	if !is.exists || len(writers) == 0 {
-		writers = was.owners
+	writers := current.owners
+	if !current.exists || len(writers) == 0 {
+		writers = old.owners
 	}
 	if !writers.onlyControllers() {
-		return was
+		return old
 	}
 	m.keptFields = append(m.keptFields, strings.TrimLeft(fmt.Sprintf("%s (%s)", path, writers.names(false)), ". "))
-	return is
+	return current
 }
 
-func (m *merger) mergeMaps(path string, was, is field) field {
-	before, _ := was.value.(map[string]any)
-	after, _ := is.value.(map[string]any)
+func (m *merger) mergeMaps(path string, old, current field) field {
+	before, _ := old.value.(map[string]any)
+	after, _ := current.value.(map[string]any)
 	merged := map[string]any{}
 	maps.Copy(merged, before)
 	maps.Copy(merged, after)
 	for _, name := range slices.Sorted(maps.Keys(merged)) {
-		if f := m.merge(path+"."+name, was.child(name), is.child(name)); f.exists {
+		if f := m.merge(path+"."+name, old.child(name), current.child(name)); f.exists {
 			merged[name] = f.value
 		} else {
 			delete(merged, name)
 		}
 	}
-	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}
+	return field{value: merged, exists: len(merged) > 0 || old.exists && (current.exists || len(before) == 0)}
 }
 
 // mergeLists merges the old and the current version of a list, item by item. It returns false if a version is not a
@@ -103,9 +103,9 @@ func (m *merger) mergeMaps(path string, was, is field) field {
 //
 // Items of the two versions are paired by their key fields, which are taken from sampleItem. For example, if sampleItem
 // is [name="web"], items with the same name are paired.
-func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, is field) (field, bool) {
-	before, orderBefore, okBefore := itemsOf(was, sampleItem)
-	after, orderAfter, okAfter := itemsOf(is, sampleItem)
+func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, old, current field) (field, bool) {
+	before, orderBefore, okBefore := itemsOf(old, sampleItem)
+	after, orderAfter, okAfter := itemsOf(current, sampleItem)
 	if !okBefore || !okAfter {
 		return field{}, false
 	}
@@ -124,7 +124,7 @@ func (m *merger) mergeLists(path string, sampleItem fieldpath.PathElement, was, 
 			merged = slices.Insert(merged, min(i, len(merged)), after[id].value)
 		}
 	}
-	return field{value: merged, exists: len(merged) > 0 || was.exists && (is.exists || len(before) == 0)}, true
+	return field{value: merged, exists: len(merged) > 0 || old.exists && (current.exists || len(before) == 0)}, true
 }
 
 // itemsOf indexes the items of a list by their IDs in managedFields, such as [name="web"]. It also returns the IDs in

@@ -24,8 +24,8 @@ type Change struct {
 	// Last is the newest stored value. Deleted is set if the object was deleted afterwards.
 	Last    []byte
 	Deleted bool
-	// Intermediate holds the stored values from the target time up to, but not including, [Change.Last]. It is set only for
-	// PersistentVolumes.
+	// Intermediate holds the stored values from the target time up to, but not including, [Change.Last]. It is set only
+	// for PersistentVolumes.
 	Intermediate [][]byte
 }
 
@@ -156,21 +156,21 @@ func (p *Plan) chooseAction(s *Step, c *Change) {
 	// Check whether the old and the newest version can be compared. They must have the same apiVersion, and decoding
 	// must have dropped the same fields from both. Otherwise assume that the object has changed, and plan the restore
 	// from the old version alone.
-	is, err := objects.Decode(c.Last)
+	current, err := objects.Decode(c.Last)
 	losses := objects.Losses(c.Old)
-	alike := err == nil && is.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
-	if s.Action, s.newest = Update, is; !alike {
+	sameSchema := err == nil && current.GetAPIVersion() == s.old.GetAPIVersion() && slices.Equal(losses, objects.Losses(c.Last))
+	if s.Action, s.newest = Update, current; !sameSchema {
 		s.newest = s.old
 	}
 	if c.Deleted {
-		s.Action, is = Create, nil
+		s.Action, current = Create, nil
 	}
-	settled := alike && !c.Deleted && (is.GetDeletionTimestamp() == nil || s.old.GetDeletionTimestamp() != nil)
-	if settled && equal(manifest(s.old), manifest(is)) {
+	isComparable := sameSchema && !c.Deleted && (current.GetDeletionTimestamp() == nil || s.old.GetDeletionTimestamp() != nil)
+	if isComparable && equal(manifest(s.old), manifest(current)) {
 		s.Action = unchanged
 		return
 	}
-	if p.applyRules(s, is); s.Writes() && settled {
+	if p.applyRules(s, current); s.Writes() && isComparable {
 		p.prepareUpdate(s)
 	}
 	switch {

@@ -11,30 +11,30 @@ import (
 )
 
 // setDesiredManifest sets s.After and s.Reason. It returns the fields that will keep their current values.
-func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
-	was, is, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
-	s.After = was
+func (p *Plan) setDesiredManifest(s *Step) (keptFields []string) {
+	old, current, by := manifest(s.old), manifest(s.newest), p.owners(s.old)
+	s.After = old
 	// Keep the current values of controller-owned fields, unless the user asked for this object by name. For a Node,
 	// always keep them, because many controllers store state there.
-	if s.specificity != ByName || kindOf(was) == "Node" {
+	if s.specificity != ByName || kindOf(old) == "Node" {
 		var m merger
-		merged := m.mergeMaps("", field{was.Object, true, by}, field{is.Object, true, p.owners(s.newest)})
+		merged := m.mergeMaps("", field{old.Object, true, by}, field{current.Object, true, p.owners(s.newest)})
 		fields, _ := merged.value.(map[string]any)
-		s.After, kept = &unstructured.Unstructured{Object: fields}, m.keptFields
+		s.After, keptFields = &unstructured.Unstructured{Object: fields}, m.keptFields
 	}
-	switch n := replicasOf(is); {
+	switch n := replicasOf(current); {
 	case (n > 0 || p.autoscaled[asTarget(s.newest)]) && n != replicasOf(s.After) && p.isAutoscaled(s.newest):
-		copyField(s.After, is, "spec", "replicas")
-		kept = append(kept, "spec.replicas (managed by an autoscaler)")
+		copyField(s.After, current, "spec", "replicas")
+		keptFields = append(keptFields, "spec.replicas (managed by an autoscaler)")
 	case n == 0 && len(p.owners(s.newest).field("spec", "replicas")) == 0:
 		// The workload was scaled to 0, and no field manager shows who did it. Autoscalers rarely scale to 0, so treat
 		// this as a person's change and undo it.
-		copyField(s.After, was, "spec", "replicas")
-		kept = slices.DeleteFunc(kept, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
+		copyField(s.After, old, "spec", "replicas")
+		keptFields = slices.DeleteFunc(keptFields, func(field string) bool { return strings.HasPrefix(field, "spec.replicas ") })
 	}
-	if s.Resource == volumes && isRetained(is) && !isRetained(s.After) {
-		copyField(s.After, is, "spec", "persistentVolumeReclaimPolicy")
-		kept = append(kept, "the reclaim policy (the old one would erase the disk)")
+	if s.Resource == volumes && isRetained(current) && !isRetained(s.After) {
+		copyField(s.After, current, "spec", "persistentVolumeReclaimPolicy")
+		keptFields = append(keptFields, "the reclaim policy (the old one would erase the disk)")
 	}
 	switch {
 	case s.specificity == ByName:
@@ -48,12 +48,12 @@ func (p *Plan) setDesiredManifest(s *Step) (kept []string) {
 	default:
 		s.Reason = "needed by objects that a user declared"
 	}
-	return kept
+	return keptFields
 }
 
 // prepareUpdate sets the manifests of a step that changes an existing object.
 func (p *Plan) prepareUpdate(s *Step) {
-	kept := p.setDesiredManifest(s)
+	keptFields := p.setDesiredManifest(s)
 	s.Before = manifest(s.newest)
 	if kindOf(s.old) == kindClaim {
 		isGrowing, err := s.keepVolumeBinding()
@@ -62,15 +62,15 @@ func (p *Plan) prepareUpdate(s *Step) {
 			return
 		}
 		if isGrowing {
-			kept = append(kept, "the size (its pending expansion can be reduced, but not cancelled)")
+			keptFields = append(keptFields, "the size (its pending expansion can be reduced, but not cancelled)")
 		}
 	}
 	switch differs := !equal(s.Before, s.After); {
-	case differs && len(kept) > 0:
-		s.Reason += "; keeps " + summarize(kept)
+	case differs && len(keptFields) > 0:
+		s.Reason += "; keeps " + summarize(keptFields)
 	case differs:
-	case len(kept) > 0:
-		s.skip(Leave, "it differs only in fields that are not restored: "+summarize(kept))
+	case len(keptFields) > 0:
+		s.skip(Leave, "it differs only in fields that are not restored: "+summarize(keptFields))
 	default:
 		s.Action = unchanged
 	}
@@ -91,8 +91,8 @@ func (s *Step) hasStuckRollout() bool {
 // prepareCreation sets the manifest that recreates a deleted object.
 func (p *Plan) prepareCreation(s *Step) {
 	s.Action, s.Before = Create, nil
-	if kept := p.setDesiredManifest(s); len(kept) > 0 {
-		s.Reason += "; keeps " + summarize(kept)
+	if keptFields := p.setDesiredManifest(s); len(keptFields) > 0 {
+		s.Reason += "; keeps " + summarize(keptFields)
 	}
 	by := p.owners(s.old)
 	forCreation(s.After, s.old, by)

@@ -112,7 +112,7 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 	client := p.clientFor(s)
 	// Retry on conflicts, because controllers keep writing the object.
 	return retry.RetryOnConflict(conflictBackoff, func() error {
-		is, err := client.Get(ctx, s.Name, metav1.GetOptions{})
+		current, err := client.Get(ctx, s.Name, metav1.GetOptions{})
 		switch {
 		case apierrors.IsNotFound(err) && !strings.Contains(err.Error(), strconv.Quote(s.Name)): // The API version is not served.
 			return fmt.Errorf("kube-apiserver does not serve the stored object's API version, %s", s.old.GetAPIVersion())
@@ -120,17 +120,17 @@ func (p *Plan) resolve(ctx context.Context, s *Step) error {
 			return errTerminating
 		case err != nil:
 			return err
-		case is.GetDeletionTimestamp() != nil && deletionStatus(is) != "":
-			return fmt.Errorf("%w (deletion status: %s)", errTerminating, deletionStatus(is))
-		case is.GetDeletionTimestamp() != nil:
+		case current.GetDeletionTimestamp() != nil && deletionStatus(current) != "":
+			return fmt.Errorf("%w (deletion status: %s)", errTerminating, deletionStatus(current))
+		case current.GetDeletionTimestamp() != nil:
 			return errTerminating
 		}
-		s.newest = is
+		s.newest = current
 		if p.prepareUpdate(s); !s.Writes() || s.awaitsCRD() {
 			return nil
 		}
 		// A dry run fills in default values, and shows whether kube-apiserver accepts the update.
-		result, err := client.Update(ctx, withChanges(is, s.Before, s.After), updateOptions(metav1.DryRunAll))
+		result, err := client.Update(ctx, withChanges(current, s.Before, s.After), updateOptions(metav1.DryRunAll))
 		if err != nil {
 			return err
 		}

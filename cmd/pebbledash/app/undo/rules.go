@@ -182,10 +182,10 @@ func Caution(obj *unstructured.Unstructured) (reason string, omit bool) {
 func riskOf(before, after *unstructured.Unstructured) string {
 	switch kindOf(after) {
 	case kindService:
-		switch had, has := nestedString(before, "spec", "type") == "LoadBalancer", nestedString(after, "spec", "type") == "LoadBalancer"; {
-		case had && !has:
+		switch wasLoadBalancer, isLoadBalancer := nestedString(before, "spec", "type") == "LoadBalancer", nestedString(after, "spec", "type") == "LoadBalancer"; {
+		case wasLoadBalancer && !isLoadBalancer:
 			return "its load balancer's address is released"
-		case has && !had:
+		case isLoadBalancer && !wasLoadBalancer:
 			return "it gets a new load balancer, probably with another address"
 		}
 	case "CronJob.batch":
