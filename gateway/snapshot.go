@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// snapshotChunk is the maximum number of snapshot bytes in one message. etcd's messages are half this size.
-const snapshotChunk = 64 << 10
+// snapshotChunkBytes is the maximum number of snapshot bytes in one message. etcd's messages are half this size.
+const snapshotChunkBytes = 64 << 10
 
 // Snapshot sends a backup in etcd's file format. As in etcd, the final checksum is sent in a separate message.
 func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerStreamingServer[pb.SnapshotResponse]) error {
@@ -19,7 +19,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream grpc.ServerSt
 		return err
 	}
 	start := s.clock.Now()
-	out := &snapshotSender{stream: stream, version: s.cfg.StorageVersion, buf: make([]byte, 0, snapshotChunk)}
+	out := &snapshotSender{stream: stream, version: s.cfg.StorageVersion, buf: make([]byte, 0, snapshotChunkBytes)}
 	err = s.store.Snapshot(stream.Context(), func(size int64) io.Writer {
 		s.log.Info("sending a snapshot to a client", "bytes", size)
 		out.left, out.mayContinue = size, s.stalls.newCopyGuard(by, pb.Maintenance_Snapshot_FullMethodName, size)
@@ -58,7 +58,7 @@ const snapshotChecksumBytes = 32
 func (s *snapshotSender) Write(p []byte) (int, error) {
 	n := len(p)
 	for len(p) > 0 {
-		room := snapshotChunk - len(s.buf)
+		room := snapshotChunkBytes - len(s.buf)
 		if body := s.left - snapshotChecksumBytes - int64(len(s.buf)); body > 0 {
 			room = int(min(int64(room), body))
 		}

@@ -49,8 +49,8 @@ func TestSnapshotMessages(t *testing.T) {
 	seed := seeds.First()
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 1))
-	for _, body := range []int{512, snapshotChunk - 1, snapshotChunk, snapshotChunk + 1, 3 * snapshotChunk, 5*snapshotChunk + 512} {
-		for _, piece := range []int{1, 1000, snapshotChunk - 1, snapshotChunk, snapshotChunk + 1, 10 * snapshotChunk} {
+	for _, body := range []int{512, snapshotChunkBytes - 1, snapshotChunkBytes, snapshotChunkBytes + 1, 3 * snapshotChunkBytes, 5*snapshotChunkBytes + 512} {
+		for _, piece := range []int{1, 1000, snapshotChunkBytes - 1, snapshotChunkBytes, snapshotChunkBytes + 1, 10 * snapshotChunkBytes} {
 			file := make([]byte, body)
 			for i := range file {
 				file[i] = byte(rng.Uint32())
@@ -77,12 +77,12 @@ func TestSnapshotMessages(t *testing.T) {
 				require.Equal(t, "3.7.0", r.Version)
 				require.EqualValues(t, max(body-len(got), 0), r.RemainingBytes)
 				if i < len(sink.got)-2 {
-					require.Len(t, r.Blob, snapshotChunk)
+					require.Len(t, r.Blob, snapshotChunkBytes)
 				}
 			}
 			require.Equal(t, file, got)
 			require.Equal(t, sum[:], sink.got[len(sink.got)-1].Blob)
-			require.Len(t, sink.got, (body+snapshotChunk-1)/snapshotChunk+1)
+			require.Len(t, sink.got, (body+snapshotChunkBytes-1)/snapshotChunkBytes+1)
 		}
 	}
 }
@@ -90,19 +90,19 @@ func TestSnapshotMessages(t *testing.T) {
 // A send that has timed out may still read its message (guardedStream.SendMsg), while the store reuses its buffer.
 func TestFailedSnapshotWriteRetainsNothing(t *testing.T) {
 	sink := &snapshotSink{fail: 1}
-	out := &snapshotSender{stream: sink, left: 3 * snapshotChunk, mayContinue: func() error { return nil }}
-	page := bytes.Repeat([]byte{1}, 2*snapshotChunk)
+	out := &snapshotSender{stream: sink, left: 3 * snapshotChunkBytes, mayContinue: func() error { return nil }}
+	page := bytes.Repeat([]byte{1}, 2*snapshotChunkBytes)
 	_, err := out.Write(page)
 	require.ErrorIs(t, err, errGone)
 	clear(page)
-	require.Equal(t, snapshotChunk, bytes.Count(sink.unsent.Blob, []byte{1}))
+	require.Equal(t, snapshotChunkBytes, bytes.Count(sink.unsent.Blob, []byte{1}))
 }
 
 // The stream ends with an error in three cases: the store fails midway, the store writes less than it announced, or the
 // client disconnects.
 func TestSnapshotFails(t *testing.T) {
 	broken := errors.New("the disk is gone")
-	page := make([]byte, snapshotChunk)
+	page := make([]byte, snapshotChunkBytes)
 	for _, c := range []struct {
 		name  string
 		fail  int
@@ -123,7 +123,7 @@ func TestSnapshotFails(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			store := newFakeStore()
 			store.snapshot = func(begin func(int64) io.Writer) error {
-				return c.write(begin(3*snapshotChunk + snapshotChecksumBytes))
+				return c.write(begin(3*snapshotChunkBytes + snapshotChecksumBytes))
 			}
 			s := New(Config{}, store)
 			t.Cleanup(s.Close)

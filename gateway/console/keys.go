@@ -51,8 +51,8 @@ type keysPage struct {
 	HasKeys bool
 }
 
-// endOf returns the end of the range of a prefix, as in etcd's API.
-func endOf(prefix string) []byte { return []byte(clientv3.GetPrefixRangeEnd(prefix)) }
+// prefixEnd returns the end of the range of a prefix, as in etcd's API.
+func prefixEnd(prefix string) []byte { return []byte(clientv3.GetPrefixRangeEnd(prefix)) }
 
 func (c *console) keys(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
@@ -137,7 +137,7 @@ func (c *console) fillTimes(ctx context.Context, e *entry) (err error) {
 // result is past all keys in the folder.
 func keyAfter(prefix, name string) []byte {
 	if name != "/" && strings.HasSuffix(name, "/") { // A lone slash is a key; see lister.add.
-		return endOf(prefix + name)
+		return prefixEnd(prefix + name)
 	}
 	return append([]byte(prefix+name), 0)
 }

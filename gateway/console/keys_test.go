@@ -9,7 +9,7 @@ import (
 
 // The key "/" is no folder, so a listing must not skip the keys that begin with it.
 func TestListSlashKey(t *testing.T) {
-	l := lister{end: endOf("")}
+	l := lister{end: prefixEnd("")}
 	require.True(t, l.add([]byte("/")))
 	require.False(t, l.all[0].IsFolder)
 	require.Equal(t, "/\x00", string(l.nextKey))

@@ -28,7 +28,7 @@ func (s scope) keys() (key, end []byte) {
 	if s.Prefix == "" {
 		return []byte{0}, []byte{0}
 	}
-	return []byte(s.Prefix), endOf(s.Prefix)
+	return []byte(s.Prefix), prefixEnd(s.Prefix)
 }
 
 // has reports whether the scope includes a key. The key must lie in the range that s.keys returns.

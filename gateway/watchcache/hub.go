@@ -137,7 +137,7 @@ type Hub struct {
 	attachments attachments
 	// prevKVMu ensures that only one watcher reads an event's PrevKv from the store, while the others wait for the
 	// result. The event's revision selects which of the mutexes to use.
-	prevKVMu [numPreviousLocks]sync.Mutex
+	prevKVMu [numPrevKVLocks]sync.Mutex
 
 	counts
 

@@ -130,8 +130,8 @@ func (a *attachments) growLocked(delta int64) {
 	a.total.Add(delta)
 }
 
-// numPreviousLocks is the number of locks in Hub.prevKVMu. It limits the concurrent reads of previous values.
-const numPreviousLocks = 64
+// numPrevKVLocks is the number of locks in Hub.prevKVMu. It limits the concurrent reads of previous values.
+const numPrevKVLocks = 64
 
 // WithPrevious is like Event.Wire, but includes PrevKv. PrevKv is omitted if the key is new or its previous value is
 // compacted. WithPrevious may read from the store.
@@ -147,7 +147,7 @@ func (h *Hub) WithPrevious(e *Event) ([]byte, error) {
 	prev := e.prev.Load()
 	if prev == nil {
 		// Only the first watcher of e reads the store. The others reuse its result.
-		mu := &h.prevKVMu[e.revision%numPreviousLocks]
+		mu := &h.prevKVMu[e.revision%numPrevKVLocks]
 		mu.Lock()
 		defer mu.Unlock()
 		if wireWithPrev := e.wireWithPrev.Load(); wireWithPrev != nil {

@@ -84,7 +84,7 @@ func (h *HTTPLimiter) admit(c net.Conn) (victim net.Conn) {
 		// Evict the oldest idle connection. But if over three quarters of the connections are busy, evict a busy one,
 		// so that slow requests cannot crowd out new clients.
 		oldest := h.idle.Front()
-		if oldest == nil || h.busy.Len() > perHostLimit(h.limit) {
+		if oldest == nil || h.busy.Len() > threeQuarters(h.limit) {
 			oldest = h.busy.Front()
 		}
 		victim = oldest.Value.(net.Conn)

@@ -98,7 +98,7 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 		h = &host{}
 	}
 	switch {
-	case h.open >= perHostLimit(l.cfg.MaxOpen) || h.pending >= perHostLimit(l.cfg.MaxPending):
+	case h.open >= threeQuarters(l.cfg.MaxOpen) || h.pending >= threeQuarters(l.cfg.MaxPending):
 		victim = l.victimLocked(s.since, h)
 	case l.open >= l.cfg.MaxOpen || l.pending.Len() >= l.cfg.MaxPending:
 		victim = l.victimLocked(s.since, nil)
@@ -119,9 +119,9 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 	return victim, ok
 }
 
-// perHostLimit returns the part of a connection limit that a single client address may use: three quarters.
+// threeQuarters returns the part of a connection limit that a single client address may use.
 // HTTPLimiter uses the same fraction for its busy connections.
-func perHostLimit(n int) int { return n - n/4 }
+func threeQuarters(n int) int { return n - n/4 }
 
 // victimLocked picks a connection to evict among those that have not finished their handshake, or returns nil. If a
 // host is given, only that host's connections are candidates.

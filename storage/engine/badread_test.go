@@ -73,9 +73,9 @@ func TestBadReadDuringCompaction(t *testing.T) {
 	}
 }
 
-// TestBadReadDuringFuseOpen is like TestBadReadDuringCompaction, but runs during Breaker.Open, where a corrupt block
+// TestBadReadDuringBreakerOpen is like TestBadReadDuringCompaction, but runs during Breaker.Open, where a corrupt block
 // does not stop the database. Breaker.Open must close the database, however often the LSM compaction is retried.
-func TestBadReadDuringFuseOpen(t *testing.T) {
+func TestBadReadDuringBreakerOpen(t *testing.T) {
 	for read, spoiled := int64(1), true; spoiled; read++ {
 		mem := engine.NewMem()
 		fs := &badReadFS{FS: mem, files: ".sst", corrupts: true}

@@ -17,7 +17,7 @@ import (
 
 // If Breaker.Open finds a database damaged, its caller will replace the directory. So Open must close the database
 // first, or return ErrStillOpen.
-func TestFuseOpenWaitsForDamagedDatabase(t *testing.T) {
+func TestBreakerOpenWaitsForDamagedDatabase(t *testing.T) {
 	for name, hangs := range map[string]bool{"closes": false, "hangs": true} {
 		t.Run(name, func(t *testing.T) {
 			clk := clock.NewManual(time.Unix(0, 0))
@@ -50,7 +50,7 @@ func TestFuseOpenWaitsForDamagedDatabase(t *testing.T) {
 }
 
 // Pebble can find damage before its Open has returned. Breaker.Open must close the database in this case too.
-func TestFuseOpenClosesDatabaseDamagedDuringOpen(t *testing.T) {
+func TestBreakerOpenClosesDatabaseDamagedDuringOpen(t *testing.T) {
 	cfg := Config{
 		Dir: filepath.Join(t.TempDir(), "db"), EnableWAL: true,
 		Clock: clock.NewManual(time.Unix(0, 0)), Logger: slog.New(slog.DiscardHandler),
@@ -81,7 +81,7 @@ func TestFuseOpenClosesDatabaseDamagedDuringOpen(t *testing.T) {
 }
 
 // A database behind a Breaker must have no blob files, because Pebble panics if it opens a corrupt one.
-func TestFuseOpenWritesNoBlobFiles(t *testing.T) {
+func TestBreakerOpenWritesNoBlobFiles(t *testing.T) {
 	cfg := Config{Dir: t.TempDir(), EnableWAL: true, Logger: slog.New(slog.DiscardHandler)}
 	var db *DB
 	require.NoError(t, NewBreaker(func(err error) error { return err }).Open(cfg, func(opened *DB) error {

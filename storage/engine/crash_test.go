@@ -139,8 +139,8 @@ func TestDurableReads(t *testing.T) {
 	require.True(t, durable())
 }
 
-// TestFlushed checks that Config.OnFlush is called after a flush.
-func TestFlushed(t *testing.T) {
+// TestOnFlush checks that Config.OnFlush is called after a flush.
+func TestOnFlush(t *testing.T) {
 	cfg := config(engine.NewMem(), false)
 	var flushes atomic.Int32
 	cfg.OnFlush = func() { flushes.Add(1) }

@@ -24,7 +24,7 @@ const (
 func largeKey(i int) []byte { return fmt.Appendf(nil, "k%03d", i) }
 
 // newLargeBench returns a store with large values. The evaluator calls Config.OnYield after it has read one, so
-// bench.meanwhileCalls counts such reads.
+// bench.yields counts such reads.
 func newLargeBench(t *testing.T) *bench {
 	t.Helper()
 	b := newBench(t)
@@ -32,7 +32,7 @@ func newLargeBench(t *testing.T) *bench {
 		b.entry(put(string(largeKey(i)), strings.Repeat("v", largeValue)))
 	}
 	b.apply()
-	b.meanwhileCalls = 0
+	b.yields = 0
 	return b
 }
 
@@ -65,7 +65,7 @@ func TestAnswerLimitStopsEarly(t *testing.T) {
 			b.eval.Begin(nil)
 			_, err := b.eval.Do(evaluate.WithMaxAnswer(t.Context(), allowed*largeValue), tc.op)
 			require.ErrorIs(t, err, evaluate.ErrAnswerTooLong)
-			require.InDelta(t, allowed+tc.scans, b.meanwhileCalls, 1)
+			require.InDelta(t, allowed+tc.scans, b.yields, 1)
 			require.Zero(t, b.eval.Len())
 
 			res, err := b.eval.Do(t.Context(), tc.op)
@@ -81,10 +81,10 @@ func TestLargeComparisonsLetRaftRun(t *testing.T) {
 	all := one
 	all.End = []byte("l")
 	for _, compares := range [][]evaluate.Compare{slices.Repeat([]evaluate.Compare{one}, largeKeys), {all}} {
-		b.meanwhileCalls = 0
+		b.yields = 0
 		results, _ := b.entry(&evaluate.Txn{Compare: compares})
 		require.True(t, results[0].Succeeded)
-		require.GreaterOrEqual(t, b.meanwhileCalls, largeKeys)
+		require.GreaterOrEqual(t, b.yields, largeKeys)
 	}
 }
 
@@ -107,9 +107,9 @@ func TestShortScansLetRaftRun(t *testing.T) {
 				_, err := evaluate.ReadTxn(canceled, b.store, b.store.Revision(), txn)
 				require.ErrorIs(t, err, context.Canceled)
 			}
-			b.meanwhileCalls = 0
+			b.yields = 0
 			b.entry(txn)
-			require.GreaterOrEqual(t, b.meanwhileCalls, scans)
+			require.GreaterOrEqual(t, b.yields, scans)
 		})
 	}
 }

@@ -27,12 +27,12 @@ type bench struct {
 	panicked int
 	// taken counts the revisions that were assigned to requests.
 	taken int
-	// meanwhileCalls counts the calls of Config.OnYield.
-	meanwhileCalls int
+	// yields counts the calls of Config.OnYield.
+	yields int
 	// maxBytes, if not 0, is the value to use for Limits.Bytes.
 	maxBytes int
-	// maxListed is the value for Limits.MaxListedKeys: the most keys that a request deletes one by one.
-	maxListed int
+	// maxListedKeys is the value for Limits.MaxListedKeys: the most keys that a request deletes one by one.
+	maxListedKeys int
 	// lease is the ID of the only lease that exists.
 	lease int64
 }
@@ -68,9 +68,9 @@ func newBench(t *testing.T) *bench {
 		Leases: someLeases{b: b}, MinTTL: 2,
 		Next:     func() int64 { revision++; b.taken++; return revision },
 		Panicked: func(evaluate.Op, any, []byte) { b.panicked++ },
-		OnYield:  func() { b.meanwhileCalls++ },
+		OnYield:  func() { b.yields++ },
 		Limits: func() evaluate.Limits {
-			return evaluate.Limits{Bytes: cmp.Or(b.maxBytes, 1<<30), TooLarge: errLimit, MaxListedKeys: b.maxListed}
+			return evaluate.Limits{Bytes: cmp.Or(b.maxBytes, 1<<30), TooLarge: errLimit, MaxListedKeys: b.maxListedKeys}
 		},
 	})
 	return b

@@ -23,12 +23,12 @@ func (b *bench) putMany() {
 	require.NoError(b.t, errs[0])
 }
 
-// requireMeanwhile checks that fn causes repeated calls of Config.OnYield.
-func (b *bench) requireMeanwhile(what string, fn func()) {
+// requireYields checks that fn causes repeated calls of Config.OnYield.
+func (b *bench) requireYields(what string, fn func()) {
 	b.t.Helper()
-	before := b.meanwhileCalls
+	before := b.yields
 	fn()
-	require.Greater(b.t, b.meanwhileCalls-before, manyKeys/1100, what)
+	require.Greater(b.t, b.yields-before, manyKeys/1100, what)
 }
 
 // TestOthersHaveTheirTurn checks that every loop over many keys calls Config.OnYield. These loops include
@@ -36,19 +36,19 @@ func (b *bench) requireMeanwhile(what string, fn func()) {
 func TestOthersHaveTheirTurn(t *testing.T) {
 	b := newBench(t)
 	all := &evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")}
-	b.requireMeanwhile("puts", b.putMany)
-	b.requireMeanwhile("the end of an entry", b.apply)
-	b.requireMeanwhile("a count", func() {
+	b.requireYields("puts", b.putMany)
+	b.requireYields("the end of an entry", b.apply)
+	b.requireYields("a count", func() {
 		b.entry(&evaluate.Txn{Success: []evaluate.Op{
 			&evaluate.Range{Key: []byte("k"), End: []byte("l"), CountOnly: true}, put("x", "1"),
 		}})
 	})
-	b.requireMeanwhile("a deletion", func() {
+	b.requireYields("a deletion", func() {
 		results, _ := b.entry(all)
 		require.EqualValues(t, manyKeys, results[0].Deleted)
 	})
 	b.apply()
-	b.requireMeanwhile("a deletion of deleted keys", func() {
+	b.requireYields("a deletion of deleted keys", func() {
 		results, _ := b.entry(all)
 		require.Zero(t, results[0].Deleted)
 	})
@@ -102,11 +102,11 @@ func TestLimit(t *testing.T) {
 	require.EqualValues(t, 20, results[0].Deleted)
 }
 
-// TestUnsettled checks that a lease's keys cannot be counted while the store is partway through applying a long entry.
-func TestUnsettled(t *testing.T) {
+// TestCountWhileBusy checks that a lease's keys cannot be counted while the store is partway through applying a long entry.
+func TestCountWhileBusy(t *testing.T) {
 	const keys = 50
 	b := newBench(t)
-	b.lease, b.maxListed = 7, 10
+	b.lease, b.maxListedKeys = 7, 10
 	b.store.SetLongBytes(100)
 	b.entry(put("a", "1"))
 	b.apply()
@@ -147,7 +147,7 @@ func TestUnsettled(t *testing.T) {
 // succeed, although thousands of unrelated keys change between each count and the retry.
 func TestBulkDeleteAmongWrites(t *testing.T) {
 	b := newBench(t)
-	b.maxListed = 1
+	b.maxListedKeys = 1
 	b.entry(put("a1", "1"), put("a2", "1"), put("a3", "1"))
 	b.apply()
 	others := &evaluate.Txn{}
@@ -178,7 +178,7 @@ func TestBulkDeleteAmongWrites(t *testing.T) {
 // request must not consume a revision.
 func TestCountsTakeNoRevision(t *testing.T) {
 	b := newBench(t)
-	b.maxListed = 3
+	b.maxListedKeys = 3
 	var puts []evaluate.Op
 	for i := range 20 {
 		puts = append(puts, put(fmt.Sprintf("k%02d", i), "v"))
@@ -224,7 +224,7 @@ func TestLongScanMakesBulkDelete(t *testing.T) {
 	b.apply()
 	b.entry(&evaluate.DeleteRange{Key: []byte("k"), End: []byte("l")})
 	b.apply()
-	b.maxListed = 100
+	b.maxListedKeys = 100
 	for rows, wantBulk := range map[int]bool{longScan - 1: false, longScan: true} {
 		del := &evaluate.DeleteRange{Key: []byte("k"), End: fmt.Appendf(nil, "k%05d", rows)}
 		for _, op := range []evaluate.Op{del, &evaluate.Txn{Success: []evaluate.Op{del, put("x", "1")}}} {

@@ -221,8 +221,8 @@ func TestUnfinished(t *testing.T) {
 	require.NoError(t, errors.Join(db.Flush(), db.Close()))
 	damage, groups := verify(t, look(t, fs, "data"))
 	require.Empty(t, damage)
-	require.True(t, groups[0].Unfinished)
-	require.False(t, groups[1].Unfinished)
+	require.True(t, groups[0].PartlyApplied)
+	require.False(t, groups[1].PartlyApplied)
 }
 
 // A migration can leave a gap in a key's versions. Such a gap is valid if core records a compaction that explains it.
@@ -265,7 +265,7 @@ func TestGapAheadOfCore(t *testing.T) {
 	damage, groups := verify(t, look(t, fs, "data"))
 	require.Greater(t, groups[pods-1].Applied.Completed, groups[0].Applied.Index)
 	require.Empty(t, damage)
-	require.True(t, groups[pods-1].Unfinished)
+	require.True(t, groups[pods-1].PartlyApplied)
 }
 
 // Entries that a crash left unapplied are reported.

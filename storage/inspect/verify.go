@@ -31,8 +31,8 @@ type VerifyResult struct {
 	Rows mvcc.Rows
 	// Damaged is the number of problems reported for the group.
 	Damaged int
-	// Unfinished is set if the rows could not be checked. See mvcc.ErrPartlyApplied.
-	Unfinished bool
+	// PartlyApplied is set if the rows could not be checked. See mvcc.ErrPartlyApplied.
+	PartlyApplied bool
 }
 
 // Verify checks all logs and the state. It passes each problem to the report callback, and each group's result to
@@ -62,7 +62,7 @@ func (d *Dir) Verify(ctx context.Context, report func(Damage), onGroup func(Veri
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if v.Unfinished = errors.Is(err, mvcc.ErrPartlyApplied); err != nil && !v.Unfinished {
+		if v.PartlyApplied = errors.Is(err, mvcc.ErrPartlyApplied); err != nil && !v.PartlyApplied {
 			reportf("%v", err)
 		}
 		onGroup(v)

@@ -52,7 +52,7 @@ func TestResourcePath(t *testing.T) {
 	require.Equal(t, "nodes", root.ResourceName("/minions/"))
 }
 
-func TestParseNumbers(t *testing.T) {
+func TestParseResourceSettings(t *testing.T) {
 	got, err := ParseResourceSettings(" pods#5000, nodes#0,example.com/widgets#7", 0, 5000)
 	require.NoError(t, err)
 	require.Equal(t, ResourceSettings{

@@ -30,7 +30,7 @@ func TestPacer(t *testing.T) {
 	look(3, 1, 400*mib)
 	require.EqualValues(t, 296*mib, p.headroom)
 	look(190, 0, 400*mib)
-	require.EqualValues(t, 296*mib, p.headroom, "the marking rate of this heap may still exceed calmMarking")
+	require.EqualValues(t, 296*mib, p.headroom, "the marking rate of this heap may still exceed lowMarkRate")
 	look(10, 0, 400*mib)
 	require.EqualValues(t, 148*mib, p.headroom)
 	look(101, 0, 400*mib)

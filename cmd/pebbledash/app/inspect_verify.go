@@ -54,7 +54,7 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 		state := "ok"
 		if v.Damaged > 0 {
 			state = "damaged"
-		} else if v.Unfinished {
+		} else if v.PartlyApplied {
 			state, unfinished = "not checked", true
 		}
 		line("group %s: %d keys, %d versions, %d bytes at revision %d; log entries %d to %d (%d not applied); status: %s",

@@ -26,8 +26,8 @@ func (fs reopeningFS) ReuseForWrite(from, to string, category vfs.DiskWriteCateg
 	return fs.OpenReadWrite(to, category)
 }
 
-// TestFuseSurvivesFailedLog fails one operation on a write-ahead log, while flushes switch to new and reused logs.
-func TestFuseSurvivesFailedLog(t *testing.T) {
+// TestBreakerSurvivesFailedLog fails one operation on a write-ahead log, while flushes switch to new and reused logs.
+func TestBreakerSurvivesFailedLog(t *testing.T) {
 	for _, kind := range []errorfs.OpKind{
 		errorfs.OpCreate, errorfs.OpReuseForWrite, errorfs.OpFileStat, errorfs.OpFileWrite, errorfs.OpFileSyncData,
 	} {
