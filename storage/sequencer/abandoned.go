@@ -86,7 +86,7 @@ func FindAbandoned(ctx context.Context, replicas []StoredReplica) (Findings, err
 	return ev.Findings, nil
 }
 
-// evidence holds what FindAbandoned collects from the logs and states of one member's replicas.
+// evidence holds the facts that FindAbandoned collects from the logs and states of one member's replicas.
 type evidence struct {
 	Findings
 	replicas []StoredReplica
