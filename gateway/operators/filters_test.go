@@ -121,7 +121,7 @@ func TestImpersonationIsRefused(t *testing.T) {
 
 // A panic during a watch must break the connection. An error text would reach the client as a malformed event.
 func TestPanicAbortsWatch(t *testing.T) {
-	const event = `{"type":"ADDED"}`
+	const event = "the first event"
 	logger := slog.New(slog.DiscardHandler)
 	server := httptest.NewServer(withRecovery(filtered(t, logger, func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = w.Write([]byte(event))

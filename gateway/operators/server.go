@@ -124,7 +124,7 @@ func storages(cfg *Config, g *gate, versionAuth *versionAuthorizer, count *count
 		{kind: raftGroups(), collection: newCollection(first, groupLoader(cfg.Source))},
 		{kind: storedResources(), collection: newCollection(first, count.load), visible: count.mayRead},
 	} {
-		s.clock, s.gate = cfg.Clock, g
+		s.clock, s.gate, s.log = cfg.Clock, g, cfg.Logger
 		all[s.plural] = s
 	}
 	v := &versions{kind: objectVersions(cfg.Clock.Now), cfg: cfg, authorizer: versionAuth}

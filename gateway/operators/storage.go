@@ -2,6 +2,7 @@ package operators
 
 import (
 	"context"
+	"log/slog"
 	"strconv"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -23,6 +24,7 @@ type storage struct {
 	collection *collection
 	clock      clock.Clock
 	gate       *gate
+	log        *slog.Logger
 	// visible reports whether the caller may see an object. It is nil if all objects are visible to all callers.
 	visible func(context.Context, object) bool
 }

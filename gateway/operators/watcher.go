@@ -2,6 +2,8 @@ package operators
 
 import (
 	"context"
+	"errors"
+	"runtime/debug"
 	"strconv"
 	"time"
 
@@ -83,7 +85,14 @@ func (w *watcher) run(ctx context.Context, events []watch.Event) {
 	}
 }
 
-func (w *watcher) follow(ctx context.Context, events []watch.Event) error {
+func (w *watcher) follow(ctx context.Context, events []watch.Event) (err error) {
+	// Recover here, because withRecovery covers only the handler's goroutine.
+	defer func() {
+		if cause := recover(); cause != nil {
+			w.storage.log.Error("a watch of the operators' API panicked", "panic", cause, "stack", string(debug.Stack()))
+			err = errors.New("see the member's log")
+		}
+	}()
 	ticker := w.storage.clock.NewTicker(watchInterval)
 	defer ticker.Stop()
 	for {
