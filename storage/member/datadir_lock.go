@@ -57,5 +57,6 @@ func (d *DataDir) holder() string {
 	if n, err := strconv.Atoi(pid); !ok || err != nil || n <= 0 {
 		return "another process"
 	}
-	return fmt.Sprintf("process %s on host %q", pid, host)
+	// Only members write the file. If a member was killed, the file is stale, and a command may hold the lock.
+	return fmt.Sprintf("process %s on host %q, or by a command that reads the directory", pid, host)
 }
