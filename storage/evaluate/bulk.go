@@ -278,8 +278,8 @@ func (r *request) recount(c *keyCount) (ok bool, err error) {
 			return false, ErrDrain
 		}
 	}
-	// Collect the keys that were written after revision c.At. Check the writes in flight before checking the store, so
-	// that we cannot miss a write that is applied in between.
+	// Collect the keys that were written after revision c.Revision. Check the writes in flight before checking the
+	// store, so that we cannot miss a write that is applied in between.
 	keys := map[string]struct{}{}
 	for _, k := range w.keysIn(c.Span) {
 		keys[k] = struct{}{}

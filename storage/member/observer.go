@@ -8,7 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// observer implements [group.Observer] for one replica, backend.replicas[place]. It passes the replica's notifications
+// observer implements [group.Observer] for one replica, backend.replicas[groupIndex]. It passes the replica's notifications
 // on to the member's components.
 type observer struct {
 	m          *Member

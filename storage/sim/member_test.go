@@ -34,7 +34,7 @@ type memberTarget struct {
 	disk disk
 	// routes are the member's initial routes. If nil, core is the only group.
 	routes *route.Table
-	// maxListed is the member's Config.MaxListed. It is small, so that many deletes become bulk deletes.
+	// maxListed is the member's Config.MaxListedKeys. It is small, so that many deletes become bulk deletes.
 	maxListed int
 	sink      *sink
 	// failure is the channel for the member's fatal error.
