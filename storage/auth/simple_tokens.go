@@ -17,7 +17,7 @@ import (
 // other is a cluster secret in the auth table. Disabling authentication deletes the cluster secret, and so invalidates
 // all tokens.
 //
-// While the cluster might contain an older release, signatures depend on the cluster secret alone. This is weaker,
+// Until all members are known to support member keys, signatures depend on the cluster secret alone. This is weaker,
 // because every backup contains that secret.
 //
 // As in etcd, a token expires one TTL after its last use. Each member tracks this time separately. A restarted member

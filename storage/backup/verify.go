@@ -17,7 +17,7 @@ type VerifyResult struct {
 	Revision int64
 	// Rows counts the rows of all groups.
 	Rows mvcc.Rows
-	// Hash is etcd's HashKV of the keys at Revision, without their older versions.
+	// Hash is the HashKV that the restored data would have after a compaction at Revision.
 	Hash uint32
 	// MatchesMemberHash is true if the restored data has the hash that the member reported at backup time.
 	MatchesMemberHash bool
