@@ -15,6 +15,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/httpaccess"
 	"github.com/pebbledash/pebbledash/gateway/users"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // caller is a user of the store (not of kube-apiserver) who has sent a request.
@@ -146,7 +147,7 @@ func (c *counter) mayRead(ctx context.Context, o object) bool {
 	}
 	key, end := []byte{0}, []byte{0} // By default, require the right to read all keys.
 	if p, _ := path.(string); p != "" {
-		key, end = []byte(p), []byte(p[:len(p)-1]+string(rune('/'+1)))
+		key, end = []byte(p), route.PathEnd([]byte(p))
 	}
 	// Permissions may have changed while the keys were counted, so check the current permissions too.
 	return by.MayRead(key, end) && by.RecheckRange(key, end) == nil

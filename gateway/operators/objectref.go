@@ -36,5 +36,5 @@ func (r objectRef) keys(prefix route.Prefix) (key, end []byte) {
 	if r.name != "" {
 		return []byte(keyPrefix + "/" + r.name), nil
 	}
-	return []byte(keyPrefix + "/"), append([]byte(keyPrefix), '/'+1)
+	return []byte(keyPrefix + "/"), route.PathEnd([]byte(keyPrefix + "/"))
 }

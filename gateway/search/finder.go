@@ -12,6 +12,7 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/searchpb"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // finder holds the state of one search.
@@ -65,7 +66,7 @@ func (f *finder) span(paths []string, namespace string) (key, end []byte) {
 	for _, path := range paths {
 		prefixes = append(prefixes, f.keyPrefix(path+"/"+namespace))
 	}
-	return []byte(slices.Min(prefixes)), prefixEnd(slices.Max(prefixes))
+	return []byte(slices.Min(prefixes)), route.PathEnd([]byte(slices.Max(prefixes)))
 }
 
 // consider adds the cursor's key to the response if it matches.

@@ -61,9 +61,6 @@ func (s *Searcher) keyPrefix(path string) string {
 	return strings.TrimSuffix(strings.TrimSuffix(string(s.prefix), "/")+"/"+path, "/") + "/"
 }
 
-// prefixEnd returns the range end for a key prefix. The prefix must end with a slash.
-func prefixEnd(prefix string) []byte { return append([]byte(prefix[:len(prefix)-1]), '/'+1) }
-
 // Resources resolves a kubectl resource name to storage paths, one for each API group with such a resource. It
 // fails with NotFound if the caller can see no such resource.
 func (s *Searcher) Resources(ctx context.Context, name string, visible Visible) ([]string, error) {
@@ -100,7 +97,7 @@ func (s *Searcher) resources(ctx context.Context, name string, visible Visible) 
 // storedPaths finds the storage paths for a resource name, such as "widgets" or "widgets.example.com". To do so, it
 // reads one key of each stored resource.
 func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible) (paths []string, err error) {
-	from, end := []byte(s.keyPrefix("")), prefixEnd(s.keyPrefix(""))
+	from, end := []byte(s.keyPrefix("")), route.PathEnd([]byte(s.keyPrefix("")))
 	for err = errStop; errors.Is(err, errStop); {
 		err = s.scan(ctx, from, end, visible, func(c mvcc.Cursor) error {
 			path := string(ObjectRefOf(s.prefix, c.Key()).Path)
@@ -111,7 +108,7 @@ func (s *Searcher) storedPaths(ctx context.Context, name string, visible Visible
 			if plural, _, _ := strings.Cut(full, "."); strings.EqualFold(name, full) || strings.EqualFold(name, plural) {
 				paths = append(paths, path)
 			}
-			from = prefixEnd(s.keyPrefix(path))
+			from = route.PathEnd([]byte(s.keyPrefix(path)))
 			return errStop
 		})
 	}
@@ -125,7 +122,7 @@ func (s *Searcher) customPaths(ctx context.Context, name string, visible Visible
 	var kv mvccpb.KeyValue
 	var folded []byte
 	prefix := s.keyPrefix(definitionsPath)
-	err = s.scan(ctx, []byte(prefix), prefixEnd(prefix), visible, func(c mvcc.Cursor) error {
+	err = s.scan(ctx, []byte(prefix), route.PathEnd([]byte(prefix)), visible, func(c mvcc.Cursor) error {
 		if err := c.BorrowKV(&kv, false); err != nil {
 			return err
 		}
@@ -155,7 +152,7 @@ func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visi
 		}
 		return visible(key)
 	}
-	switch err := s.scan(ctx, []byte(s.keyPrefix("")), prefixEnd(s.keyPrefix("")), inNamespace, func(mvcc.Cursor) error { return errStop }); {
+	switch err := s.scan(ctx, []byte(s.keyPrefix("")), route.PathEnd([]byte(s.keyPrefix(""))), inNamespace, func(mvcc.Cursor) error { return errStop }); {
 	case errors.Is(err, errStop):
 		return nil
 	case err != nil:

@@ -59,11 +59,11 @@ func newClasses(prefix route.Prefix, common Limits, byResource map[string]Limits
 	// Keys outside the root prefix use the limits of the resource named [Other]. If no such limits are configured, the
 	// map lookup returns 0, the index of the default limits.
 	other := c.byName[Other]
-	c.ranges = []keyRange{{"", other}, {root, 0}, {prefixEnd(root), other}}
+	c.ranges = []keyRange{{"", other}, {root, 0}, {route.PathEnd(root), other}}
 	for name, i := range c.byName {
 		if name != Other {
 			start := root + name + "/"
-			c.ranges = append(c.ranges, keyRange{start, i}, keyRange{prefixEnd(start), 0})
+			c.ranges = append(c.ranges, keyRange{start, i}, keyRange{route.PathEnd(start), 0})
 		}
 	}
 	slices.SortStableFunc(c.ranges, func(a, b keyRange) int { return cmp.Compare(a.start, b.start) })
@@ -79,9 +79,6 @@ func newClasses(prefix route.Prefix, common Limits, byResource map[string]Limits
 	}
 	return c
 }
-
-// prefixEnd returns the end of the range of keys that begin with the given path. The path must end with a slash.
-func prefixEnd(path string) string { return path[:len(path)-1] + string(rune('/'+1)) }
 
 // resource returns the name of the resource that a key belongs to.
 func (c *classes) resource(key []byte) []byte {
@@ -123,7 +120,7 @@ func (c *classes) touches(resource string, span mvcc.Span) bool {
 		return true
 	}
 	start := strings.TrimSuffix(string(c.prefix), "/") + "/" + resource + "/"
-	return string(span.Key) < prefixEnd(start) && (span.End == nil || string(span.End) > start)
+	return string(span.Key) < route.PathEnd(start) && (span.End == nil || string(span.End) > start)
 }
 
 // inSpan returns the index in c.all of each [class] that overlaps span.

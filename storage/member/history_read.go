@@ -209,7 +209,7 @@ func (kh *keyHistory) namespaceSpans(ctx context.Context, allKeys mvcc.Span, nam
 				return append(bytes.Clone(key), 0)
 			}
 			paths[string(path)] = true
-			return prefixEnd(path)
+			return route.PathEnd(path)
 		})
 		if err != nil {
 			return nil, err
@@ -231,7 +231,7 @@ func (kh *keyHistory) namespaceSpans(ctx context.Context, allKeys mvcc.Span, nam
 	spans := []mvcc.Span{mvcc.SpanOf([]byte(prefix.Join("namespaces/"+name)), nil)}
 	for path := range paths {
 		of := []byte(path + name + "/")
-		spans = append(spans, mvcc.Span{Key: of, End: prefixEnd(of)})
+		spans = append(spans, mvcc.Span{Key: of, End: route.PathEnd(of)})
 	}
 	spans = slices.DeleteFunc(spans, func(s mvcc.Span) bool { return !allKeys.Contains(s.Key) })
 	for i := range spans {
@@ -241,13 +241,6 @@ func (kh *keyHistory) namespaceSpans(ctx context.Context, allKeys mvcc.Span, nam
 	}
 	slices.SortFunc(spans, func(a, b mvcc.Span) int { return bytes.Compare(a.Key, b.Key) })
 	return spans, nil
-}
-
-// prefixEnd returns the end of the key range under path: for "/a/" it returns "/a0". The path must end with a slash.
-func prefixEnd(path []byte) []byte {
-	end := bytes.Clone(path)
-	end[len(end)-1]++
-	return end
 }
 
 // fill reads one page of the versions in span into w, starting at w.lo.key.

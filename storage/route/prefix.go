@@ -22,6 +22,11 @@ func ParsePrefix(s string) (Prefix, error) {
 // Join appends a path to the prefix. For example, "/registry" and "pods" give "/registry/pods".
 func (p Prefix) Join(relPath string) string { return path.Join(string(p), relPath) }
 
+// PathEnd returns the exclusive end of the key range below path. For "/a/" it returns "/a0".
+//
+// REQUIRES: path ends with a slash.
+func PathEnd[T string | []byte](path T) T { return T(string(path[:len(path)-1]) + string(rune('/'+1))) }
+
 // ResourceOf returns the part of a key that names its Kubernetes resource, and reports whether the key continues after
 // that part. It does not allocate. With the prefix /registry:
 //

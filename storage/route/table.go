@@ -69,8 +69,8 @@ func build(prefix string, groups []groupRoutes) (*Table, error) {
 		t.groups = append(t.groups, g.Group)
 		for _, name := range g.names {
 			end := name + "\x00"
-			if rest, ok := strings.CutSuffix(name, "/"); ok {
-				end = rest + string(rune('/'+1))
+			if strings.HasSuffix(name, "/") {
+				end = PathEnd(name)
 			}
 			claims = append(claims, claim{start: name, end: end, group: g.Group})
 		}
