@@ -231,9 +231,9 @@ func TestLeaseCheckSharesTheWriteTimeout(t *testing.T) {
 	_, err = pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte("a"), Lease: 7})
 	require.NoError(t, err)
 	require.Len(t, deadlines, 2)
-	ofCheck, ofWrite := <-deadlines, <-deadlines
-	require.NotZero(t, ofWrite)
-	require.Equal(t, ofWrite, ofCheck)
+	checkDeadline, writeDeadline := <-deadlines, <-deadlines
+	require.NotZero(t, writeDeadline)
+	require.Equal(t, writeDeadline, checkDeadline)
 }
 
 // The server refuses a user or role name that is too long for a snapshot file. It also refuses a permission

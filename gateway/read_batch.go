@@ -9,8 +9,8 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/transport"
 )
 
-// readDelayLimit is how long a slow read may delay the other reads in its batch.
-const readDelayLimit = time.Millisecond
+// maxReadDelay is how long a slow read may delay the other reads in its batch.
+const maxReadDelay = time.Millisecond
 
 // A batchReader answers batches of reads on a long-lived worker goroutine. A new goroutine for each batch would have to
 // grow its stack first, which takes as long as a read itself.
@@ -47,7 +47,7 @@ func (r *batchReader) run(b *readBatch) {
 }
 
 // A readBatch is a list of single-key reads that one goroutine answers in order. If this takes longer than
-// readDelayLimit, a new goroutine takes over the remaining reads, so that one slow read does not hold them up.
+// maxReadDelay, a new goroutine takes over the remaining reads, so that one slow read does not hold them up.
 type readBatch struct {
 	reads []*asyncCall
 	next  atomic.Int64
@@ -62,7 +62,7 @@ func (b *readBatch) answer() {
 	var answers transport.Answers
 	var takenOver atomic.Bool // set once another goroutine has taken over the remaining reads
 	if b.next.Load() < int64(len(b.reads))-1 {
-		defer time.AfterFunc(readDelayLimit, func() {
+		defer time.AfterFunc(maxReadDelay, func() {
 			takenOver.Store(true)
 			b.takeOver()
 		}).Stop()

@@ -119,8 +119,7 @@ func (l *Limiter) admitLocked(s *Slot) (victim *Slot, ok bool) {
 	return victim, ok
 }
 
-// threeQuarters returns the part of a connection limit that a single client address may use.
-// HTTPLimiter uses the same fraction for its busy connections.
+// threeQuarters returns the share of a connection limit for one client address, or for all busy HTTP connections.
 func threeQuarters(n int) int { return n - n/4 }
 
 // victimLocked picks a connection to evict among those that have not finished their handshake, or returns nil. If a

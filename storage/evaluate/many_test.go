@@ -102,7 +102,8 @@ func TestLimit(t *testing.T) {
 	require.EqualValues(t, 20, results[0].Deleted)
 }
 
-// TestCountWhileBusy checks that a lease's keys cannot be counted while the store is partway through applying a long entry.
+// TestCountWhileBusy checks that a lease's keys cannot be counted while the store is partway through applying a
+// long entry.
 func TestCountWhileBusy(t *testing.T) {
 	const keys = 50
 	b := newBench(t)

@@ -8,8 +8,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// observer implements [group.Observer] for one replica, backend.replicas[groupIndex]. It passes the replica's notifications
-// on to the member's components.
+// observer implements [group.Observer] for one replica, backend.replicas[groupIndex]. It passes the replica's
+// notifications on to the member's components.
 type observer struct {
 	m          *Member
 	groupIndex int
