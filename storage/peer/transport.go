@@ -225,6 +225,7 @@ func (t *Transport) Close() {
 		t.cancel()
 		t.mu.Unlock()
 		t.background.Wait()
+		t.entrance.Close() // Otherwise grpc.Stop waits for unfinished handshakes.
 		t.grpc.Stop()
 		for _, l := range t.cfg.Listeners {
 			_ = l.Close()

@@ -290,6 +290,26 @@ func TestSilentConnectionIsGivenUp(t *testing.T) {
 	require.ErrorIs(t, receive(t, w.ended), context.Canceled)
 }
 
+// Close does not wait for the handshake of a connection that sends nothing.
+func TestCloseEndsHandshakes(t *testing.T) {
+	t.Parallel()
+	a := start(t, 1, &handler{}, func(cfg *peer.Config) { cfg.Dial.Timeout = time.Hour })
+	conn, err := net.Dial("tcp", strings.TrimPrefix(a.url, "http://"))
+	require.NoError(t, err)
+	defer conn.Close()
+	// The server's first frame shows that gRPC has begun the handshake.
+	_, err = conn.Read(make([]byte, 1))
+	require.NoError(t, err)
+	require.Equal(t, 1, a.NumHandshakes())
+
+	closed := make(chan struct{})
+	go func() {
+		defer close(closed)
+		a.Close()
+	}()
+	receive(t, closed)
+}
+
 // TestIdleConnectionLives keeps a connection idle for many ping intervals, and checks that it stays open.
 func TestIdleConnectionLives(t *testing.T) {
 	c := clock.NewManual(time.Unix(1, 0))
