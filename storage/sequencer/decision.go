@@ -25,15 +25,21 @@ func encodeEffects(effects []evaluate.GroupEffects) []byte {
 // LastDecision describes the last multi-group change that core has applied. It returns the change's ID, and the
 // affected groups other than core. The ID is 0 if there is no such change.
 func LastDecision(core *mvcc.Store) (id uint64, groups []mvcc.GroupID, _ error) {
-	id, others, err := core.Decision()
-	if err != nil {
-		return 0, nil, err
-	}
-	effects, err := decodeEffects(others)
+	id, effects, err := readDecision(core)
 	for _, e := range effects {
 		groups = append(groups, e.Group)
 	}
 	return id, groups, err
+}
+
+// readDecision returns the ID of core's last decision, and its effects on the other groups.
+func readDecision(core *mvcc.Store) (id uint64, effects []evaluate.GroupEffects, _ error) {
+	id, encoded, err := core.Decision()
+	if err != nil {
+		return 0, nil, err
+	}
+	effects, err = decodeEffects(encoded)
+	return id, effects, err
 }
 
 var errShortEffects = errors.New("cannot decode a change that spans several raft groups: the data is truncated")

@@ -148,18 +148,11 @@ func (s *Sequencer) Fenced(i int, epoch, lastCompleted uint64) {
 // completeLocked proposes the missing completions of core's last decision. A new sequencer serves requests only after
 // these completions are applied.
 func (s *Sequencer) completeLocked() {
-	id, blob, err := s.cfg.Core.Decision()
-	if err == nil {
-		var effects []evaluate.GroupEffects
-		if effects, err = decodeEffects(blob); err == nil {
-			s.proposeMissingLocked(id, effects)
-			return
-		}
+	id, effects, err := readDecision(s.cfg.Core)
+	if err != nil {
+		s.cfg.Fatal(fmt.Errorf("sequencer: cannot read the last multi-group change: %w", err))
+		return
 	}
-	s.cfg.Fatal(fmt.Errorf("sequencer: cannot read the last multi-group change: %w", err))
-}
-
-func (s *Sequencer) proposeMissingLocked(id uint64, effects []evaluate.GroupEffects) {
 	epoch := s.epoch
 	for _, p := range effects {
 		i := s.groupIndex(p.Group)
