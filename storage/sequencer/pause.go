@@ -2,7 +2,6 @@ package sequencer
 
 import (
 	"context"
-	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/group"
 )
@@ -22,7 +21,7 @@ func (s *Sequencer) Pause(ctx context.Context) (resume func(), err error) {
 	s.queue = append(s.queue, c)
 	s.maybeStartRoundLocked()
 	s.mu.Unlock()
-	resume = func() { s.resume(c) }
+	resume = func() { s.withdraw(c) }
 	select {
 	case <-c.done:
 		return resume, c.err
@@ -30,14 +29,4 @@ func (s *Sequencer) Pause(ctx context.Context) (resume func(), err error) {
 		resume()
 		return nil, ctx.Err()
 	}
-}
-
-func (s *Sequencer) resume(c *call) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.round != nil && s.round.pause == c {
-		s.releaseLocked(s.round)
-		return
-	}
-	s.queue = slices.DeleteFunc(s.queue, func(other *call) bool { return other == c })
 }

@@ -93,8 +93,21 @@ func (s *Sequencer) Do(ctx context.Context, op evaluate.Op, tableVersion evaluat
 	case <-c.done:
 		return c.res, c.err
 	case <-ctx.Done():
+		s.withdraw(c)
 		return evaluate.Result{}, ctx.Err()
 	}
+}
+
+// withdraw removes c from the queue. If c is the current pause, withdraw resumes the groups. A request that a round has
+// already taken is not affected.
+func (s *Sequencer) withdraw(c *call) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.round != nil && s.round.pause == c {
+		s.releaseLocked(s.round)
+		return
+	}
+	s.queue = slices.DeleteFunc(s.queue, func(other *call) bool { return other == c })
 }
 
 func (s *Sequencer) enqueue(ctx context.Context, op evaluate.Op, tableVersion evaluate.TableVersion) (*call, error) {
@@ -301,7 +314,7 @@ func (s *Sequencer) handleConfirmation(rd *round, err error) {
 		return
 	}
 	if err != nil {
-		rd.fail(group.ErrLeaderChanged)
+		rd.fail(err)
 	} else {
 		rd.mark(tracing.Confirmed)
 		rd.answer()

@@ -412,6 +412,55 @@ func TestQueueIsBounded(t *testing.T) {
 	require.Zero(t, r.queued())
 }
 
+// A request leaves the queue when its caller gives up, even if no round can start.
+func TestCancelledRequestLeavesQueue(t *testing.T) {
+	r := newRig(t, engine.NewMem())
+	defer r.stop()
+	r.begin()
+	r.gate.closed.Store(true)
+	first := r.async(everywhere("x"))
+	r.await(r.inRound)
+	next := r.async(everywhere("y"))
+	r.await(func() bool { return r.queued() == 1 })
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancelled := make(chan error, 1)
+	go func() {
+		_, err := r.Do(ctx, everywhere("z"), evaluate.TableVersion{})
+		cancelled <- err
+	}()
+	r.await(func() bool { return r.queued() == 2 })
+	cancel()
+	require.ErrorIs(t, <-cancelled, context.Canceled)
+	require.Equal(t, 1, r.queued())
+
+	r.gate.open()
+	require.NoError(t, (<-first).err)
+	require.NoError(t, (<-next).err)
+	require.Equal(t, same("y@3"), r.all())
+}
+
+// A request that changed nothing fails with the error of its confirmation. Its outcome is known, so it can be retried.
+func TestConfirmationFails(t *testing.T) {
+	r := newRig(t, engine.NewMem())
+	defer r.stop()
+	r.begin()
+	for _, want := range []error{group.ErrNotSequencer, group.ErrTooManyRequests} {
+		r.deferred.Store(&[]func(){})
+		txn := everywhere("x")
+		txn.Compare = []evaluate.Compare{{Key: []byte(keys[0]), Target: evaluate.CompareVersion, Result: evaluate.CompareGreater}}
+		unchanged := r.async(txn)
+		r.await(func() bool { return len(*r.deferred.Load()) > 0 })
+		r.mu.Lock()
+		rd := r.round
+		r.mu.Unlock()
+		r.handleConfirmation(rd, want)
+		require.ErrorIs(t, (<-unchanged).err, want)
+	}
+	r.deferred.Store(nil)
+	require.EqualValues(t, 2, r.must(everywhere("y")).Revision)
+}
+
 // TestRoundIsBounded checks the count and size limits on a batch of multi-group requests.
 func TestRoundIsBounded(t *testing.T) {
 	r := newRig(t, engine.NewMem())
