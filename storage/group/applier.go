@@ -206,7 +206,6 @@ func (a *applier) applyBatch(entries []*raftpb.Entry, response *raftpb.Message) 
 	for _, rev := range out.Compactions {
 		a.g.cfg.Observer.Compacted(rev)
 	}
-	answered := 0
 	var deferred []*Proposal
 	// Answer the requests only after the entries' effects are readable, so that a client can always read its own
 	// writes. Requests that wrote nothing also wait, because their evaluation may have seen these effects. The client's
@@ -220,19 +219,9 @@ func (a *applier) applyBatch(entries []*raftpb.Entry, response *raftpb.Message) 
 			p.trace.MarkAt(tracing.Committed, began)
 			p.trace.Mark(tracing.Applied)
 		}
-		deferred = finishNow(deferred, f.waiting)
-		answered += len(f.waiting)
 		note.epoch = e.epoch
-		note.own++
-		if f.evaluated {
-			note.evaluated++
-		}
-		if f.applied != nil {
-			note.calls = append(note.calls, appliedCall{f.applied, e.index})
-		}
-	}
-	if answered > 0 {
-		a.g.counts.committed.Add(int64(answered))
+		a.recordOwn(&note, f, e.index)
+		deferred = finishNow(deferred, f.waiting)
 	}
 	_ = a.g.inbox.putApplied(note)
 	if out.ConfChanged {
@@ -242,14 +231,25 @@ func (a *applier) applyBatch(entries []*raftpb.Entry, response *raftpb.Message) 
 	return n, nil
 }
 
+// recordOwn records in note and in the metrics that an entry of this member was applied at the given index.
+func (a *applier) recordOwn(note *appliedNote, f inflightEntry, index uint64) {
+	a.g.counts.committed.Add(int64(len(f.waiting)))
+	note.own++
+	if f.evaluated {
+		note.evaluated++
+	}
+	if f.applied != nil {
+		note.calls = append(note.calls, appliedCall{f.applied, index})
+	}
+}
+
 // needsNewBatch reports whether data is a very large entry, or the last piece of one. Such an entry must start a new
 // batch.
 func (a *applier) needsNewBatch(data []byte) bool {
 	return isEnd(data) || a.g.cfg.Store.IsLong(entryLength(data))
 }
 
-// add adds a raft entry to the batch. A sequencer's entry takes effect only if it has the group's current epoch and the
-// next number in sequence (docs/protocol.md, section 2).
+// add adds a raft entry to the batch.
 func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) error {
 	index, term := re.GetIndex(), re.GetTerm()
 	if re.GetType() != raftpb.EntryNormal {
@@ -276,12 +276,11 @@ func (a *applier) add(batch *mvcc.Batch, re *raftpb.Entry, note *appliedNote) er
 		}
 		return batch.Add(index, term, nil)
 	}
-	isPiece := e.kind == KindPiece || e.kind == KindEnd
-	if e.epoch != epoch || e.number != number+1 || isPiece && e.id != uint64(len(batch.Staged())) {
+	if !e.isNext(epoch, number, len(batch.Staged())) {
 		return batch.Add(index, term, nil) // The entry is a duplicate, is out of order, or belongs to an ended epoch.
 	}
 	applied := appliedEntry{epoch: e.epoch, number: e.number, index: index}
-	if isPiece {
+	if e.kind == KindPiece || e.kind == KindEnd {
 		applied.piece = e.id
 		assembled, ok, err := addPiece(batch, e)
 		if err != nil {

@@ -53,6 +53,14 @@ type entry struct {
 	others []byte
 }
 
+// isNext reports whether e has the group's current epoch and the next number in sequence. A piece must also directly
+// follow the pieces that the group has stored. Replicas drop all other entries, except newer fences (docs/protocol.md,
+// section 2).
+func (e *entry) isNext(epoch, lastNumber uint64, storedPieces int) bool {
+	isPiece := e.kind == KindPiece || e.kind == KindEnd
+	return e.epoch == epoch && e.number == lastNumber+1 && (!isPiece || e.id == uint64(storedPieces))
+}
+
 // isFence reports whether an entry is a fence. A fence is never compressed.
 func isFence(data []byte) bool {
 	return len(data) > 1 && data[0] == entryFormat && Kind(data[1]) == KindFence

@@ -68,19 +68,18 @@ func (l *Log) EachUnapplied(store *mvcc.Store, fn func(Unapplied) error) error {
 	l.mu.Unlock()
 	visit := func(re *raftpb.Entry) error {
 		e, err := decodeEntry(re.GetData())
-		isPiece := e.kind == KindPiece || e.kind == KindEnd
 		switch {
 		case err != nil:
 			return err
 		case e.kind == KindFence && e.epoch > epoch:
 			epoch, number, pieces = e.epoch, 0, nil
-		case e.kind == KindFence, e.epoch != epoch, e.number != number+1, isPiece && e.id != uint64(len(pieces)):
+		case e.kind == KindFence, !e.isNext(epoch, number, len(pieces)):
 			return nil
 		case e.kind == KindPiece:
 			pieces = append(pieces, bytes.Clone(e.effects))
 			return nil
 		case e.kind == KindEnd:
-			if e, err = joinPieces(append(pieces, e.effects)); err != nil {
+			if e, err = joinPieces(pieces, e); err != nil {
 				return err
 			}
 			number, pieces = number+1, nil

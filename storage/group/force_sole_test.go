@@ -56,4 +56,11 @@ func TestEachUnapplied(t *testing.T) {
 		{Index: 11, Epoch: 3, Kind: KindCompletion, Completes: 10},
 		{Index: 12, Epoch: 3, Kind: KindEffects},
 	}, got)
+
+	// The applier would refuse pieces that form an entry of another epoch. So EachUnapplied must refuse them too.
+	foreign := (&entry{kind: KindEffects, epoch: 2, number: 4}).encode()
+	end := logEntry(13, 1, 0)
+	end.Data = (&entry{kind: KindEnd, epoch: 3, number: 4, effects: s2.Encode(nil, foreign)}).encode()
+	l.write(appendMessage(1, 1, 1, end))
+	require.ErrorContains(t, l.log.EachUnapplied(store, func(Unapplied) error { return nil }), "the wrong header")
 }

@@ -84,9 +84,10 @@ func (c *compressor) encodePiece(kind Kind, epoch, number, before uint64, bytes 
 	return e.encode()
 }
 
-// joinPieces reassembles an entry from its pieces. It must accept a valid entry of any size, because the entry is
-// already committed.
-func joinPieces(pieces [][]byte) (entry, error) {
+// joinPieces reassembles an entry from its earlier pieces and its last piece. It must accept a valid entry of any size,
+// because the entry is already committed.
+func joinPieces(earlier [][]byte, last entry) (entry, error) {
+	pieces := append(slices.Clip(earlier), last.effects)
 	length := 0
 	for _, p := range pieces {
 		n, err := s2.DecodedLen(p)
@@ -108,7 +109,13 @@ func joinPieces(pieces [][]byte) (entry, error) {
 		}
 		at += len(got)
 	}
-	return decodeEntry(data)
+	e, err := decodeEntry(data)
+	if err == nil && (e.kind == KindFence || e.kind >= KindPiece || e.epoch != last.epoch || e.number != last.number) {
+		err = fmt.Errorf("the pieces of a large raft entry (epoch %d, number %d) were joined, "+
+			"but the result has the wrong header: got kind %d, epoch %d, number %d",
+			last.epoch, last.number, e.kind, e.epoch, e.number)
+	}
+	return e, err
 }
 
 // addPiece handles one piece of a split entry. If more pieces will follow, it saves e in batch and returns false. If e
@@ -117,13 +124,7 @@ func addPiece(batch *mvcc.Batch, e entry) (assembled entry, ok bool, err error) 
 	if e.kind == KindPiece {
 		return e, false, batch.Stage(e.effects)
 	}
-	assembled, err = joinPieces(append(slices.Clip(batch.Staged()), e.effects))
-	if err == nil && (assembled.kind == KindFence || assembled.kind >= KindPiece || assembled.epoch != e.epoch || assembled.number != e.number) {
-		err = fmt.Errorf("the pieces of a large raft entry (epoch %d, number %d) were joined, "+
-			"but the result has the wrong header: got kind %d, epoch %d, number %d",
-			e.epoch, e.number, assembled.kind, assembled.epoch, assembled.number)
-	}
-	if err != nil {
+	if assembled, err = joinPieces(batch.Staged(), e); err != nil {
 		return assembled, false, err
 	}
 	return assembled, true, batch.Unstage()

@@ -115,14 +115,8 @@ func (a *applier) restore(m *raftpb.Message, in *Incoming) error {
 		if !ok {
 			break
 		}
+		a.recordOwn(&note, f, applied.Index)
 		Finish(f.waiting...)
-		note.own++
-		if f.evaluated {
-			note.evaluated++
-		}
-		if f.applied != nil {
-			note.calls = append(note.calls, appliedCall{f.applied, applied.Index})
-		}
 	}
 	_ = a.g.inbox.putApplied(note)
 	a.g.post(func() { a.g.restored(m) })

@@ -179,6 +179,7 @@ func TestSnapshotAnswers(t *testing.T) {
 	a.apply()
 	require.EqualValues(t, 2, p.succeeded(t).Revision)
 	require.EqualValues(t, 3, q.succeeded(t).Revision)
+	require.EqualValues(t, 2, a.group.counts.committed.Load())
 	require.EqualValues(t, 3, a.line.Closed())
 	require.EqualValues(t, 3, a.line.Current())
 	r := a.propose(put("k", 3))
