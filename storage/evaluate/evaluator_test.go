@@ -249,7 +249,7 @@ func TestCheckpointOnlyIfDue(t *testing.T) {
 	b.entry(&evaluate.LeaseGrant{ID: 3, TTL: 600})
 	b.eval.Begin(nil)
 	_, err := b.eval.Do(evaluate.OnlyIfDue(t.Context(), func(id int64) bool { return id != 1 }), &evaluate.LeaseCheckpoint{
-		Remaining: []evaluate.LeaseRemaining{{ID: 1, Seconds: 5}, {ID: 2, Seconds: 5}, {ID: 3, Seconds: 5}},
+		Remaining: []lease.Remaining{{ID: 1, Seconds: 5}, {ID: 2, Seconds: 5}, {ID: 3, Seconds: 5}},
 	})
 	require.NoError(t, err)
 	encoded, _ := b.eval.Seal(0)

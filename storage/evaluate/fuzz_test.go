@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
 
@@ -96,7 +97,7 @@ func (h *fuzzHistory) step() {
 	case n < 30:
 		h.read()
 	case n < 31:
-		h.evaluate(&evaluate.LeaseCheckpoint{Remaining: []evaluate.LeaseRemaining{{ID: 1 + h.rng.Int64N(8), Seconds: 5}}})
+		h.evaluate(&evaluate.LeaseCheckpoint{Remaining: []lease.Remaining{{ID: 1 + h.rng.Int64N(8), Seconds: 5}}})
 	default:
 		require.NoError(h.t, h.s.store.Scrub(1+h.rng.IntN(10), func() bool { return h.rng.IntN(3) > 0 }))
 	}

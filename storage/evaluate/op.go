@@ -5,6 +5,7 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
+	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -123,7 +124,7 @@ type LeaseRevoke struct{ ID int64 }
 
 // LeaseCheckpoint records the remaining time of leases. Without a checkpoint, a new sequencer would give each lease its
 // full TTL again.
-type LeaseCheckpoint struct{ Remaining []LeaseRemaining }
+type LeaseCheckpoint struct{ Remaining []lease.Remaining }
 
 // Records is an Op that atomically sets or deletes rows in a table of records. A table's name must not contain 0x00.
 type Records struct {
@@ -133,9 +134,6 @@ type Records struct {
 	Version int64
 	Writes  []mvcc.RecordWrite
 }
-
-// LeaseRemaining is the remaining time of one lease in a LeaseCheckpoint.
-type LeaseRemaining struct{ ID, Seconds int64 }
 
 func (*Range) isOp()           {}
 func (*Put) isOp()             {}

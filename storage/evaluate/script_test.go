@@ -16,6 +16,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/sim"
 )
@@ -291,7 +292,7 @@ func (p *parser) op() evaluate.Op {
 	case "revoke":
 		return &evaluate.LeaseRevoke{ID: p.number(p.next())}
 	case "checkpoint":
-		return &evaluate.LeaseCheckpoint{Remaining: []evaluate.LeaseRemaining{{ID: p.number(p.next()), Seconds: p.number(p.next())}}}
+		return &evaluate.LeaseCheckpoint{Remaining: []lease.Remaining{{ID: p.number(p.next()), Seconds: p.number(p.next())}}}
 	case "panic":
 		key := []byte("panic")
 		if p.peek() != "" {

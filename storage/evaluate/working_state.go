@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"slices"
-	"strings"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
@@ -148,24 +147,15 @@ func (m *mergedCursor) Next() bool {
 		if m.Err() != nil {
 			return false
 		}
-		if len(m.unappliedKeys) == 0 {
+		if len(m.unappliedKeys) == 0 || m.baseOK && string(m.baseKey) < m.unappliedKeys[0] {
 			m.current = nil
 			m.currentKey, m.baseRead = m.baseKey, false
 			return m.baseOK
 		}
-		order := -1
-		if m.baseOK {
-			order = strings.Compare(m.unappliedKeys[0], string(m.baseKey))
-		}
-		if order > 0 {
-			m.current = nil
-			m.currentKey, m.baseRead = m.baseKey, false
-			return true
-		}
-		if order == 0 {
+		key := m.unappliedKeys[0]
+		if m.baseOK && string(m.baseKey) == key {
 			m.baseRead = false // Skip the store's version, which the unapplied one replaces.
 		}
-		key := m.unappliedKeys[0]
 		m.unappliedKeys = m.unappliedKeys[1:]
 		v := m.w.unapplied([]byte(key))
 		if v.deleted {

@@ -73,7 +73,7 @@ func (lk *leaseKeeper) serveRenew(ctx context.Context, payload []byte) ([]byte, 
 		return nil, toNotSequencerError(err)
 	}
 	if reset {
-		op := &evaluate.LeaseCheckpoint{Remaining: []evaluate.LeaseRemaining{{ID: id}}}
+		op := &evaluate.LeaseCheckpoint{Remaining: []lease.Remaining{{ID: id}}}
 		if _, err := lk.writes.doLocal(ctx, op, evaluate.TableVersion{}); err != nil {
 			return nil, err
 		}
@@ -169,10 +169,7 @@ func (lk *leaseKeeper) expire(ctx context.Context) {
 
 // checkpoint saves each given lease's remaining time in the log.
 func (lk *leaseKeeper) checkpoint(ctx context.Context, due []lease.Remaining) error {
-	op := &evaluate.LeaseCheckpoint{}
-	for _, d := range due {
-		op.Remaining = append(op.Remaining, evaluate.LeaseRemaining(d))
-	}
+	op := &evaluate.LeaseCheckpoint{Remaining: due}
 	// Check each lease again at evaluation. By then a client may have reused the ID, or renewed the lease in a new
 	// epoch.
 	_, err := lk.writes.doLocal(evaluate.OnlyIfDue(ctx, lk.leases.IsCheckpointing), op, evaluate.TableVersion{})

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -195,7 +196,7 @@ func (d *decoder) op(depth int) evaluate.Op {
 		n := d.count(minRemaining)
 		for i := 0; i < n && d.err == nil; i++ {
 			op.Remaining = grow(op.Remaining, n)
-			op.Remaining = append(op.Remaining, evaluate.LeaseRemaining{ID: d.int(), Seconds: d.int()})
+			op.Remaining = append(op.Remaining, lease.Remaining{ID: d.int(), Seconds: d.int()})
 		}
 		return op
 	case kindRecords:

@@ -7,6 +7,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/lease"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
@@ -72,7 +73,7 @@ func (m maker) op() evaluate.Op {
 	case 3:
 		op := new(evaluate.LeaseCheckpoint)
 		for range m.IntN(5) {
-			op.Remaining = append(op.Remaining, evaluate.LeaseRemaining{ID: m.int(), Seconds: m.int()})
+			op.Remaining = append(op.Remaining, lease.Remaining{ID: m.int(), Seconds: m.int()})
 		}
 		return op
 	default:
