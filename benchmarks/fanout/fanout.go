@@ -138,9 +138,7 @@ func watch(ctx context.Context, conn *grpc.ClientConn, n int) (grpc.ClientStream
 	create := &pb.WatchCreateRequest{Key: []byte(prefix), RangeEnd: end}
 	stream, err := raw.Watch(ctx, conn, create)
 	for ; n > 1 && err == nil; n-- {
-		if err = stream.SendMsg(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}); err == nil {
-			err = stream.RecvMsg(new(raw.Message))
-		}
+		err = raw.AddWatch(stream, create)
 	}
 	return stream, err
 }
@@ -156,7 +154,11 @@ func (r *run) follow(stream grpc.ClientStream) error {
 		}
 		now := time.Now().UnixNano()
 		var n int64
-		err := raw.Fields(m.Take(), func(number protowire.Number, event []byte, _ uint64) {
+		canceled := false
+		err := raw.Fields(m.Take(), func(number protowire.Number, event []byte, varint uint64) {
+			if number == canceledField {
+				canceled = varint != 0
+			}
 			if number != eventsField {
 				return
 			}
@@ -169,6 +171,9 @@ func (r *run) follow(stream grpc.ClientStream) error {
 		})
 		if err != nil {
 			return err
+		}
+		if canceled {
+			return errors.New("the server canceled a watch")
 		}
 		if n > 0 && r.measuring.Load() {
 			r.delivered.Add(n)
@@ -184,6 +189,9 @@ func (r *run) sample(d time.Duration) {
 		r.samples = append(r.samples, d)
 	}
 }
+
+// canceledField is the protobuf field number of WatchResponse.Canceled.
+const canceledField = 4
 
 // The protobuf field numbers that lead from a WatchResponse to an event's value.
 const (

@@ -15,15 +15,25 @@ func Watch(ctx context.Context, conn *grpc.ClientConn, r *pb.WatchCreateRequest)
 	if err != nil {
 		return nil, err
 	}
-	if err := stream.SendMsg(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}); err != nil {
+	if err := AddWatch(stream, r); err != nil {
 		return nil, err
+	}
+	return stream, nil
+}
+
+// AddWatch adds a watch to a stream, and returns once the watch is created.
+//
+// REQUIRES: no other response arrives on the stream meanwhile.
+func AddWatch(stream grpc.ClientStream, r *pb.WatchCreateRequest) error {
+	if err := stream.SendMsg(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}); err != nil {
+		return err
 	}
 	var created pb.WatchResponse
 	if err := stream.RecvMsg(&created); err != nil {
-		return nil, err
+		return err
 	}
 	if !created.Created || created.Canceled {
-		return nil, fmt.Errorf("the watch of %s was refused: %s", r.Key, created.CancelReason)
+		return fmt.Errorf("the watch of %s was refused: %s", r.Key, created.CancelReason)
 	}
-	return stream, nil
+	return nil
 }
