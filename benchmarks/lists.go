@@ -71,8 +71,8 @@ func runListSet(ctx context.Context, t *turn, set listSet) (err error) {
 		return err
 	}
 	for _, method := range listing.Methods {
-		// Restart the server, so that memory left over from the previous method is not counted.
-		if err := errors.Join(server.Stop(), server[0].Start(ctx)); err != nil {
+		// Restart the member that serves the lists, so that memory left over from the previous method is not counted.
+		if err := errors.Join(server[0].Stop(), server[0].Start(ctx)); err != nil {
 			return err
 		}
 		if l.idle, err = idleMemory(server, settleTimeout); err != nil {
