@@ -67,13 +67,17 @@ func runGrowth(ctx context.Context, t *turn) error {
 func (t *turn) measureGrowth(
 	ctx context.Context, server process.Cluster, s sheet, row string, p workload.Population,
 ) error {
+	leader, err := server.Leader(ctx)
+	if err != nil {
+		return err
+	}
 	put, get := p.Loads()
 	one := sample{}
 	for _, l := range []struct {
 		workload.Load
 		cpu, p50 *metric
 	}{{put, putCPU, put50}, {get, getCPU, get50}} {
-		c := cell{p: t.plan, server: server, leader: server[0], load: l.Load, shape: growthShape}
+		c := cell{p: t.plan, server: server, leader: leader, load: l.Load, shape: growthShape}
 		c.profile = t.profileName(fmt.Sprintf("%s-%s-%s", s.name, row, l.Name))
 		measured, err := c.run(ctx)
 		if err != nil {
