@@ -5,15 +5,15 @@ package faults
 import (
 	"context"
 	"flag"
+	"fmt"
 	"io"
 	"maps"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/grpclog"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
@@ -22,28 +22,46 @@ import (
 
 // The settings of a run. Flags override environment variables.
 var (
-	durationFlag = flag.Duration("duration", envDuration("PEBBLEDASH_FAULTS_DURATION"), "how long to repeat each fault; 0 runs it once")
-	membersFlag  = flag.Int("members", int(envNumber("PEBBLEDASH_FAULTS_MEMBERS", 3)), "number of members: 1, 3 or 5")
-	peersFlag    = flag.Bool("peers", envNumber("PEBBLEDASH_FAULTS_PEERS", 0) != 0, "also run each fault against etcd")
-	shortFlag    = flag.Bool("short-logs", envNumber("PEBBLEDASH_SHORT_LOGS", 0) != 0, "keep logs so short that a member needs a snapshot after a brief absence")
-	clocksFlag   = flag.Bool("clocks", envNumber("PEBBLEDASH_FAULTS_CLOCKS", 0) != 0, "give the members clocks with different offsets and speeds; builds Pebbledash from this checkout")
+	durationFlag = flag.Duration("duration", 0, "how long to repeat each fault; 0 runs it once")
+	membersFlag  = flag.Int("members", 3, "number of members: 1, 3 or 5")
+	peersFlag    = flag.Bool("peers", false, "also run each fault against etcd")
+	shortFlag    = flag.Bool("short-logs", false, "keep logs so short that a member needs a snapshot after a brief absence")
+	clocksFlag   = flag.Bool("clocks", false, "give the members clocks with different offsets and speeds; builds Pebbledash from this checkout")
 	seedFlag     = flag.Uint64("seed", 0, "random seed of the load; 0 uses the default seed")
 )
 
-func envDuration(name string) time.Duration {
-	d, err := time.ParseDuration(os.Getenv(name))
-	if err != nil {
-		return 0
-	}
-	return d
+// flagVariables maps a flag to the environment variable that sets it.
+var flagVariables = map[string]string{
+	"duration":   "PEBBLEDASH_FAULTS_DURATION",
+	"members":    "PEBBLEDASH_FAULTS_MEMBERS",
+	"peers":      "PEBBLEDASH_FAULTS_PEERS",
+	"short-logs": "PEBBLEDASH_SHORT_LOGS",
+	"clocks":     "PEBBLEDASH_FAULTS_CLOCKS",
 }
 
-func envNumber(name string, otherwise uint64) uint64 {
-	n, err := strconv.ParseUint(os.Getenv(name), 10, 64)
-	if err != nil {
-		return otherwise
+// setFlagsFromEnv sets each flag whose environment variable is not empty.
+func setFlagsFromEnv(flags *flag.FlagSet, getenv func(string) string) error {
+	for name, variable := range flagVariables {
+		if value := getenv(variable); value != "" {
+			if err := flags.Set(name, value); err != nil {
+				return fmt.Errorf("invalid value %q for %s: %w", value, variable, err)
+			}
+		}
 	}
-	return n
+	return nil
+}
+
+func TestFlagsFromEnv(t *testing.T) {
+	flags := flag.NewFlagSet("", flag.ContinueOnError)
+	flags.Duration("duration", 0, "")
+	peers := flags.Bool("peers", false, "")
+	env := map[string]string{"PEBBLEDASH_FAULTS_PEERS": "true"}
+	getenv := func(name string) string { return env[name] }
+	require.NoError(t, setFlagsFromEnv(flags, getenv))
+	require.True(t, *peers)
+
+	env["PEBBLEDASH_FAULTS_DURATION"] = "120"
+	require.ErrorContains(t, setFlagsFromEnv(flags, getenv), `invalid value "120" for PEBBLEDASH_FAULTS_DURATION`)
 }
 
 // rows collects the results for the summary that TestMain prints. It needs no lock, because the tests do not run in
@@ -51,6 +69,10 @@ func envNumber(name string, otherwise uint64) uint64 {
 var rows []row
 
 func TestMain(m *testing.M) {
+	if err := setFlagsFromEnv(flag.CommandLine, os.Getenv); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(2)
+	}
 	flag.Parse()
 	// Silence gRPC, which would log each killed server.
 	grpclog.SetLoggerV2(grpclog.NewLoggerV2(io.Discard, io.Discard, io.Discard))
