@@ -2,11 +2,8 @@ package backups
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"log/slog"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -235,13 +232,9 @@ func TestGapsAndLines(t *testing.T) {
 	require.Contains(t, r.Run(t, "restore", "--at=now", "--line="+spans[0].Line, "-n", "shop"), "white")
 	r.Run(t, "verify")
 	for path, want := range map[string]string{"/metrics": "pebbledash_backup_gaps_total 2\n", "/readyz": "ok"} {
-		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+addresses[0]+path, nil)
+		body, err := server.Fetch(t.Context(), nil, "http://"+addresses[0]+path)
 		require.NoError(t, err)
-		answer, err := http.DefaultClient.Do(request)
-		require.NoError(t, err)
-		body, err := io.ReadAll(answer.Body)
-		require.NoError(t, errors.Join(err, answer.Body.Close()))
-		require.Contains(t, string(body), want)
+		require.Contains(t, body, want)
 	}
 	log := f.End(t, syscall.SIGTERM)
 	require.Contains(t, log, "compacted some changes before they were backed up")

@@ -3,12 +3,10 @@
 package faults
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"fmt"
 	"maps"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,6 +15,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
 // These are the log messages that a witness looks for. They cover both Pebbledash and etcd.
@@ -155,21 +155,13 @@ const (
 func (c *cluster) groupMetrics(ctx context.Context, m *member) (map[string]map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.clientURL(m)+"/metrics", nil)
+	page, err := server.Fetch(ctx, nil, c.clientURL(m)+"/metrics")
 	if err != nil {
 		return nil, err
-	}
-	r, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return nil, err
-	}
-	defer r.Body.Close()
-	if r.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("%s: %s", req.URL, r.Status)
 	}
 	all := map[string]map[string]float64{}
-	for lines := bufio.NewScanner(r.Body); lines.Scan(); {
-		name, rest, _ := strings.Cut(lines.Text(), `{group="`)
+	for line := range strings.SplitSeq(page, "\n") {
+		name, rest, _ := strings.Cut(line, `{group="`)
 		group, value, ok := strings.Cut(rest, `"} `)
 		if !ok {
 			continue

@@ -8,7 +8,6 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"fmt"
-	"io"
 	"io/fs"
 	"net/http"
 	"os"
@@ -22,6 +21,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 )
 
@@ -176,14 +176,9 @@ func (c *audited) page(t *testing.T, path string) string {
 	require.NoError(t, err)
 	config := &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: x509.NewCertPool()}
 	config.RootCAs.AddCert(c.creds.ca)
-	r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+address(auditPort, len(c.store)-1)+path, nil)
+	body, err := server.Fetch(t.Context(), config, "https://"+address(auditPort, len(c.store)-1)+path)
 	require.NoError(t, err)
-	resp, err := (&http.Transport{TLSClientConfig: config, DisableKeepAlives: true}).RoundTrip(r)
-	require.NoError(t, err)
-	defer resp.Body.Close()
-	body, err := io.ReadAll(resp.Body)
-	require.NoError(t, err)
-	return string(body)
+	return body
 }
 
 // testTwoWriters lets two users write in turn with the same client program. They write so fast that some writes share a

@@ -3,10 +3,8 @@
 package kube
 
 import (
-	"bufio"
 	"context"
 	"fmt"
-	"net/http"
 	"os"
 	"os/exec"
 	"strconv"
@@ -17,6 +15,8 @@ import (
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
 // restoreRounds is the minimum number of times that a member is restored.
@@ -139,19 +139,13 @@ func (c *cluster) restores(t *testing.T, i int) int {
 // groupMetric returns a metric of member i, by group.
 func (c *cluster) groupMetric(t *testing.T, i int, name string) map[string]float64 {
 	t.Helper()
-	client := http.Client{Transport: &http.Transport{TLSClientConfig: c.storeTLS(t), DisableKeepAlives: true}}
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, c.endpoints(clientPort)[i]+"/metrics", nil)
+	page, err := server.Fetch(t.Context(), c.storeTLS(t), c.endpoints(clientPort)[i]+"/metrics")
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := client.Do(req)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = r.Body.Close() }()
 	all := map[string]float64{}
-	for lines := bufio.NewScanner(r.Body); lines.Scan(); {
-		rest, ok := strings.CutPrefix(lines.Text(), name+`{group="`)
+	for line := range strings.SplitSeq(page, "\n") {
+		rest, ok := strings.CutPrefix(line, name+`{group="`)
 		if !ok {
 			continue
 		}

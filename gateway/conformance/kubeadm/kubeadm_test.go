@@ -8,8 +8,6 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"net/http"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -234,21 +232,12 @@ func TestStaticPod(t *testing.T) {
 
 // probe sends an HTTP probe as the kubelet does. Any status from 200 to 399 is success.
 func probe(ctx context.Context, target string) error {
-	u, err := url.Parse(target)
+	status, _, err := server.Get(ctx, nil, target)
 	if err != nil {
 		return err
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), http.NoBody)
-	if err != nil {
-		return err
-	}
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode < 200 || resp.StatusCode >= 400 {
-		return fmt.Errorf("%s: %s", target, resp.Status)
+	if status < 200 || status >= 400 {
+		return fmt.Errorf("%s: status %d", target, status)
 	}
 	return nil
 }

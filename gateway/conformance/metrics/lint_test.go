@@ -1,7 +1,6 @@
 package metrics
 
 import (
-	"bytes"
 	"strings"
 	"testing"
 
@@ -32,7 +31,7 @@ func testLint(t *testing.T, scrapes []scrape) {
 	t.Helper()
 	met := map[string]bool{}
 	for _, s := range scrapes {
-		problems, err := promlint.New(bytes.NewReader(s.text)).Lint()
+		problems, err := promlint.New(strings.NewReader(s.text)).Lint()
 		require.NoError(t, err)
 		for _, p := range problems {
 			met[p.Metric] = true

@@ -1,12 +1,10 @@
 package metrics
 
 import (
-	"bytes"
 	"context"
 	"flag"
-	"io"
-	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -28,20 +26,16 @@ const steadyLeader = "--election-timeout=5000"
 
 // scrape is one member's /metrics.
 type scrape struct {
-	text     []byte
+	text     string
 	families map[string]*dto.MetricFamily
 }
 
 func read(t *testing.T, s *server.Server) scrape {
 	t.Helper()
-	resp, err := http.Get(s.Endpoint() + "/metrics")
-	require.NoError(t, err)
-	defer func() { require.NoError(t, resp.Body.Close()) }()
-	require.Equal(t, http.StatusOK, resp.StatusCode)
-	text, err := io.ReadAll(resp.Body)
+	text, err := server.Fetch(t.Context(), nil, s.Endpoint()+"/metrics")
 	require.NoError(t, err)
 	parser := expfmt.NewTextParser(model.LegacyValidation)
-	families, err := parser.TextToMetricFamilies(bytes.NewReader(text))
+	families, err := parser.TextToMetricFamilies(strings.NewReader(text))
 	require.NoError(t, err)
 	return scrape{text, families}
 }

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -232,17 +232,18 @@ func (c *cluster) promote(ctx context.Context, by []*member, m *member) error {
 // hasLeader is the metric that reports whether a member knows a leader.
 const hasLeader = "etcd_server_has_leader"
 
-// isSet reports whether a member's metric has the value 1. ok is false if the member does not answer.
+// isSet reports whether a member's metric has the value 1. ok is false if the member does not serve its metrics.
 func (c *cluster) isSet(ctx context.Context, m *member, metric string) (is, ok bool) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, m.metrics+"/metrics", http.NoBody)
-	require.NoError(c.t, err)
-	resp, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return false, false
-	}
-	defer resp.Body.Close()
-	page, err := io.ReadAll(resp.Body)
-	return strings.Contains(string(page), "\n"+metric+" 1\n"), err == nil
+	page, err := server.Fetch(ctx, nil, m.metrics+"/metrics")
+	return strings.Contains(page, "\n"+metric+" 1\n"), err == nil
+}
+
+// An error page must not count as the metrics of a member that has no leader.
+func TestErrorPageIsNotMetrics(t *testing.T) {
+	pages := httptest.NewServer(http.NotFoundHandler())
+	defer pages.Close()
+	_, ok := (&cluster{t: t}).isSet(t.Context(), &member{metrics: pages.URL}, hasLeader)
+	require.False(t, ok)
 }
 
 // read reads all keys linearizably from m, and returns the revision of each key.

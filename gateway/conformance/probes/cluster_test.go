@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"math"
-	"net/http"
 	"path/filepath"
 	"sync"
 	"testing"
@@ -159,16 +158,8 @@ func (c *cluster) put(m *member, chunks int) int64 {
 
 // probe fetches path from the member, and returns the HTTP status code, or 0 if there is no response.
 func (m *member) probe(ctx context.Context, path string) int {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, m.probeURL+path, http.NoBody)
-	if err != nil {
-		return 0
-	}
-	res, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return 0
-	}
-	defer res.Body.Close()
-	return res.StatusCode
+	status, _, _ := server.Get(ctx, nil, m.probeURL+path)
+	return status
 }
 
 // expect checks the status codes of m's /livez, /readyz and /health.

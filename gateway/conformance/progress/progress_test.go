@@ -3,8 +3,6 @@ package progress
 import (
 	"context"
 	"fmt"
-	"io"
-	"net/http"
 	"regexp"
 	"sync"
 	"testing"
@@ -107,13 +105,8 @@ func TestProgress(t *testing.T) {
 func awaitPeers(ctx context.Context, t *testing.T, m *server.Server, n int) {
 	t.Helper()
 	active := regexp.MustCompile(`(?m)^etcd_network_active_peers\{.*\} 1$`)
-	require.NoError(t, wait.PollUntilContextCancel(ctx, 10*time.Millisecond, true, func(context.Context) (bool, error) {
-		resp, err := http.Get(m.Endpoint() + "/metrics")
-		if err != nil {
-			return false, err
-		}
-		defer resp.Body.Close()
-		metrics, err := io.ReadAll(resp.Body)
-		return len(active.FindAll(metrics, -1)) == n, err
+	require.NoError(t, wait.PollUntilContextCancel(ctx, 10*time.Millisecond, true, func(ctx context.Context) (bool, error) {
+		metrics, err := server.Fetch(ctx, nil, m.Endpoint()+"/metrics")
+		return len(active.FindAllString(metrics, -1)) == n, err
 	}))
 }

@@ -22,6 +22,7 @@
 //	process*.go   the child process, its signals and its exit
 //	logfile.go    the log file, and detection of the ready line
 //	logs.go       flags that control how soon raft logs are truncated
+//	http.go       Get and Fetch, which read an HTTP page
 //	watchers.go   AwaitWatchers, which waits until a member has n watches
 //
 // # Invariants

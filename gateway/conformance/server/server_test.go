@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -132,12 +131,8 @@ func TestTarget(t *testing.T) {
 
 	health := func() {
 		t.Helper()
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, s.Endpoint()+"/health", http.NoBody)
+		_, err := Fetch(t.Context(), nil, s.Endpoint()+"/health")
 		require.NoError(t, err)
-		resp, err := http.DefaultClient.Do(req)
-		require.NoError(t, err)
-		require.Equal(t, http.StatusOK, resp.StatusCode)
-		require.NoError(t, resp.Body.Close())
 	}
 	health()
 	require.NoError(t, s.Kill())

@@ -1,10 +1,8 @@
 package server
 
 import (
-	"bytes"
 	"fmt"
-	"io"
-	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -18,15 +16,10 @@ import (
 // Cancelling between the two steps can leave the key behind.
 func AwaitWatchers(tb testing.TB, endpoint string, n int) {
 	tb.Helper()
-	want := fmt.Appendf(nil, "\netcd_debugging_mvcc_watcher_total %d\n", n)
+	want := fmt.Sprintf("\netcd_debugging_mvcc_watcher_total %d\n", n)
 	require.EventuallyWithT(tb, func(c *assert.CollectT) {
-		req, err := http.NewRequestWithContext(tb.Context(), http.MethodGet, endpoint+"/metrics", http.NoBody)
+		metrics, err := Fetch(tb.Context(), nil, endpoint+"/metrics")
 		require.NoError(c, err)
-		resp, err := http.DefaultClient.Do(req)
-		require.NoError(c, err)
-		defer resp.Body.Close()
-		metrics, err := io.ReadAll(resp.Body)
-		require.NoError(c, err)
-		require.True(c, bytes.Contains(metrics, want), "the server does not have %d watches", n)
+		require.True(c, strings.Contains(metrics, want), "the server does not have %d watches", n)
 	}, time.Minute, 10*time.Millisecond)
 }

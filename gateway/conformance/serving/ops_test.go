@@ -22,14 +22,9 @@ func TestMain(m *testing.M) {
 
 func get(t *testing.T, url string) (code int, body string) {
 	t.Helper()
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url, http.NoBody)
+	code, body, err := server.Get(t.Context(), nil, url)
 	require.NoError(t, err)
-	resp, err := http.DefaultClient.Do(req)
-	require.NoError(t, err)
-	defer resp.Body.Close()
-	b, err := io.ReadAll(resp.Body)
-	require.NoError(t, err)
-	return resp.StatusCode, string(b)
+	return code, body
 }
 
 // Each page answers as documented, on the metrics listener and on a client port.

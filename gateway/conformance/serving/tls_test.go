@@ -3,10 +3,7 @@ package serving
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"net/url"
 	"os"
 	"strings"
@@ -339,15 +336,10 @@ func TestAutoTLS(t *testing.T) {
 	cfg, ops := secureConfig(t, folder(t.TempDir()))
 	cfg.Args = []string{"--auto-tls", "--peer-auto-tls", "--listen-metrics-urls=" + ops}
 	s := server.Run(t, cfg)
-	anyServer := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}}
 	for _, endpoint := range []string{s.Endpoint(), ops} {
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, endpoint+"/health", http.NoBody)
+		health, err := server.Fetch(t.Context(), &tls.Config{InsecureSkipVerify: true}, endpoint+"/health")
 		require.NoError(t, err)
-		resp, err := anyServer.Do(req)
-		require.NoError(t, err)
-		out, err := io.ReadAll(resp.Body)
-		require.NoError(t, errors.Join(err, resp.Body.Close()))
-		require.JSONEq(t, `{"health":"true","reason":""}`, string(out))
+		require.JSONEq(t, `{"health":"true","reason":""}`, health)
 	}
 	require.NoError(t, put(t, s.Endpoint(), &tls.Config{InsecureSkipVerify: true}))
 	pem, err := os.ReadFile(s.DataDir() + "/fixtures/client/cert.pem")

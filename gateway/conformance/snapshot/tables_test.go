@@ -2,8 +2,6 @@ package snapshot
 
 import (
 	"fmt"
-	"io"
-	"net/http"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -25,16 +23,11 @@ import (
 // compactedBytes returns the number of bytes that a member's LSM compactions have written.
 func compactedBytes(t *testing.T, url string) float64 {
 	t.Helper()
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, url+"/metrics", http.NoBody)
+	page, err := server.Fetch(t.Context(), nil, url+"/metrics")
 	require.NoError(t, err)
-	resp, err := http.DefaultClient.Do(req)
-	require.NoError(t, err)
-	defer resp.Body.Close()
-	page, err := io.ReadAll(resp.Body)
-	require.NoError(t, err)
-	m := regexp.MustCompile(`(?m)^pebbledash_engine_compacted_bytes_total\{database="state"\} (.*)$`).FindSubmatch(page)
+	m := regexp.MustCompile(`(?m)^pebbledash_engine_compacted_bytes_total\{database="state"\} (.*)$`).FindStringSubmatch(page)
 	require.NotNil(t, m)
-	n, err := strconv.ParseFloat(string(m[1]), 64)
+	n, err := strconv.ParseFloat(m[1], 64)
 	require.NoError(t, err)
 	return n
 }
