@@ -58,7 +58,7 @@ func TestCluster(t *testing.T) {
 	if os.Getenv(server.TargetVariable) == string(server.Etcd) {
 		t.Skip("etcd may refuse a read that a revocation overtakes for its old revision")
 	}
-	members := server.RunCluster(t, server.Config{Binary: target(t), Args: []string{"--bcrypt-cost=4"}}, 3)
+	members := server.RunCluster(t, server.Config{Binary: server.Program(t).Path, Args: []string{"--bcrypt-cost=4"}}, 3)
 	conns := make([]*grpc.ClientConn, len(members))
 	for i, m := range members {
 		conns[i] = dial(t, m, nil)

@@ -27,7 +27,7 @@ func TestJWT(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts two servers")
 	}
-	binary, dir := target(t), t.TempDir()
+	binary, dir := server.Program(t).Path, t.TempDir()
 	secret := []byte("nobody knows")
 	file := filepath.Join(dir, "secret")
 	require.NoError(t, os.WriteFile(file, secret, 0o600))

@@ -51,15 +51,6 @@ func (c *caller) call(t *testing.T, what call) string {
 	return what.do(ctx, c.conn)
 }
 
-// target returns the program under test.
-func target(t *testing.T) string {
-	t.Helper()
-	binary, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, binary.Close()) })
-	return binary.Path
-}
-
 // dial connects to a member, in plain text if config is nil.
 func dial(t *testing.T, s *server.Server, config *tls.Config) *grpc.ClientConn {
 	t.Helper()
@@ -142,7 +133,7 @@ func TestMatrix(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts two servers")
 	}
-	binary := target(t)
+	binary := server.Program(t).Path
 	plain := server.Run(t, server.Config{Binary: binary, Args: []string{"--bcrypt-cost=4"}})
 	ca, err := certs.New(t.TempDir(), "authority")
 	require.NoError(t, err)

@@ -22,9 +22,8 @@ func TestSession(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds etcdctl where it is not cached")
 	}
-	s := server.Run(t, server.Config{Binary: target(t), Args: []string{"--bcrypt-cost=4"}})
-	ctl, err := server.ResolvePeer(t.Context(), "etcdctl")
-	require.NoError(t, err)
+	s := server.Run(t, server.Config{Binary: server.Program(t).Path, Args: []string{"--bcrypt-cost=4"}})
+	ctl := server.Peer(t, "etcdctl")
 	run := func(t *testing.T, line, stdin string) string {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/backup/s3"
@@ -185,7 +186,7 @@ func testCredentials(t *testing.T, b *Bucket) {
 		return filepath.Join(home, name)
 	}
 	const noInstance, accepted = "AWS_EC2_METADATA_DISABLED=true", "is not a backup repository"
-	r := Repository{program(t), []string{"--repository=s3://" + BucketName + "/none", "--s3-endpoint=" + b.URL}}
+	r := Repository{server.PebbledashOnly(t).Path, []string{"--repository=s3://" + BucketName + "/none", "--s3-endpoint=" + b.URL}}
 	for _, c := range []struct {
 		want string
 		env  []string

@@ -16,7 +16,7 @@ import (
 // the base of an incremental backup.
 func TestBackupDuringCorruptAlarm(t *testing.T) {
 	t.Parallel()
-	members, err := server.StartCluster(t.Context(), server.Config{Binary: program(t), DataDir: filepath.Join(t.TempDir(), "data")}, 2)
+	members, err := server.StartCluster(t.Context(), server.Config{Binary: server.PebbledashOnly(t).Path, DataDir: filepath.Join(t.TempDir(), "data")}, 2)
 	require.NoError(t, err)
 	for _, m := range members {
 		t.Cleanup(func() { _ = m.Kill() })
@@ -28,7 +28,7 @@ func TestBackupDuringCorruptAlarm(t *testing.T) {
 		&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: put.Header.MemberId, Alarm: pb.AlarmType_CORRUPT})
 	require.NoError(t, err)
 
-	r := Repository{program(t), []string{"--repository=" + t.TempDir()}}
+	r := Repository{server.PebbledashOnly(t).Path, []string{"--repository=" + t.TempDir()}}
 	create := func(endpoints string) string {
 		out, err := r.Command(t.Context(), "create", "-w", "json", "--endpoints="+endpoints).Output()
 		require.NoError(t, err)

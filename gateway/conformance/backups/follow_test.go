@@ -28,17 +28,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
 
-func program(t *testing.T) string {
-	t.Helper()
-	b, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	if b.Target != server.Pebbledash {
-		t.Skip("applies only to Pebbledash")
-	}
-	t.Cleanup(func() { require.NoError(t, b.Close()) })
-	return b.Path
-}
-
 func connect(t *testing.T, cfg clientv3.Config, members ...*server.Server) *clientv3.Client {
 	t.Helper()
 	cfg.Logger = zap.NewNop()
@@ -85,11 +74,11 @@ func load(ctx context.Context, c *clientv3.Client) {
 // and compares the results with the cluster's history. Finally, it restores the cluster after the loss of all members.
 func testFollow(t *testing.T, b *Bucket) {
 	t.Helper()
-	members := server.RunCluster(t, server.Config{Binary: program(t), Args: []string{WholeHistory}}, 3)
+	members := server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path, Args: []string{WholeHistory}}, 3)
 	witness := connect(t, clientv3.Config{}, members[2])
 	proxy := b.NewProxy(t)
 	proxy.Start()
-	r := NewRepository(t, program(t), b.URL)
+	r := NewRepository(t, server.PebbledashOnly(t).Path, b.URL)
 	follow := func(more ...string) *Follower {
 		return r.At(proxy.URL).Follow(t, append(more, "--interval=200ms", "--incremental-every=3s", "--full-every=9s",
 			"--endpoints="+members[0].Endpoint()+","+members[1].Endpoint()+","+members[2].Endpoint())...)
@@ -168,7 +157,7 @@ func testFollow(t *testing.T, b *Bucket) {
 // TestGapsAndLines runs "backup follow" on a member with authentication, and stores the backups in a directory. The
 // follower falls behind a compaction, and then the member is restored to an earlier moment.
 func TestGapsAndLines(t *testing.T) {
-	member := server.Run(t, server.Config{Binary: program(t), Args: []string{"--bcrypt-cost=4"}})
+	member := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path, Args: []string{"--bcrypt-cost=4"}})
 	c := connect(t, clientv3.Config{}, member)
 	_, err := c.UserAdd(t.Context(), "root", SecretKey)
 	require.NoError(t, err)
@@ -178,7 +167,7 @@ func TestGapsAndLines(t *testing.T) {
 	require.NoError(t, err)
 	root := clientv3.Config{Username: "root", Password: SecretKey}
 	c = connect(t, root, member)
-	r := Repository{program(t), []string{"--repository=" + t.TempDir()}}
+	r := Repository{server.PebbledashOnly(t).Path, []string{"--repository=" + t.TempDir()}}
 	addresses, err := ports.Free(1)
 	require.NoError(t, err)
 	follow := func() *Follower {
@@ -245,9 +234,9 @@ func TestGapsAndLines(t *testing.T) {
 // If someone removes all backups on which its segments build, "backup follow" takes a new backup ahead of schedule.
 func TestLineIsRemoved(t *testing.T) {
 	t.Parallel()
-	member := server.Run(t, server.Config{Binary: program(t)})
+	member := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path})
 	c, dir := connect(t, clientv3.Config{}, member), t.TempDir()
-	r := Repository{program(t), []string{"--repository=" + dir}}
+	r := Repository{server.PebbledashOnly(t).Path, []string{"--repository=" + dir}}
 	f := r.Follow(t, "--endpoints="+member.Endpoint(), "--interval=20ms", "--keep-within=0", "--keep-hourly=0", "--keep-daily=0", "--keep-weekly=0")
 	r.WaitFor(t, mustPut(t, c, "k", "before"))
 	manifests, err := filepath.Glob(filepath.Join(dir, "backups", "*.json"))
@@ -261,7 +250,7 @@ func TestLineIsRemoved(t *testing.T) {
 
 // "backup follow" falls behind while the repository's disk is full. Afterwards it must catch up without a gap.
 func TestFullDisk(t *testing.T) {
-	member := server.Run(t, server.Config{Binary: program(t)})
+	member := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path})
 	c, dir, registry := connect(t, clientv3.Config{}, member), filepath.Join(t.TempDir(), "r"), prometheus.NewRegistry()
 	var full atomic.Bool
 	disk := engine.WrapFaulty(engine.OSFS(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -282,7 +271,7 @@ func TestFullDisk(t *testing.T) {
 	defer stop()
 	done := make(chan error, 1)
 	go func() { done <- follower.Run(ctx) }()
-	r := Repository{program(t), []string{"--repository=" + dir}}
+	r := Repository{server.PebbledashOnly(t).Path, []string{"--repository=" + dir}}
 	r.WaitFor(t, mustPut(t, c, "before", ""))
 
 	full.Store(true)

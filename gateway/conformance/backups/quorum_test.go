@@ -24,7 +24,7 @@ func TestBackupWithoutQuorum(t *testing.T) {
 	var starting sync.WaitGroup
 	for i := range members {
 		cfg := server.Config{
-			Binary: program(t), Name: server.MemberName(i), PeerURL: urls[i], InitialCluster: server.InitialCluster(urls),
+			Binary: server.PebbledashOnly(t).Path, Name: server.MemberName(i), PeerURL: urls[i], InitialCluster: server.InitialCluster(urls),
 			DataDir: filepath.Join(t.TempDir(), "data"),
 		}
 		starting.Go(func() { members[i], errs[i] = server.Start(t.Context(), cfg) })
@@ -35,11 +35,11 @@ func TestBackupWithoutQuorum(t *testing.T) {
 	revision := mustPut(t, connect(t, clientv3.Config{}, members[0]), "k", "v")
 	require.NoError(t, members[1].Kill())
 
-	found, err := exec.CommandContext(t.Context(), program(t), "find", "v", "--consistency=s", "--endpoints="+members[0].Endpoint()).CombinedOutput()
+	found, err := exec.CommandContext(t.Context(), server.PebbledashOnly(t).Path, "find", "v", "--consistency=s", "--endpoints="+members[0].Endpoint()).CombinedOutput()
 	require.NoError(t, err, "a serializable search needs no quorum: %s", found)
 
 	dir := t.TempDir()
-	r := Repository{program(t), []string{"--repository=" + dir}}
+	r := Repository{server.PebbledashOnly(t).Path, []string{"--repository=" + dir}}
 	out, err := r.Command(t.Context(), "create", "--endpoints="+members[0].Endpoint()).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	require.Contains(t, string(out), "may lack the newest writes")

@@ -44,11 +44,8 @@ func TestScripts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts dozens of members")
 	}
-	binary, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, binary.Close()) })
-	ctl, err := server.ResolvePeer(t.Context(), "etcdctl")
-	require.NoError(t, err)
+	binary := server.Program(t)
+	ctl := server.Peer(t, "etcdctl")
 	scripts, err := filepath.Glob("testdata/*.txt")
 	require.NoError(t, err)
 	for _, path := range scripts {

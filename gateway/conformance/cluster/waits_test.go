@@ -26,10 +26,7 @@ func program(t *testing.T) *server.Binary {
 		t.Skip("starts a cluster")
 	}
 	t.Parallel()
-	binary, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, binary.Close()) })
-	return binary
+	return server.Program(t)
 }
 
 func clientOf(t *testing.T, s *server.Server) *clientv3.Client {

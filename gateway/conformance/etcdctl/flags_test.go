@@ -18,8 +18,7 @@ func TestFlagsOfEtcd(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds etcd where it is not cached")
 	}
-	etcd, err := server.ResolvePeer(t.Context(), "etcd")
-	require.NoError(t, err)
+	etcd := server.Peer(t, "etcd")
 	help, err := exec.CommandContext(t.Context(), etcd.Path, "--help").CombinedOutput()
 	require.NoError(t, err)
 	var flags []string

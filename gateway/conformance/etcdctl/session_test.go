@@ -27,11 +27,8 @@ func TestSession(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds etcdctl where it is not cached")
 	}
-	binary, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	defer func() { require.NoError(t, binary.Close()) }()
-	ctl, err := server.ResolvePeer(t.Context(), "etcdctl")
-	require.NoError(t, err)
+	binary := server.Program(t)
+	ctl := server.Peer(t, "etcdctl")
 	s := server.Run(t, server.Config{Binary: binary.Path})
 	run := func(t *testing.T, line, stdin string) string {
 		t.Helper()

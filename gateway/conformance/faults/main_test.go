@@ -3,7 +3,6 @@
 package faults
 
 import (
-	"context"
 	"flag"
 	"fmt"
 	"io"
@@ -84,25 +83,13 @@ func TestMain(m *testing.M) {
 // programs returns the programs under test.
 func programs(t *testing.T) []*server.Binary {
 	t.Helper()
-	under, err := server.Resolve(context.Background())
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := under.Close(); err != nil {
-			t.Error(err)
-		}
-	})
+	under := server.Program(t)
 	if *clocksFlag && under.Target == server.Pebbledash {
 		under = withClocks(t)
 	}
 	all := []*server.Binary{under}
 	if *peersFlag && under.Target != server.Etcd {
-		etcd, err := server.ResolvePeer(context.Background(), "etcd")
-		if err != nil {
-			t.Fatal(err)
-		}
-		all = append(all, etcd)
+		all = append(all, server.Peer(t, "etcd"))
 	}
 	return all
 }

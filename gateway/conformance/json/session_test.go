@@ -50,9 +50,7 @@ const patience = 30 * time.Second
 // brackets. The placeholders <lease> and <token> stand for the last lease and the last token seen, and may
 // also be used in requests.
 func TestSessions(t *testing.T) {
-	binary, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, binary.Close()) })
+	binary := server.Program(t)
 	scripts, err := filepath.Glob("testdata/*.txt")
 	require.NoError(t, err)
 	require.NotEmpty(t, scripts)

@@ -57,7 +57,7 @@ func TestMove(t *testing.T) {
 		t.Skipf("copies gigabytes: use `make kube-move`, or set %s=1 and %s", envRun, envMove)
 	}
 	m := newMove(t)
-	old := m.serve(t, peerProgram(t, "etcd"), 0, "--unsafe-no-fsync")
+	old := m.serve(t, server.Peer(t, "etcd").Path, 0, "--unsafe-no-fsync")
 	m.timed("etcd: filling", func() { m.fill(t, old) })
 	m.useStore(t, old)
 	waitFor(t, "the namespace", func() bool {
@@ -102,13 +102,6 @@ func newMove(t *testing.T) *move {
 	c.api = newAPI(apiURL, admin, c.creds.ca)
 	t.Cleanup(func() { t.Logf("\n%s", c.report) })
 	return &move{cluster: c, megabytes: stormSize(t, envMove, 0)}
-}
-
-func peerProgram(t *testing.T, name string) string {
-	t.Helper()
-	b, err := server.ResolvePeer(t.Context(), name)
-	require.NoError(t, err)
-	return b.Path
 }
 
 func runProgram(t *testing.T, program string, args ...string) {
@@ -290,14 +283,14 @@ func (m *move) goBack(t *testing.T, ours *movedStore) (etcd *movedStore) {
 	m.timed("back: without kube-apiserver", func() {
 		file := filepath.Join(m.dir, "back.db")
 		m.timed("back: snapshot save", func() {
-			runProgram(t, peerProgram(t, "etcdctl"), "--endpoints="+ours.url, "snapshot", "save", file)
+			runProgram(t, server.Peer(t, "etcdctl").Path, "--endpoints="+ours.url, "snapshot", "save", file)
 		})
 		_, flags := m.identity(2)
 		m.timed("back: etcdutl snapshot restore", func() {
-			runProgram(t, peerProgram(t, "etcdutl"), append([]string{"snapshot", "restore", file}, flags...)...)
+			runProgram(t, server.Peer(t, "etcdutl").Path, append([]string{"snapshot", "restore", file}, flags...)...)
 		})
 		require.NoError(t, os.Remove(file))
-		etcd = m.serve(t, peerProgram(t, "etcd"), 2)
+		etcd = m.serve(t, server.Peer(t, "etcd").Path, 2)
 		var both errgroup.Group
 		both.Go(func() (err error) { want, err = ours.client.HashKV(t.Context(), ours.url, last); return err })
 		both.Go(func() (err error) { got, err = etcd.client.HashKV(t.Context(), etcd.url, last); return err })

@@ -141,9 +141,7 @@ func TestStaticPod(t *testing.T) {
 		t.Skip("reads kubeadm's source")
 	}
 	m := readManifest(t)
-	binary, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	defer func() { require.NoError(t, binary.Close()) }()
+	binary := server.Program(t)
 
 	folder := t.TempDir()
 	ca, err := certs.New(folder, "etcd-ca")

@@ -60,9 +60,7 @@ func TestWithKubeadm(t *testing.T) {
 		require.NoError(t, err, "%s: %s", args, out)
 		return string(out)
 	}
-	binary, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	defer func() { require.NoError(t, binary.Close()) }()
+	binary := server.Program(t)
 	root := t.TempDir()
 	require.NoError(t, os.Chmod(filepath.Dir(root), 0o755))
 	run("install", binary.Path, root+"/pebbledash")

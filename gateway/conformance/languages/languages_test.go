@@ -11,9 +11,7 @@ import (
 )
 
 func TestClients(t *testing.T) {
-	binary, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	defer func() { require.NoError(t, binary.Close()) }()
+	binary := server.Program(t)
 	for name, c := range map[string]struct {
 		// checkInstalled is a command that succeeds if the client library is installed.
 		checkInstalled, run []string

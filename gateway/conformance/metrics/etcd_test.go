@@ -60,8 +60,7 @@ func testEtcd(t *testing.T, scrapes []scrape) {
 	t.Helper()
 	ours := describe(scrapes)
 	if *rewrite {
-		etcd, err := server.ResolvePeer(t.Context(), "etcd")
-		require.NoError(t, err)
+		etcd := server.Peer(t, "etcd")
 		var b strings.Builder
 		b.WriteString("# What /metrics of etcd 3.7.4 has: one member, and three. go test ./gateway/conformance/metrics -rewrite\n")
 		theirs := describe(append(runAndScrape(t, etcd, 3), runAndScrape(t, etcd, 1)...))

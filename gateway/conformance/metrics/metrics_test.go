@@ -106,21 +106,10 @@ func use(t *testing.T, m *server.Server) {
 	}
 }
 
-func resolve(t *testing.T) *server.Binary {
-	t.Helper()
-	b, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, b.Close()) })
-	if b.Target == server.Etcd {
-		t.Skip("the test applies only to Pebbledash")
-	}
-	return b
-}
-
 // As in etcd, a follower's own metrics count the writes sent to it: as pending while they wait, and as failed
 // when they fail.
 func TestFailedWrites(t *testing.T) {
-	members := server.RunCluster(t, server.Config{Binary: resolve(t).Path, Args: []string{steadyLeader}}, 3)
+	members := server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path, Args: []string{steadyLeader}}, 3)
 	is := func(m *server.Server, name string, want int) bool {
 		got, _ := value(read(t, m), "etcd_server_"+name, nil)
 		return int(got) == want
@@ -157,7 +146,7 @@ func TestFailedWrites(t *testing.T) {
 
 // TestMetrics starts a single member and a cluster of three, and runs all checks on their metrics.
 func TestMetrics(t *testing.T) {
-	binary := resolve(t)
+	binary := server.PebbledashOnly(t)
 	one, three := runAndScrape(t, binary, 1, "--group-quota-backend-bytes=events=1000000000")[0], runAndScrape(t, binary, 3, steadyLeader)
 	t.Run("etcd", func(t *testing.T) { testEtcd(t, append(three, one)) })
 	t.Run("mixin", func(t *testing.T) { testMixin(t, one, three) })

@@ -15,7 +15,7 @@ func TestReleasedMetrics(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds the released versions where they are not cached")
 	}
-	today := resolve(t)
+	today := server.PebbledashOnly(t)
 	is := describe(append(runAndScrape(t, today, 3), runAndScrape(t, today, 1)...))
 	server.EachRelease(t, func(t *testing.T, _ string, old *server.Binary) {
 		t.Helper()

@@ -119,7 +119,7 @@ func within(ctx context.Context, parent string) context.Context {
 // TestTracingConfigFile configures tracing with a file in kube-apiserver's format. The member must trace exactly the
 // requests that the client marks as sampled.
 func TestTracingConfigFile(t *testing.T) {
-	binary, to := resolve(t), newCollector(t)
+	binary, to := server.PebbledashOnly(t), newCollector(t)
 	file := filepath.Join(t.TempDir(), "tracing.yaml")
 	require.NoError(t, os.WriteFile(file, []byte("apiVersion: apiserver.config.k8s.io/v1\nkind: TracingConfiguration\nendpoint: "+to.addr+"\n"), 0o600))
 	m := server.Run(t, server.Config{Binary: binary.Path, Name: "a", Args: []string{"--tracing-config-file=" + file}, Env: []string{atOnce}})
@@ -153,9 +153,7 @@ func TestTracingConfigFile(t *testing.T) {
 // TestDistributedTracing checks the tracing flags and spans that Pebbledash shares with etcd. Set
 // PEBBLEDASH_CONFORMANCE_TARGET=etcd to run it against etcd.
 func TestDistributedTracing(t *testing.T) {
-	binary, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	defer func() { require.NoError(t, binary.Close()) }()
+	binary := server.Program(t)
 	to := newCollector(t)
 	m := server.Run(t, server.Config{Binary: binary.Path, Env: []string{atOnce}, Args: []string{
 		"--enable-distributed-tracing", "--distributed-tracing-address=" + to.addr,
@@ -163,7 +161,7 @@ func TestDistributedTracing(t *testing.T) {
 		"--distributed-tracing-sampling-rate=1000000",
 	}})
 	c := client(t, m)
-	_, err = c.Put(t.Context(), "k", "v")
+	_, err := c.Put(t.Context(), "k", "v")
 	require.NoError(t, err)
 	span, _ := to.call(t, putMethod)
 	require.Empty(t, span.ParentSpanId)
@@ -187,7 +185,7 @@ func attributes(s *tracepb.Span) []string {
 
 // TestTracesOfCluster traces a write and a linearizable read on a member that is not the sequencer.
 func TestTracesOfCluster(t *testing.T) {
-	binary, to := resolve(t), newCollector(t)
+	binary, to := server.PebbledashOnly(t), newCollector(t)
 	members := server.RunCluster(t, server.Config{Binary: binary.Path, Env: []string{atOnce}, Args: []string{
 		"--enable-distributed-tracing", "--distributed-tracing-address=" + to.addr, steadyLeader,
 	}}, 3)
@@ -213,7 +211,7 @@ func TestTracesOfCluster(t *testing.T) {
 
 // TestNoCollector enables tracing while the collector is down. The member must still serve requests, and stop in time.
 func TestNoCollector(t *testing.T) {
-	m := server.Run(t, server.Config{Binary: resolve(t).Path, Env: []string{atOnce}, Args: []string{
+	m := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path, Env: []string{atOnce}, Args: []string{
 		"--enable-distributed-tracing", "--distributed-tracing-address=127.0.0.1:1",
 		"--distributed-tracing-sampling-rate=1000000",
 	}})

@@ -25,9 +25,7 @@ func TestPages(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts clusters")
 	}
-	binary, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, binary.Close()) })
+	binary := server.Program(t)
 	if binary.Target == server.Etcd {
 		t.Skip("the pages are about Pebbledash; TestRollingRestartOfEtcd is the one for etcd")
 	}
@@ -56,8 +54,7 @@ func TestRollingRestartOfEtcd(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts clusters")
 	}
-	etcd, err := server.ResolvePeer(t.Context(), "etcd")
-	require.NoError(t, err)
+	etcd := server.Peer(t, "etcd")
 	runPage(t, etcd.Path, filepath.Join(pages, "rolling-restart.md"), false)
 }
 
@@ -76,8 +73,7 @@ func runPage(t *testing.T, program, file string, requireOutcome bool) {
 		blocks = append(readPage(t, filepath.Join(pages, "README.md")), blocks...)
 	}
 	for _, name := range []string{"etcd", "etcdctl", "etcdutl"} {
-		peer, err := server.ResolvePeer(t.Context(), name)
-		require.NoError(t, err)
+		peer := server.Peer(t, name)
 		require.NoError(t, os.Symlink(peer.Path, filepath.Join(m.root, "bin", name)))
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), pagePatience)

@@ -161,8 +161,7 @@ func TestOverviewWithReleasedMember(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it builds a released version")
 	}
-	old, err := server.ResolvePeer(t.Context(), "pebbledash-released-2")
-	require.NoError(t, err)
+	old := server.Peer(t, "pebbledash-released-2")
 	_, _, await := startThree(t, func(cfg *server.Config) { cfg.Binary = old.Path })
 	require.NotContains(t, await("m3: The member runs an older version"), "All is well")
 }

@@ -10,7 +10,6 @@ import (
 	"testing"
 	"text/tabwriter"
 
-	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc/grpclog"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
@@ -52,12 +51,7 @@ func (f *figures) include(o *figures) {
 
 // TestOutages runs the rounds; see doc.go.
 func TestOutages(t *testing.T) {
-	today, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, today.Close()) })
-	if today.Target != server.Pebbledash {
-		t.Skip("does not apply to etcd")
-	}
+	today := server.PebbledashOnly(t)
 	n := *rounds
 	if testing.Short() {
 		n = min(n, 1)
@@ -71,9 +65,7 @@ func TestOutages(t *testing.T) {
 				if testing.Short() {
 					t.Skip("may have to build the released version")
 				}
-				released, err := server.ResolvePeer(t.Context(), "pebbledash-released-2")
-				require.NoError(t, err)
-				before = released.Path
+				before = server.Peer(t, "pebbledash-released-2").Path
 			}
 			switch name {
 			case "today", "upgraded":

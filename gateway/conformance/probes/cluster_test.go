@@ -52,12 +52,11 @@ func newCluster(t *testing.T, size int, args ...string) *cluster {
 	if testing.Short() && size > 1 {
 		t.Skip("not in -short")
 	}
-	program, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, program.Close()) })
+	program := server.Program(t)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	t.Cleanup(cancel)
 	c := &cluster{t: t, ctx: ctx, program: program}
+	var err error
 	c.peers, err = server.FreeURLs(size)
 	require.NoError(t, err)
 	for range size {

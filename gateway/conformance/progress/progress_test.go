@@ -52,9 +52,7 @@ func (c *cache) await(t *testing.T, revision int64) {
 
 // TestProgress reads and watches at each member, while clients write to two raft groups.
 func TestProgress(t *testing.T) {
-	binary, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	defer binary.Close()
+	binary := server.Program(t)
 	if binary.Target == server.Etcd {
 		t.Skip("etcd reports progress only on request")
 	}

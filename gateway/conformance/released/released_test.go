@@ -29,12 +29,7 @@ func eachRelease(t *testing.T, test func(t *testing.T, old release, today string
 	if testing.Short() {
 		t.Skip("may have to build the released versions")
 	}
-	ours, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, ours.Close()) })
-	if ours.Target != server.Pebbledash {
-		t.Skip("does not apply to etcd")
-	}
+	ours := server.PebbledashOnly(t)
 	server.EachRelease(t, func(t *testing.T, name string, old *server.Binary) {
 		t.Helper()
 		t.Parallel()

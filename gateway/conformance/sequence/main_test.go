@@ -26,12 +26,8 @@ func programs(t *testing.T) (reference kind, under *server.Binary) {
 	if testing.Short() {
 		t.Skip("builds etcd where it is not cached")
 	}
-	etcd, err := server.ResolvePeer(t.Context(), "etcd")
-	require.NoError(t, err)
-	under, err = server.Resolve(t.Context())
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, under.Close()) })
-	return kind{name: "etcd", members: 1, args: []string{maxRequest, "--unsafe-no-fsync"}, binary: etcd.Path}, under
+	etcd := server.Peer(t, "etcd")
+	return kind{name: "etcd", members: 1, args: []string{maxRequest, "--unsafe-no-fsync"}, binary: etcd.Path}, server.Program(t)
 }
 
 // kinds are the systems that are compared with the reference, which is one member of etcd.

@@ -16,7 +16,7 @@
 //	binary.go     selection and build of the program under test
 //	server.go     one member: configuration, start, restart and stop
 //	cluster.go    clusters of several members, with free ports
-//	testing.go    the body of TestMain, and members for one test
+//	testing.go    the body of TestMain, and programs and members for one test
 //	temporary.go  a temporary member for Example functions
 //	program.go    child processes other than members
 //	process*.go   the child process, its signals and its exit

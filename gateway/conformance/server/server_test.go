@@ -124,9 +124,7 @@ func TestEnvironmentIsCleanOfEtcdsVariables(t *testing.T) {
 
 // TestTarget runs the program under test, instead of the fake member.
 func TestTarget(t *testing.T) {
-	bin, err := Resolve(t.Context())
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, bin.Close()) })
+	bin := Program(t)
 	s := Run(t, Config{Binary: bin.Path})
 
 	health := func() {
@@ -138,7 +136,7 @@ func TestTarget(t *testing.T) {
 	require.NoError(t, s.Kill())
 	require.NoError(t, s.Restart(t.Context()))
 	health()
-	_, err = s.Stop()
+	_, err := s.Stop()
 	require.NoError(t, err)
 	t.Logf("%s was ready after %v", bin.Path, s.StartDuration())
 }

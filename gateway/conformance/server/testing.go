@@ -29,6 +29,41 @@ func RunTests(m *testing.M, target **Binary) int {
 	return code
 }
 
+// Program returns the program under test; see [Resolve]. The Binary is closed when the test ends.
+func Program(tb testing.TB) *Binary {
+	tb.Helper()
+	binary, err := Resolve(tb.Context())
+	if err != nil {
+		tb.Fatal(err)
+	}
+	tb.Cleanup(func() {
+		if err := binary.Close(); err != nil {
+			tb.Error(err)
+		}
+	})
+	return binary
+}
+
+// PebbledashOnly is like Program, but skips the test if the program is etcd.
+func PebbledashOnly(tb testing.TB) *Binary {
+	tb.Helper()
+	binary := Program(tb)
+	if binary.Target != Pebbledash {
+		tb.Skip("applies only to Pebbledash")
+	}
+	return binary
+}
+
+// Peer is like [ResolvePeer], but fails the test if there is an error.
+func Peer(tb testing.TB, name string) *Binary {
+	tb.Helper()
+	binary, err := ResolvePeer(tb.Context(), name)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	return binary
+}
+
 // Run starts a member and kills it when the test ends. cfg.DataDir defaults to a fresh directory.
 //
 // A failed test prints the end of the member's log. `go test -artifacts` keeps the whole log.
@@ -101,11 +136,7 @@ func EachRelease(t *testing.T, test func(t *testing.T, name string, old *Binary)
 	t.Helper()
 	for _, name := range []string{"released", "released-2"} {
 		t.Run(name, func(t *testing.T) {
-			old, err := ResolvePeer(t.Context(), "pebbledash-"+name)
-			if err != nil {
-				t.Fatal(err)
-			}
-			test(t, name, old)
+			test(t, name, Peer(t, "pebbledash-"+name))
 		})
 	}
 }

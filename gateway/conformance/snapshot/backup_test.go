@@ -23,18 +23,6 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// ours returns the binary under test.
-func ours(t *testing.T) string {
-	t.Helper()
-	b, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	if b.Target != server.Pebbledash {
-		t.Skip("does not apply to etcd")
-	}
-	t.Cleanup(func() { require.NoError(t, b.Close()) })
-	return b.Path
-}
-
 // report is the output of "backup create -w json".
 type report struct {
 	ID         string `json:"id"`
@@ -92,7 +80,7 @@ func TestBackupRoundTrip(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts five members")
 	}
-	binary := ours(t)
+	binary := server.PebbledashOnly(t).Path
 	folder := t.TempDir()
 	dir := func(name string) string { return filepath.Join(folder, name) }
 	repository := dir("repository")
@@ -230,7 +218,7 @@ func TestBackupBesideWrites(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts four members")
 	}
-	binary := ours(t)
+	binary := server.PebbledashOnly(t).Path
 	folder := t.TempDir()
 	dir := func(name string) string { return filepath.Join(folder, name) }
 	repository := dir("repository")
@@ -297,7 +285,7 @@ func TestBackupIsIncremental(t *testing.T) {
 	if testing.Short() {
 		t.Skip("writes a large store")
 	}
-	binary := ours(t)
+	binary := server.PebbledashOnly(t).Path
 	folder := t.TempDir()
 	repository := filepath.Join(folder, "repository")
 	ps := places(t, 1)
@@ -377,7 +365,7 @@ func TestBackupKilled(t *testing.T) {
 	if testing.Short() {
 		t.Skip("kills processes")
 	}
-	binary := ours(t)
+	binary := server.PebbledashOnly(t).Path
 	folder := t.TempDir()
 	repository, data := filepath.Join(folder, "repository"), filepath.Join(folder, "source")
 	ps := places(t, 1)
@@ -448,7 +436,7 @@ func TestBackupKilled(t *testing.T) {
 
 // TestBackupDamage checks that each kind of damage has its own message.
 func TestBackupDamage(t *testing.T) {
-	binary := ours(t)
+	binary := server.PebbledashOnly(t).Path
 	folder := t.TempDir()
 	repository := filepath.Join(folder, "repository")
 	ps := places(t, 1)

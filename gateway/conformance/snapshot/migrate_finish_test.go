@@ -163,7 +163,7 @@ func TestFinishNeedsRoom(t *testing.T) {
 		kill, _ := m.start()
 		waitForText(t, m.output, " at revision 2")
 		// Also run the released version of "migrate finish". That version leaves the quota check to the member.
-		for _, m.binary = range []string{b.pebbledash, released(t)} {
+		for _, m.binary = range []string{b.pebbledash, server.Peer(t, "pebbledash-released").Path} {
 			out, err := m.finish()
 			require.Error(t, err, out)
 			require.Contains(t, out, flag)

@@ -51,8 +51,7 @@ func bumped(command []string, by int) []string {
 // byRelease returns a copy of command that runs the release at commit c6eac26 instead of the current version.
 func byRelease(t *testing.T, command []string) []string {
 	t.Helper()
-	old, err := server.ResolvePeer(t.Context(), "pebbledash-released-2")
-	require.NoError(t, err)
+	old := server.Peer(t, "pebbledash-released-2")
 	return append([]string{old.Path}, command[1:]...)
 }
 

@@ -15,14 +15,6 @@ import (
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
-// released returns the path of the first released version, built from git.
-func released(t *testing.T) string {
-	t.Helper()
-	b, err := server.ResolvePeer(t.Context(), "pebbledash-released")
-	require.NoError(t, err)
-	return b.Path
-}
-
 // TestReleasedData opens a data directory, a backup repository and a snapshot of each released version. Each
 // released version must also restore a backup and a snapshot of the current version.
 func TestReleasedData(t *testing.T) {
@@ -81,7 +73,7 @@ func TestReleasedDataAfterKill(t *testing.T) {
 	if testing.Short() {
 		t.Skip("may have to build the released versions")
 	}
-	today := ours(t)
+	today := server.PebbledashOnly(t).Path
 	server.EachRelease(t, func(t *testing.T, _ string, old *server.Binary) {
 		t.Helper()
 		one, dir := places(t, 1), filepath.Join(t.TempDir(), "data")
@@ -165,7 +157,7 @@ func TestRollingUpgrade(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts fourteen members")
 	}
-	today := ours(t)
+	today := server.PebbledashOnly(t).Path
 	server.EachRelease(t, func(t *testing.T, _ string, old *server.Binary) {
 		t.Helper()
 		testRollingUpgrade(t, today, old.Path)
@@ -244,7 +236,7 @@ func TestReleasedCommands(t *testing.T) {
 	if testing.Short() {
 		t.Skip("may have to build the released version")
 	}
-	today, old := ours(t), released(t)
+	today, old := server.PebbledashOnly(t).Path, server.Peer(t, "pebbledash-released").Path
 	for _, c := range []struct{ name, command, member string }{{"released", old, today}, {"today's", today, old}} {
 		t.Run(c.name, func(t *testing.T) {
 			from, to := places(t, 1), places(t, 1)

@@ -35,17 +35,9 @@ func resolve(t *testing.T) binaries {
 	if testing.Short() {
 		t.Skip("needs an etcd, which may have to be built")
 	}
-	ours, err := server.Resolve(t.Context())
-	require.NoError(t, err)
-	if ours.Target != server.Pebbledash {
-		t.Skip("compares Pebbledash with etcd, so the target must be Pebbledash")
-	}
-	t.Cleanup(func() { require.NoError(t, ours.Close()) })
-	b := binaries{pebbledash: ours.Path}
+	b := binaries{pebbledash: server.PebbledashOnly(t).Path}
 	for name, path := range map[string]*string{"etcd": &b.etcd, "etcdctl": &b.etcdctl, "etcdutl": &b.etcdutl} {
-		peer, err := server.ResolvePeer(t.Context(), name)
-		require.NoError(t, err)
-		*path = peer.Path
+		*path = server.Peer(t, name).Path
 	}
 	b.newestEtcdutl = b.etcdutl
 	if dir := os.Getenv("PEBBLEDASH_OLDER_ETCD"); dir != "" { // See older.sh.

@@ -82,7 +82,7 @@ func TestReleasedReadsTables(t *testing.T) {
 	if testing.Short() {
 		t.Skip("may have to build the released version")
 	}
-	today, old := ours(t), released(t)
+	today, old := server.PebbledashOnly(t).Path, server.Peer(t, "pebbledash-released").Path
 	ps, folder := places(t, 2), filepath.Join(t.TempDir(), "m")
 	// A long election timeout keeps the leader stable on a busy machine.
 	args := []string{"--memtable-mib=4", "--heartbeat-interval=500", "--election-timeout=5000"}
