@@ -12,13 +12,13 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
@@ -77,14 +77,7 @@ func (m *member) connect(t *testing.T) {
 // client connects to the member with etcd's own client library.
 func (m *member) client(t *testing.T) *clientv3.Client {
 	t.Helper()
-	c, err := clientv3.New(clientv3.Config{
-		Endpoints:   []string{m.Endpoint()},
-		DialTimeout: requestTimeout,
-		Logger:      zap.NewNop(),
-	})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, c.Close()) })
-	return c
+	return etcdclient.New(t, clientv3.Config{DialTimeout: requestTimeout}, m.Endpoint())
 }
 
 // within returns a context that expires after requestTimeout.

@@ -9,6 +9,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
@@ -21,7 +22,7 @@ func TestBackupDuringCorruptAlarm(t *testing.T) {
 	for _, m := range members {
 		t.Cleanup(func() { _ = m.Kill() })
 	}
-	c := connect(t, clientv3.Config{}, members[0])
+	c := etcdclient.New(t, clientv3.Config{}, members[0].Endpoint())
 	put, err := c.Put(t.Context(), "k", "v")
 	require.NoError(t, err)
 	_, err = pb.NewMaintenanceClient(c.ActiveConnection()).Alarm(t.Context(),

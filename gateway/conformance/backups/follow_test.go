@@ -17,9 +17,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
 	"github.com/pebbledash/pebbledash/gateway/backupclient"
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -27,18 +27,6 @@ import (
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
-
-func connect(t *testing.T, cfg clientv3.Config, members ...*server.Server) *clientv3.Client {
-	t.Helper()
-	cfg.Logger = zap.NewNop()
-	for _, m := range members {
-		cfg.Endpoints = append(cfg.Endpoints, m.Endpoint())
-	}
-	c, err := clientv3.New(cfg)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = c.Close() })
-	return c
-}
 
 func mustPut(t *testing.T, c *clientv3.Client, key, value string) int64 {
 	t.Helper()
@@ -75,7 +63,7 @@ func load(ctx context.Context, c *clientv3.Client) {
 func testFollow(t *testing.T, b *Bucket) {
 	t.Helper()
 	members := server.RunCluster(t, server.Config{Binary: server.PebbledashOnly(t).Path, Args: []string{WholeHistory}}, 3)
-	witness := connect(t, clientv3.Config{}, members[2])
+	witness := etcdclient.New(t, clientv3.Config{}, members[2].Endpoint())
 	proxy := b.NewProxy(t)
 	proxy.Start()
 	r := NewRepository(t, server.PebbledashOnly(t).Path, b.URL)
@@ -143,7 +131,7 @@ func testFollow(t *testing.T, b *Bucket) {
 	hashes := map[uint32]bool{}
 	for _, m := range members {
 		<-m.Serving()
-		c := connect(t, clientv3.Config{}, m)
+		c := etcdclient.New(t, clientv3.Config{}, m.Endpoint())
 		got, err := c.Get(t.Context(), "last")
 		require.NoError(t, err)
 		require.Equal(t, last, got.Kvs[0].ModRevision)
@@ -158,7 +146,7 @@ func testFollow(t *testing.T, b *Bucket) {
 // follower falls behind a compaction, and then the member is restored to an earlier moment.
 func TestGapsAndLines(t *testing.T) {
 	member := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path, Args: []string{"--bcrypt-cost=4"}})
-	c := connect(t, clientv3.Config{}, member)
+	c := etcdclient.New(t, clientv3.Config{}, member.Endpoint())
 	_, err := c.UserAdd(t.Context(), "root", SecretKey)
 	require.NoError(t, err)
 	_, err = c.UserGrantRole(t.Context(), "root", "root")
@@ -166,7 +154,7 @@ func TestGapsAndLines(t *testing.T) {
 	_, err = c.AuthEnable(t.Context())
 	require.NoError(t, err)
 	root := clientv3.Config{Username: "root", Password: SecretKey}
-	c = connect(t, root, member)
+	c = etcdclient.New(t, root, member.Endpoint())
 	r := Repository{server.PebbledashOnly(t).Path, []string{"--repository=" + t.TempDir()}}
 	addresses, err := ports.Free(1)
 	require.NoError(t, err)
@@ -210,7 +198,7 @@ func TestGapsAndLines(t *testing.T) {
 	r.Run(t, "restore", fmt.Sprint("--at=", red), "--data-dir="+member.DataDir(),
 		"--initial-cluster=default="+member.PeerURL(), "--initial-advertise-peer-urls="+member.PeerURL())
 	require.NoError(t, member.Restart(t.Context()))
-	c = connect(t, root, member)
+	c = etcdclient.New(t, root, member.Endpoint())
 	var last int64
 	for last <= compacted {
 		last = object("shop", "yellow")
@@ -235,7 +223,7 @@ func TestGapsAndLines(t *testing.T) {
 func TestLineIsRemoved(t *testing.T) {
 	t.Parallel()
 	member := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path})
-	c, dir := connect(t, clientv3.Config{}, member), t.TempDir()
+	c, dir := etcdclient.New(t, clientv3.Config{}, member.Endpoint()), t.TempDir()
 	r := Repository{server.PebbledashOnly(t).Path, []string{"--repository=" + dir}}
 	f := r.Follow(t, "--endpoints="+member.Endpoint(), "--interval=20ms", "--keep-within=0", "--keep-hourly=0", "--keep-daily=0", "--keep-weekly=0")
 	r.WaitFor(t, mustPut(t, c, "k", "before"))
@@ -251,7 +239,7 @@ func TestLineIsRemoved(t *testing.T) {
 // "backup follow" falls behind while the repository's disk is full. Afterwards it must catch up without a gap.
 func TestFullDisk(t *testing.T) {
 	member := server.Run(t, server.Config{Binary: server.PebbledashOnly(t).Path})
-	c, dir, registry := connect(t, clientv3.Config{}, member), filepath.Join(t.TempDir(), "r"), prometheus.NewRegistry()
+	c, dir, registry := etcdclient.New(t, clientv3.Config{}, member.Endpoint()), filepath.Join(t.TempDir(), "r"), prometheus.NewRegistry()
 	var full atomic.Bool
 	disk := engine.WrapFaulty(engine.OSFS(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if full.Load() && op.Kind == errorfs.OpFileWrite {

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
@@ -32,7 +33,7 @@ func TestBackupWithoutQuorum(t *testing.T) {
 	starting.Wait()
 	require.NoError(t, errors.Join(errs...))
 	t.Cleanup(func() { _ = members[0].Kill() })
-	revision := mustPut(t, connect(t, clientv3.Config{}, members[0]), "k", "v")
+	revision := mustPut(t, etcdclient.New(t, clientv3.Config{}, members[0].Endpoint()), "k", "v")
 	require.NoError(t, members[1].Kill())
 
 	found, err := exec.CommandContext(t.Context(), server.PebbledashOnly(t).Path, "find", "v", "--consistency=s", "--endpoints="+members[0].Endpoint()).CombinedOutput()

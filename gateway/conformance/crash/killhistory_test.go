@@ -17,8 +17,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/pkg/clock"
@@ -141,10 +141,7 @@ func newPast(t *testing.T, p phase, seed uint64) *past {
 
 func (s *past) dial(endpoint string) *clientv3.Client {
 	s.t.Helper()
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, Logger: zap.NewNop(), DialTimeout: requestTimeout})
-	require.NoError(s.t, err)
-	s.t.Cleanup(func() { _ = c.Close() })
-	return c
+	return etcdclient.New(s.t, clientv3.Config{DialTimeout: requestTimeout}, endpoint)
 }
 
 // line receives each log line of the first member.

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
@@ -197,12 +197,7 @@ func (c *cluster) storeClient(t *testing.T, endpoints ...string) *clientv3.Clien
 	if endpoints == nil {
 		endpoints = c.endpoints(clientPort)
 	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop(), TLS: c.storeTLS(t)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = client.Close() })
-	return client
+	return etcdclient.New(t, clientv3.Config{TLS: c.storeTLS(t)}, endpoints...)
 }
 
 // leader returns the member that leads the store.

@@ -16,6 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
@@ -59,10 +60,7 @@ func runAndScrape(t *testing.T, binary *server.Binary, n int, args ...string) []
 
 func client(t *testing.T, m *server.Server) *clientv3.Client {
 	t.Helper()
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{m.Endpoint()}})
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = c.Close() })
-	return c
+	return etcdclient.New(t, clientv3.Config{}, m.Endpoint())
 }
 
 func use(t *testing.T, m *server.Server) {

@@ -12,8 +12,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/gateway/console"
 )
@@ -31,9 +31,7 @@ func startConsole(t *testing.T, flags ...string) (*clientv3.Client, string) {
 	u, err := url.Parse(urls[0])
 	require.NoError(t, err)
 	s := server.Run(t, server.Config{Binary: target.Path, Args: append(flags, "--listen-operators-urls=http://127.0.0.1:"+u.Port(), "--console", "--bcrypt-cost=4")})
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{s.Endpoint()}, Logger: zap.NewNop()})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, c.Close()) })
+	c := etcdclient.New(t, clientv3.Config{}, s.Endpoint())
 	secret := base64.StdEncoding.EncodeToString([]byte(password))
 	for key, value := range map[string]string{
 		"/registry/configmaps/one/a":            `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"a"},"data":{"x":"` + strings.ReplaceAll(planted, `"`, `\"`) + `"}}`,

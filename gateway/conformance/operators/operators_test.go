@@ -16,9 +16,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
@@ -39,10 +39,7 @@ func start(t *testing.T) (*clientv3.Client, string) {
 	urls, err := server.FreeURLs(1)
 	require.NoError(t, err)
 	s := server.Run(t, server.Config{Binary: target.Path, Args: []string{"--listen-operators-urls=" + urls[0], "--bcrypt-cost=4"}})
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{s.Endpoint()}, Logger: zap.NewNop()})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, c.Close()) })
-	return c, urls[0]
+	return etcdclient.New(t, clientv3.Config{}, s.Endpoint()), urls[0]
 }
 
 func put(t *testing.T, c *clientv3.Client, key, value string) {

@@ -15,9 +15,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/gateway/console"
 )
@@ -71,9 +71,7 @@ func TestOverviewOfAllMembers(t *testing.T) {
 	last := members[2]
 	require.Contains(t, await("m3: The certificate for members expires in 23 hours."), "none seen")
 
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{last.Endpoint()}, Logger: zap.NewNop()})
-	require.NoError(t, err)
-	defer c.Close()
+	c := etcdclient.New(t, clientv3.Config{}, last.Endpoint())
 	snapshot, err := c.SnapshotWithVersion(t.Context())
 	require.NoError(t, err)
 	_, err = io.Copy(io.Discard, snapshot.Snapshot)
@@ -129,9 +127,7 @@ func TestLoginWithoutQuorum(t *testing.T) {
 		t.Skip("it waits for several timeouts")
 	}
 	members, consoleURL, _ := startThree(t, func(*server.Config) {})
-	c, err := clientv3.New(clientv3.Config{Endpoints: []string{members[0].Endpoint()}, Logger: zap.NewNop()})
-	require.NoError(t, err)
-	defer c.Close()
+	c := etcdclient.New(t, clientv3.Config{}, members[0].Endpoint())
 	enableAuth(t, c, "/registry/")
 	logIn := func(password string) int {
 		url := strings.TrimSuffix(consoleURL, console.Path) + "/apis"

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
@@ -93,9 +93,7 @@ func (c *cluster) begin(args ...string) *member {
 	require.NoError(t, err)
 	require.NoError(t, m.StartAsync())
 	t.Cleanup(func() { server.End(t, m.Server) })
-	m.client, err = clientv3.New(clientv3.Config{Endpoints: []string{m.Endpoint()}, Logger: zap.NewNop()})
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = m.client.Close() })
+	m.client = etcdclient.New(t, clientv3.Config{}, m.Endpoint())
 	c.members = append(c.members, m)
 	return m
 }

@@ -10,9 +10,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"k8s.io/apimachinery/pkg/util/wait"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
@@ -68,9 +68,7 @@ func TestProgress(t *testing.T) {
 			var clients []*clientv3.Client
 			var caches []*cache
 			for _, m := range members {
-				c, err := clientv3.New(clientv3.Config{Endpoints: []string{m.Endpoint()}, Logger: zap.NewNop()})
-				require.NoError(t, err)
-				t.Cleanup(func() { _ = c.Close() })
+				c := etcdclient.New(t, clientv3.Config{}, m.Endpoint())
 				watch := c.Watch(ctx, root+"/", clientv3.WithPrefix(), clientv3.WithRev(2), clientv3.WithProgressNotify(), clientv3.WithCreatedNotify())
 				require.True(t, (<-watch).Created)
 				clients, caches = append(clients, c), append(caches, &cache{watch: watch})

@@ -12,9 +12,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
@@ -65,9 +65,7 @@ func start(t *testing.T, ca *certs.Authority, cfg server.Config) *member {
 	}
 	cfg.Args = append(cfg.Args, "--console", "--listen-operators-urls="+operators, "--listen-metrics-urls="+m.metrics, "--bcrypt-cost=4")
 	m.Server = server.Run(t, cfg)
-	m.root, err = clientv3.New(clientv3.Config{Endpoints: []string{m.Endpoint()}, TLS: root, Logger: zap.NewNop()})
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = m.root.Close() })
+	m.root = etcdclient.New(t, clientv3.Config{TLS: root}, m.Endpoint())
 	return m
 }
 

@@ -17,11 +17,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
@@ -470,10 +470,7 @@ func TestMigrationOverTLS(t *testing.T) {
 	connect := func(p place, ca *certs.Authority) *clientv3.Client {
 		config, err := ca.Client("client")
 		require.NoError(t, err)
-		c, err := clientv3.New(clientv3.Config{Endpoints: []string{p.client}, TLS: config, Logger: zap.NewNop(), DialTimeout: patience})
-		require.NoError(t, err)
-		t.Cleanup(func() { _ = c.Close() })
-		return c
+		return etcdclient.New(t, clientv3.Config{TLS: config, DialTimeout: patience}, p.client)
 	}
 	from, fromCA := secured(b.etcd)
 	to, toCA := secured(b.pebbledash)

@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
@@ -173,10 +173,7 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 			server.End(t, m)
 		}
 	})
-	endpoints := []string{ps[0].client, ps[1].client, ps[2].client}
-	c, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop(), DialTimeout: patience})
-	require.NoError(t, err)
-	defer func() { _ = c.Close() }()
+	c := etcdclient.New(t, clientv3.Config{DialTimeout: patience}, ps[0].client, ps[1].client, ps[2].client)
 
 	ctx, end := context.WithCancel(t.Context())
 	written := make(chan []string)
@@ -198,6 +195,7 @@ func testRollingUpgrade(t *testing.T, today, old string) {
 		binary string
 	}{{0, today}, {1, today}, {1, old}, {1, today}, {2, today}} {
 		stop(t, members[step.member])
+		var err error
 		members[step.member], err = launch(t.Context(), step.binary, fmt.Sprint(folder, step.member), ps, step.member)
 		require.NoError(t, err)
 		for _, i := range []int{step.member, (step.member + 1) % 3} {

@@ -19,6 +19,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 
+	"github.com/pebbledash/pebbledash/gateway/conformance/etcdclient"
 	"github.com/pebbledash/pebbledash/gateway/conformance/server"
 )
 
@@ -122,14 +123,11 @@ func restore(t *testing.T, binary, file, dir string, ps []place, i int) {
 
 func client(t *testing.T, url, user string) *clientv3.Client {
 	t.Helper()
-	cfg := clientv3.Config{Endpoints: []string{url}, Logger: zap.NewNop(), DialTimeout: patience}
+	cfg := clientv3.Config{DialTimeout: patience}
 	if user != "" {
 		cfg.Username, cfg.Password = user, password
 	}
-	c, err := clientv3.New(cfg)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = c.Close() })
-	return c
+	return etcdclient.New(t, cfg, url)
 }
 
 // fillKeys writes a history with keys in all groups, deletions, recreated keys, leases and a compaction.
