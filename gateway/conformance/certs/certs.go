@@ -63,14 +63,20 @@ func (a *Authority) Issue(file, commonName string, addresses ...string) error {
 	return a.write(file+".key", "EC PRIVATE KEY", private)
 }
 
+// KeyPair is like Issue, but returns the certificate and its key instead of writing them.
+func (a *Authority) KeyPair(commonName string, addresses ...string) (tls.Certificate, error) {
+	der, key, err := a.sign(commonName, addresses...)
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, err
+}
+
 // Client returns the TLS configuration of a client with a certificate for commonName.
 func (a *Authority) Client(commonName string) (*tls.Config, error) {
-	der, key, err := a.sign(commonName)
+	pair, err := a.KeyPair(commonName)
 	if err != nil {
 		return nil, err
 	}
 	cfg := a.Anonymous()
-	cfg.Certificates = []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}
+	cfg.Certificates = []tls.Certificate{pair}
 	return cfg, nil
 }
 

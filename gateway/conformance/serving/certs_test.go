@@ -1,73 +1,37 @@
 package serving
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
 	"encoding/pem"
-	"math/big"
-	"net"
 	"os"
 	"path/filepath"
-	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/gateway/conformance/certs"
 )
 
-// authority signs client and server certificates for 127.0.0.1.
-type authority struct {
-	cert   *x509.Certificate
-	key    *ecdsa.PrivateKey
-	serial atomic.Int64
-}
-
-func newAuthority(t *testing.T, name string) *authority {
+func newAuthority(t *testing.T, name string) *certs.Authority {
 	t.Helper()
-	a := &authority{}
-	var err error
-	a.key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	require.NoError(t, err)
-	template := a.template(name)
-	template.IsCA, template.BasicConstraintsValid, template.KeyUsage = true, true, x509.KeyUsageCertSign
-	der, err := x509.CreateCertificate(rand.Reader, template, template, a.key.Public(), a.key)
-	require.NoError(t, err)
-	a.cert, err = x509.ParseCertificate(der)
+	a, err := certs.New(t.TempDir(), name)
 	require.NoError(t, err)
 	return a
 }
 
-func (a *authority) template(name string) *x509.Certificate {
-	now := clock.Real{}.Now()
-	return &x509.Certificate{
-		SerialNumber: big.NewInt(a.serial.Add(1)), Subject: pkix.Name{CommonName: name},
-		NotBefore: now.Add(-time.Hour), NotAfter: now.Add(24 * time.Hour),
-	}
-}
-
-func (a *authority) issue(t *testing.T, name string) tls.Certificate {
+// issue returns a certificate for a client, or for a server at 127.0.0.1.
+func issue(t *testing.T, a *certs.Authority, name string) tls.Certificate {
 	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	pair, err := a.KeyPair(name, "127.0.0.1")
 	require.NoError(t, err)
-	template := a.template(name)
-	template.KeyUsage = x509.KeyUsageDigitalSignature
-	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
-	template.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1)}
-	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key.Public(), a.key)
-	require.NoError(t, err)
-	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
+	return pair
 }
 
-func pool(authorities ...*authority) *x509.CertPool {
+func pool(authorities ...*certs.Authority) *x509.CertPool {
 	p := x509.NewCertPool()
 	for _, a := range authorities {
-		p.AddCert(a.cert)
+		p.AddCert(a.Certificate())
 	}
 	return p
 }
@@ -97,11 +61,11 @@ func (f folder) put(t *testing.T, name string, c tls.Certificate) {
 	f.write(t, name+".key", &pem.Block{Type: "PRIVATE KEY", Bytes: der})
 }
 
-func (f folder) trust(t *testing.T, name string, authorities ...*authority) {
+func (f folder) trust(t *testing.T, name string, authorities ...*certs.Authority) {
 	t.Helper()
 	var blocks []*pem.Block
 	for _, a := range authorities {
-		blocks = append(blocks, &pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw})
+		blocks = append(blocks, &pem.Block{Type: "CERTIFICATE", Bytes: a.Certificate().Raw})
 	}
 	f.write(t, name, blocks...)
 }

@@ -193,11 +193,11 @@ func TestRotationUnderLoad(t *testing.T) {
 	f := folder(t.TempDir())
 	first, second := newAuthority(t, "first CA"), newAuthority(t, "second CA")
 	f.trust(t, "ca.crt", first)
-	f.put(t, "server", first.issue(t, "one"))
+	f.put(t, "server", issue(t, first, "one"))
 	cfg, ops := secureConfig(t, f)
 	s := server.Run(t, cfg)
 
-	old, renewed := first.issue(t, "old client"), second.issue(t, "new client")
+	old, renewed := issue(t, first, "old client"), issue(t, second, "new client")
 	var mine atomic.Pointer[tls.Certificate]
 	mine.Store(&old)
 	as := func(c *tls.Certificate) *tls.Config {
@@ -218,7 +218,7 @@ func TestRotationUnderLoad(t *testing.T) {
 	endpoints := []string{s.Endpoint(), s.PeerURL(), ops}
 	for round := range 3 {
 		name := fmt.Sprintf("renewed %d", round)
-		l.during(func() { f.put(t, "server", first.issue(t, name)) })
+		l.during(func() { f.put(t, "server", issue(t, first, name)) })
 		for _, e := range endpoints {
 			await(e, name)
 		}
@@ -230,7 +230,7 @@ func TestRotationUnderLoad(t *testing.T) {
 	})
 	l.during(func() { f.trust(t, "ca.crt", first, second) })
 	require.Eventually(t, func() bool { return put(t, s.Endpoint(), as(&renewed)) == nil }, patience, pause)
-	l.during(func() { f.put(t, "server", second.issue(t, "two")) })
+	l.during(func() { f.put(t, "server", issue(t, second, "two")) })
 	for _, e := range endpoints {
 		await(e, "two")
 	}
@@ -258,7 +258,7 @@ func TestRotationBetweenMembers(t *testing.T) {
 	f := folder(t.TempDir())
 	first, second := newAuthority(t, "first CA"), newAuthority(t, "second CA")
 	f.trust(t, "ca.crt", first)
-	f.put(t, "member", first.issue(t, "one"))
+	f.put(t, "member", issue(t, first, "one"))
 	members := startSecureCluster(t, f)
 	writes := func() {
 		t.Helper()
@@ -268,7 +268,7 @@ func TestRotationBetweenMembers(t *testing.T) {
 	}
 	writes()
 	f.trust(t, "ca.crt", first, second)
-	next := second.issue(t, "two")
+	next := issue(t, second, "two")
 	trusted := &tls.Config{RootCAs: pool(first, second), Certificates: []tls.Certificate{next}}
 	reach := func(name string) {
 		t.Helper()
