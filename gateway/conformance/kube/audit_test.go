@@ -4,8 +4,6 @@ package kube
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"fmt"
 	"io/fs"
@@ -109,11 +107,7 @@ func (c *audited) as(t *testing.T, user string, args ...string) string {
 // versionsAt runs "pebbledash history versions" against the member with the given index.
 func (c *audited) versionsAt(t *testing.T, member int, args ...string) string {
 	t.Helper()
-	args = append([]string{"versions", "-n", nsShop, "--endpoints=" + c.endpoints(clientPort)[member]}, args...)
-	if os.Getenv(envTLS) == "1" {
-		args = append(args, "--cacert="+c.creds.path("ca.crt"), "--cert="+c.creds.path("server.crt"), "--key="+c.creds.path("server.key"))
-	}
-	out, err := c.runHistory(t, "", args...)
+	out, err := c.runHistory(t, "", slices.Concat([]string{"versions", "-n", nsShop}, args, c.memberFlags(member))...)
 	require.NoError(t, err)
 	return out
 }
@@ -172,11 +166,7 @@ func (c *audited) testDeploymentAuthors(t *testing.T) {
 // page fetches a page from the operators' port of the last member.
 func (c *audited) page(t *testing.T, path string) string {
 	t.Helper()
-	pair, err := tls.LoadX509KeyPair(c.creds.path("server.crt"), c.creds.path("server.key"))
-	require.NoError(t, err)
-	config := &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: x509.NewCertPool()}
-	config.RootCAs.AddCert(c.creds.ca)
-	body, err := server.Fetch(t.Context(), config, "https://"+address(auditPort, len(c.store)-1)+path)
+	body, err := server.Fetch(t.Context(), c.creds.clientTLS(t), "https://"+address(auditPort, len(c.store)-1)+path)
 	require.NoError(t, err)
 	return body
 }

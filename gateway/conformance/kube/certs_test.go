@@ -3,6 +3,7 @@
 package kube
 
 import (
+	"crypto/tls"
 	"crypto/x509"
 	"testing"
 
@@ -28,6 +29,16 @@ func newCredentials(t *testing.T, dir string) *credentials {
 }
 
 func (c *credentials) path(name string) string { return c.files.Path(name) }
+
+// clientTLS returns the TLS configuration of a client that presents server.crt.
+func (c *credentials) clientTLS(t *testing.T) *tls.Config {
+	t.Helper()
+	pair, err := tls.LoadX509KeyPair(c.path("server.crt"), c.path("server.key"))
+	require.NoError(t, err)
+	config := c.files.Anonymous()
+	config.Certificates = []tls.Certificate{pair}
+	return config
+}
 
 // addUser returns the token of a new user. Call writeTokens before kube-apiserver starts.
 func (c *credentials) addUser(_ *testing.T, user string, groups ...string) (token string) {

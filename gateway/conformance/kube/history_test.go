@@ -189,11 +189,16 @@ func (c *cluster) history(t *testing.T, args ...string) string {
 // tryHistory is like history, but returns an error, which includes the command's standard error.
 func (c *cluster) tryHistory(t *testing.T, stdin string, args ...string) (string, error) {
 	t.Helper()
-	args = append(args, "--endpoints="+c.endpoints(clientPort)[0])
+	return c.runHistory(t, stdin, append(args, c.memberFlags(0)...)...)
+}
+
+// memberFlags returns the flags that connect a command to member i.
+func (c *cluster) memberFlags(i int) []string {
+	flags := []string{"--endpoints=" + c.endpoints(clientPort)[i]}
 	if os.Getenv(envTLS) == "1" {
-		args = append(args, "--cacert="+c.creds.path("ca.crt"), "--cert="+c.creds.path("server.crt"), "--key="+c.creds.path("server.key"))
+		flags = append(flags, "--cacert="+c.creds.path("ca.crt"), "--cert="+c.creds.path("server.crt"), "--key="+c.creds.path("server.key"))
 	}
-	return c.runHistory(t, stdin, args...)
+	return flags
 }
 
 func (c *cluster) runHistory(t *testing.T, stdin string, args ...string) (string, error) {

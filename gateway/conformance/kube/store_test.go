@@ -5,7 +5,6 @@ package kube
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
 	"fmt"
 	"net"
 	"os"
@@ -182,13 +181,7 @@ func (c *cluster) storeTLS(t *testing.T) *tls.Config {
 	if os.Getenv(envTLS) != "1" {
 		return nil
 	}
-	pair, err := tls.LoadX509KeyPair(c.creds.path("server.crt"), c.creds.path("server.key"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	roots := x509.NewCertPool()
-	roots.AddCert(c.creds.ca)
-	return &tls.Config{Certificates: []tls.Certificate{pair}, RootCAs: roots}
+	return c.creds.clientTLS(t)
 }
 
 // storeClient returns a client for the given endpoints, or for all members. It is closed when the test ends.
