@@ -3,6 +3,7 @@ package conformance
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -351,17 +352,10 @@ func TestTxnMaxOps(t *testing.T) {
 	})
 	t.Run("128 puts", func(t *testing.T) {
 		once(t)
-		m.must(t, txn(nil, puts(most), nil), "rev=2 then"+repeat(" {rev=2 put}", most))
+		m.must(t, txn(nil, puts(most), nil), "rev=2 then"+strings.Repeat(" {rev=2 put}", most))
 	})
 	t.Run("1 and 127", func(t *testing.T) {
 		once(t)
-		m.must(t, txn(nil, ops(txn(nil, reads(most-1), nil)), nil), "rev=2 then {then"+repeat(" {rev=2 count=0 []}", most-1)+"}")
+		m.must(t, txn(nil, ops(txn(nil, reads(most-1), nil)), nil), "rev=2 then {then"+strings.Repeat(" {rev=2 count=0 []}", most-1)+"}")
 	})
-}
-
-func repeat(s string, n int) (all string) {
-	for range n {
-		all += s
-	}
-	return all
 }

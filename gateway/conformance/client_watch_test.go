@@ -195,7 +195,7 @@ func TestWatchTransaction(t *testing.T) {
 	w := m.watch(t)
 	w.create(t, onRange("a", "n"))
 	w.expect(t, "#0 created rev=1")
-	m.must(t, txn(nil, ops(put("c", "1"), put("a", "1"), put("z", "1"), put("b", "1")), nil), "rev=2 then"+repeat(" {rev=2 put}", 4))
+	m.must(t, txn(nil, ops(put("c", "1"), put("a", "1"), put("z", "1"), put("b", "1")), nil), "rev=2 then"+strings.Repeat(" {rev=2 put}", 4))
 	w.expect(t, "#0 rev=2 put c=1@2/2/1, put a=1@2/2/1, put b=1@2/2/1")
 	m.must(t, txn(nil, ops(put("d", "1"), delRange("a", "c"), txn(nil, ops(put("e", "1")), nil)), nil),
 		"rev=3 then {rev=3 put} {rev=3 deleted=2} {then {rev=3 put}}")
@@ -584,7 +584,7 @@ func TestWatchFragment(t *testing.T) {
 	for i := range keys {
 		write = append(write, op(put(fmt.Sprintf("k%d", i), big)))
 	}
-	m.must(t, txn(nil, write, nil), "rev=2 then"+repeat(" {rev=2 put}", keys))
+	m.must(t, txn(nil, write, nil), "rev=2 then"+strings.Repeat(" {rev=2 put}", keys))
 	whole, parts := m.watch(t), m.watch(t)
 	whole.create(t, &pb.WatchCreateRequest{Key: b("k"), RangeEnd: b("l"), PrevKv: true})
 	whole.expect(t, "#0 created rev=2")
@@ -592,7 +592,7 @@ func TestWatchFragment(t *testing.T) {
 	parts.expect(t, "#0 created rev=2")
 
 	// Overwrite the keys. The events include the previous values, so together they exceed 2 MiB.
-	m.must(t, txn(nil, write, nil), "rev=3 then"+repeat(" {rev=3 put}", keys))
+	m.must(t, txn(nil, write, nil), "rev=3 then"+strings.Repeat(" {rev=3 put}", keys))
 	want := m.renderWatch(whole.next(t))
 	require.Equal(t, keys, strings.Count(want, "put"), want)
 

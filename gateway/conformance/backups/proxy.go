@@ -3,6 +3,7 @@ package backups
 import (
 	"io"
 	"log"
+	"maps"
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
@@ -93,9 +94,7 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		answer := httptest.NewRecorder()
 		p.bucket.ServeHTTP(answer, r)
 		if fault == answerCut && r.Method == http.MethodGet && answer.Code < 300 && !r.URL.Query().Has("location") {
-			for name, values := range answer.Header() {
-				w.Header()[name] = values
-			}
+			maps.Copy(w.Header(), answer.Header())
 			w.WriteHeader(answer.Code)
 			_, _ = w.Write(answer.Body.Bytes()[:answer.Body.Len()/2])
 			_ = http.NewResponseController(w).Flush()

@@ -83,8 +83,7 @@ func (s *session) verifyHistory(ctx context.Context, _ *client, upTo int64) erro
 		same(rev, events)
 	}
 	err := replay(ctx, s.conn, max(from, 1), upTo, whole)
-	var compacted errCompacted
-	if errors.As(err, &compacted) { // An unacknowledged compaction has taken effect.
+	if compacted, ok := errors.AsType[errCompacted](err); ok { // An unacknowledged compaction has taken effect.
 		from = compacted.rev
 		next = from
 		err = replay(ctx, s.conn, from, upTo, whole)

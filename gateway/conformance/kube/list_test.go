@@ -185,8 +185,7 @@ func (c *cluster) testCompaction(t *testing.T) {
 		return err != nil
 	})
 	_, err := c.api.get(ctx, path, "limit", strconv.Itoa(pageSize), "continue", c.firstPage.Continue)
-	refusal := (*kubeclient.Error)(nil)
-	if !errors.As(err, &refusal) || refusal.Code != http.StatusGone || refusal.Reason != "Expired" {
+	if refusal, ok := errors.AsType[*kubeclient.Error](err); !ok || refusal.Code != http.StatusGone || refusal.Reason != "Expired" {
 		t.Fatalf("continuing at a compacted revision: %v; want 410 Expired", err)
 	}
 	present, err := c.api.get(ctx, path)

@@ -151,8 +151,7 @@ func (w *writer) call(ctx context.Context, write bool, f func(context.Context) e
 
 // code returns an error's gRPC code, even if the client library has converted the error.
 func code(err error) codes.Code {
-	var known rpctypes.EtcdError
-	if errors.As(err, &known) {
+	if known, ok := errors.AsType[rpctypes.EtcdError](err); ok {
 		return known.Code()
 	}
 	return status.Code(err)
