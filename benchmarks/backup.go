@@ -121,10 +121,7 @@ func (r backupRun) backups(ctx context.Context) error {
 		return err
 	}
 	// Compact, as kube-apiserver would between two backups.
-	revision, err := r.revision(ctx)
-	if err == nil {
-		_, err = r.kv.Compact(ctx, &pb.CompactionRequest{Revision: revision, Physical: true})
-	}
+	err := compactAll(ctx, r.kv)
 	if err == nil {
 		err = r.command("increment of 1%", r.backup(ctx, "create"))
 	}

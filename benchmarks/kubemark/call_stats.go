@@ -35,7 +35,7 @@ func (s *callStats) add(kind string, took time.Duration, err error) {
 	const maxText = 160
 	text := err.Error()
 	// Drop the network addresses from the text, so that equal errors are counted together.
-	if op := (*net.OpError)(nil); errors.As(err, &op) {
+	if op, ok := errors.AsType[*net.OpError](err); ok {
 		text = op.Op + ": " + op.Err.Error()
 	}
 	s.failures[kind+": "+text[:min(len(text), maxText)]]++

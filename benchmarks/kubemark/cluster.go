@@ -131,9 +131,9 @@ func (c *cluster) alive() error {
 // stop stops all processes of the cluster. It stops clients before the servers that they use.
 func (c *cluster) stop() error {
 	var errs []error
-	for i := len(c.others) - 1; i >= 0; i-- {
+	for _, p := range slices.Backward(c.others) {
 		// Kill the process. Hollow nodes cannot stop gracefully, and the controllers and the scheduler stop slowly.
-		errs = append(errs, c.others[i].kill())
+		errs = append(errs, p.kill())
 	}
 	if c.apiserver != nil {
 		// Kill kube-apiserver, because a graceful shutdown would wait for its watchers.

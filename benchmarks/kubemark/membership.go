@@ -21,7 +21,7 @@ const memberChangeTimeout = 2 * time.Minute
 // tool runs an external program, such as etcdctl, and returns its standard output.
 func tool(ctx context.Context, binary string, args ...string) ([]byte, error) {
 	out, err := exec.CommandContext(ctx, binary, args...).Output()
-	if failed := (*exec.ExitError)(nil); errors.As(err, &failed) {
+	if failed, ok := errors.AsType[*exec.ExitError](err); ok {
 		return nil, fmt.Errorf("command \"%s %s\" failed: %s", binary, strings.Join(args, " "), failed.Stderr)
 	}
 	return out, err

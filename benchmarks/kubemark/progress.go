@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 )
 
 const barWidth = 24
@@ -30,8 +30,7 @@ type progress struct {
 }
 
 func newProgress() *progress {
-	_, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS)
-	return &progress{terminal: err == nil, began: time.Now()}
+	return &progress{terminal: term.IsTerminal(int(os.Stderr.Fd())), began: time.Now()}
 }
 
 // minLineInterval is the minimum time between two lines if stderr is not a terminal.

@@ -9,7 +9,6 @@ import (
 	"math"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 )
 
@@ -123,7 +122,6 @@ func ReadDir(dir string) ([]*File, error) {
 	if err != nil {
 		return nil, err
 	}
-	slices.Sort(names)
 	var files []*File
 	for _, name := range names {
 		text, err := os.ReadFile(name)

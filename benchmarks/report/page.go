@@ -222,10 +222,8 @@ func writeTexts(out *strings.Builder, dir string) error {
 	if err != nil {
 		return err
 	}
-	slices.Sort(names)
-	slices.Reverse(names)
 	out.WriteString("<h2>All results, as they were printed</h2>\n")
-	for _, name := range names {
+	for _, name := range slices.Backward(names) {
 		text, err := os.ReadFile(name)
 		if err != nil {
 			return err
