@@ -307,9 +307,6 @@ func (r *report) writeSparks(w io.Writer) error {
 // spark draws the values as a sparkline. The line does not exceed the given width, in characters.
 func spark(values []float64, width int) string {
 	const blocks = "▁▂▃▄▅▆▇█"
-	if len(values) == 0 {
-		return ""
-	}
 	levels := []rune(blocks)
 	width = min(width, len(values))
 	maxMean := 0.0

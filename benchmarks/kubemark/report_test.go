@@ -20,7 +20,7 @@ import (
 )
 
 func aResult(scale float64) *result {
-	h := exposition.Histogram{Buckets: map[float64]float64{0.1: 90, 1: 100, math.Inf(1): 100}, Sum: 10}
+	h := exposition.Histogram{Buckets: map[float64]float64{0.1: 90, 1: 100, math.Inf(1): 100}}
 	requests := map[string]exposition.Histogram{"POST\tpods\tresource": h}
 	return &result{
 		took: time.Second, storeUsed: process.Usage{CPU: time.Duration(10 * scale * float64(time.Second))},

@@ -85,7 +85,7 @@ func (r *run) write(ctx context.Context, one *resource, o *object, due time.Time
 		mod--
 	}
 	for {
-		t, err := one.kv.Txn(ctx, requests.Update(o.key, mod, value(o.version), 0))
+		t, err := one.kv.Txn(ctx, requests.Update(o.key, mod, value(o.version)))
 		if err != nil {
 			// The write may have been applied despite the error, which leaves o.mod out of date. That is harmless: the
 			// next update gets a conflict, and retries with the current revision.
@@ -180,7 +180,7 @@ func (r *run) compact(ctx context.Context) error {
 			continue
 		}
 		done[address] = true
-		t, err := one.kv.Txn(ctx, requests.Compactor(0, []byte("1")), grpc.WaitForReady(true))
+		t, err := one.kv.Txn(ctx, requests.Compactor(), grpc.WaitForReady(true))
 		if err != nil {
 			return fmt.Errorf("compaction: %w", err)
 		}

@@ -185,7 +185,7 @@ func renew(ctx context.Context, c *client) error {
 				return err
 			}
 			began := time.Now()
-			t, err := kv.Txn(ctx, requests.Update(key, mod, lease, 0))
+			t, err := kv.Txn(ctx, requests.Update(key, mod, lease))
 			took := time.Since(began)
 			switch {
 			case err == nil && !t.Succeeded:
@@ -221,7 +221,7 @@ func storm(ctx context.Context, c *client) error {
 		for n := 0; time.Now().Before(c.to); n++ {
 			began := time.Now()
 			key := fmt.Appendf(nil, "/registry/events/default/%s.%04d.%d", run, i, n)
-			_, err := kv.Txn(ctx, requests.Update(key, 0, event[i:i+eventBytes], 0), grpc.WaitForReady(true))
+			_, err := kv.Txn(ctx, requests.Update(key, 0, event[i:i+eventBytes]), grpc.WaitForReady(true))
 			if err := c.countResponse(err, began); err != nil {
 				return err
 			}

@@ -9,8 +9,8 @@ func Create(key, value []byte, lease int64) *pb.TxnRequest {
 
 // Update returns a transaction that replaces an object if the object still has modRevision. Otherwise the transaction
 // reads the object.
-func Update(key []byte, modRevision int64, value []byte, lease int64) *pb.TxnRequest {
-	return &pb.TxnRequest{Compare: ifMod(key, modRevision), Success: put(key, value, lease), Failure: read(key)}
+func Update(key []byte, modRevision int64, value []byte) *pb.TxnRequest {
+	return &pb.TxnRequest{Compare: ifMod(key, modRevision), Success: put(key, value, 0), Failure: read(key)}
 }
 
 // Delete returns a transaction that deletes an object if the object still has modRevision. Otherwise the transaction
@@ -23,18 +23,18 @@ func Delete(key []byte, modRevision int64) *pb.TxnRequest {
 	}
 }
 
-// CompactKey is the key through which kube-apiservers agree on which of them compacts.
-const CompactKey = "compact_rev_key"
+// compactKey is the key through which kube-apiservers agree on which of them compacts.
+const compactKey = "compact_rev_key"
 
-// Compactor returns the transaction with which a kube-apiserver claims the next compaction.
-func Compactor(version int64, value []byte) *pb.TxnRequest {
-	key := []byte(CompactKey)
+// Compactor returns the transaction with which a kube-apiserver claims the first compaction.
+func Compactor() *pb.TxnRequest {
+	key := []byte(compactKey)
 	return &pb.TxnRequest{
 		Compare: []*pb.Compare{{
 			Key: key, Result: pb.Compare_EQUAL, Target: pb.Compare_VERSION,
-			TargetUnion: &pb.Compare_Version{Version: version},
+			TargetUnion: &pb.Compare_Version{Version: 0},
 		}},
-		Success: put(key, value, 0), Failure: read(key),
+		Success: put(key, []byte("1"), 0), Failure: read(key),
 	}
 }
 

@@ -61,7 +61,6 @@ func TestHistogramDelta(t *testing.T) {
 	// The difference has 50, 50 and 10 values in its three buckets.
 	d := all["GET"].Since(histograms(t, before)["GET"])
 	require.InDelta(t, 110, d.Count(), 0)
-	require.InDelta(t, 60, d.Sum, 1e-9)
 	require.InDelta(t, 0.05, d.Quantile(25.0/110), 1e-9)
 	require.InDelta(t, 0.1, d.Quantile(50.0/110), 1e-9)
 	require.InDelta(t, 0.55, d.Quantile(75.0/110), 1e-9)

@@ -5,23 +5,19 @@ import (
 	"math"
 	"slices"
 	"strconv"
-	"strings"
 )
 
 // Histogram is a cumulative histogram, as in Prometheus. Each bucket counts all values up to its upper bound.
 type Histogram struct {
 	// Buckets maps upper bounds to counts. The greatest bound is +Inf.
 	Buckets map[float64]float64
-	// Sum is the sum of all values.
-	Sum float64
 }
 
 // Histograms sums the series of the named histogram, grouped by key(labels). A series with an empty key is skipped.
 func Histograms(samples []Sample, name string, key func(labels map[string]string) string) map[string]Histogram {
 	all := map[string]Histogram{}
 	for _, s := range samples {
-		kind, ok := strings.CutPrefix(s.Name, name)
-		if !ok || (kind != "_bucket" && kind != "_sum") {
+		if s.Name != name+"_bucket" {
 			continue
 		}
 		k := key(s.Labels)
@@ -32,9 +28,7 @@ func Histograms(samples []Sample, name string, key func(labels map[string]string
 		if !ok {
 			h.Buckets = map[float64]float64{}
 		}
-		if kind == "_sum" {
-			h.Sum += s.Value
-		} else if bound, err := strconv.ParseFloat(s.Labels["le"], 64); err == nil {
+		if bound, err := strconv.ParseFloat(s.Labels["le"], 64); err == nil {
 			h.Buckets[bound] += s.Value
 		}
 		all[k] = h
@@ -44,7 +38,7 @@ func Histograms(samples []Sample, name string, key func(labels map[string]string
 
 // Since returns h minus an earlier reading of the same histogram.
 func (h Histogram) Since(earlier Histogram) Histogram {
-	d := Histogram{Buckets: map[float64]float64{}, Sum: h.Sum - earlier.Sum}
+	d := Histogram{Buckets: map[float64]float64{}}
 	for bound, n := range h.Buckets {
 		d.Buckets[bound] = n - earlier.Buckets[bound]
 	}
@@ -53,7 +47,7 @@ func (h Histogram) Since(earlier Histogram) Histogram {
 
 // Plus returns the sum of two histograms.
 func (h Histogram) Plus(other Histogram) Histogram {
-	d := Histogram{Buckets: map[float64]float64{}, Sum: h.Sum + other.Sum}
+	d := Histogram{Buckets: map[float64]float64{}}
 	maps.Copy(d.Buckets, h.Buckets)
 	for bound, n := range other.Buckets {
 		d.Buckets[bound] += n
