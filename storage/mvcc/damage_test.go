@@ -96,6 +96,12 @@ func TestDamagedRows(t *testing.T) {
 			"mvcc: a stored lease is malformed: 3c",
 			map[string]func(*mvcc.Store) error{"leases": leases},
 		},
+		{
+			"a lease without an ID", rawKey('l', ""),
+			[]byte{60, 60},
+			"mvcc: a stored lease has a malformed key: 00016c00",
+			map[string]func(*mvcc.Store) error{"leases": leases},
+		},
 	} {
 		for name, read := range c.reads {
 			t.Run(c.name+"/"+name, func(t *testing.T) {
@@ -126,6 +132,23 @@ func TestVerifyLastTable(t *testing.T) {
 	})
 	require.NoError(t, err)
 	require.Contains(t, found, "unknown table '\u00fe'")
+}
+
+// TestVerifyShortKeys checks that Verify reports each row whose key is too short for a member to load.
+func TestVerifyShortKeys(t *testing.T) {
+	s := newScript(t)
+	for _, key := range [][]byte{rawKey('c', ""), rawKey('j', ""), rawKey('l', ""), rawKey('l', "a")} {
+		require.NoError(t, s.db.Set(key, []byte{60, 60}, engine.NoSync))
+	}
+	var found []string
+	_, err := s.store.Verify(t.Context(), func([]byte) bool { return true }, func(damage string) { found = append(found, damage) })
+	require.NoError(t, err)
+	require.Equal(t, []string{
+		"mvcc: a member record has a malformed key: 00016300",
+		"mvcc: malformed key in the table that maps leases to raft groups: 00",
+		"mvcc: a stored lease has a malformed key: 00016c00",
+		"mvcc: a stored lease has a malformed key: 00016c6100",
+	}, found)
 }
 
 // TestExportEmptyMeta checks that Export does not mistake an empty metadata row for a missing one.

@@ -109,13 +109,38 @@ func (g GroupID) leaseKey(dst []byte, id int64) []byte {
 	return engine.AppendPrefix(binary.BigEndian.AppendUint64(dst, uint64(id)))
 }
 
+// splitLeaseKey is the inverse of leaseKey.
+func splitLeaseKey(key []byte) (id int64, err error) {
+	if len(key) < tablePrefixLen+8 {
+		return 0, fmt.Errorf("mvcc: a stored lease has a malformed key: %x", key)
+	}
+	return int64(binary.BigEndian.Uint64(key[tablePrefixLen:])), nil
+}
+
 func (g GroupID) memberKey(dst []byte, id uint64) []byte {
 	return engine.AppendPrefix(binary.BigEndian.AppendUint64(g.table(dst, tableMember), id))
+}
+
+// splitMemberKey is the inverse of memberKey.
+func splitMemberKey(key []byte) (id uint64, err error) {
+	if len(key) < tablePrefixLen+8 {
+		return 0, fmt.Errorf("mvcc: a member record has a malformed key: %x", key)
+	}
+	return binary.BigEndian.Uint64(key[tablePrefixLen:]), nil
 }
 
 func (g GroupID) joinKey(dst []byte, id int64, joined GroupID) []byte {
 	dst = binary.BigEndian.AppendUint64(g.table(dst, tableJoin), uint64(id))
 	return engine.AppendPrefix(binary.BigEndian.AppendUint16(dst, uint16(joined)))
+}
+
+// splitJoinKey is the inverse of joinKey.
+func splitJoinKey(key []byte) (id int64, joined GroupID, err error) {
+	key = key[tablePrefixLen:]
+	if len(key) < 10 {
+		return 0, 0, fmt.Errorf("mvcc: malformed key in the table that maps leases to raft groups: %x", key)
+	}
+	return int64(binary.BigEndian.Uint64(key)), GroupID(binary.BigEndian.Uint16(key[8:])), nil
 }
 
 func (g GroupID) attachKey(dst []byte, id int64, key []byte) []byte {

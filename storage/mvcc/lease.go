@@ -71,12 +71,15 @@ func (s *Store) Leases(fn func(id, ttl, remaining int64)) error {
 func (g GroupID) readLeases(each rowSource, fn func(id, ttl, remaining int64)) error {
 	lower, upper := g.bounds(tableLease)
 	return each(lower, upper, func(key, row []byte) error {
-		ttl, remaining, err := splitLease(row)
+		id, err := splitLeaseKey(key)
 		if err != nil {
 			return err
 		}
-		fn(int64(binary.BigEndian.Uint64(key[tablePrefixLen:])), ttl, remaining)
-		return nil
+		ttl, remaining, err := splitLease(row)
+		if err == nil {
+			fn(id, ttl, remaining)
+		}
+		return err
 	})
 }
 
@@ -92,12 +95,11 @@ func (s *Store) AllLeases() (all []Lease, err error) {
 func (s *Store) Joins(fn func(id int64, g GroupID)) error {
 	lower, upper := s.group.bounds(tableJoin)
 	return s.each(lower, upper, func(key, _ []byte) error {
-		key = key[tablePrefixLen:]
-		if len(key) < 10 {
-			return fmt.Errorf("mvcc: malformed key in the table that maps leases to raft groups: %x", key)
+		id, g, err := splitJoinKey(key)
+		if err == nil {
+			fn(id, g)
 		}
-		fn(int64(binary.BigEndian.Uint64(key)), GroupID(binary.BigEndian.Uint16(key[8:])))
-		return nil
+		return err
 	})
 }
 

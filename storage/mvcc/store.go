@@ -2,7 +2,6 @@ package mvcc
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync"
@@ -194,11 +193,11 @@ type rowSource func(lower, upper []byte, fn func(key, row []byte) error) error
 func (g GroupID) readMembers(each rowSource, fn func(id uint64, row []byte)) error {
 	lower, upper := g.bounds(tableMember)
 	return each(lower, upper, func(key, row []byte) error {
-		if len(key) < tablePrefixLen+8 {
-			return fmt.Errorf("mvcc: a member record has a malformed key: %x", key)
+		id, err := splitMemberKey(key)
+		if err == nil {
+			fn(id, bytes.Clone(row))
 		}
-		fn(binary.BigEndian.Uint64(key[tablePrefixLen:]), bytes.Clone(row))
-		return nil
+		return err
 	})
 }
 

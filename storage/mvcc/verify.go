@@ -332,33 +332,35 @@ func (v *verifier) attachRow(key, _ []byte) error {
 
 // checkSmallTables checks the tables that hold no client keys.
 func (v *verifier) checkSmallTables() error {
-	skipRow := func(_, _ []byte) error { return nil }
-	for _, table := range []byte{tableMember, tableJoin, tableMeta, tableStaged} {
-		if err := v.table(table, skipRow); err != nil {
-			return err
-		}
-	}
 	reportDamage := func(err error) error {
 		if err != nil {
 			v.damage("%v", err)
 		}
 		return nil
 	}
-	err := v.table(tableTime, func(key, row []byte) error {
-		_, err := splitTime(key, row)
-		return reportDamage(err)
-	})
-	if err != nil {
-		return err
+	skipRow := func(_, _ []byte) error { return nil }
+	for _, t := range []struct {
+		table    byte
+		checkRow func(key, row []byte) error
+	}{
+		{tableMember, func(key, _ []byte) error { _, err := splitMemberKey(key); return err }},
+		{tableJoin, func(key, _ []byte) error { _, _, err := splitJoinKey(key); return err }},
+		{tableMeta, skipRow},
+		{tableStaged, skipRow},
+		{tableTime, func(key, row []byte) error { _, err := splitTime(key, row); return err }},
+		{tableLease, func(key, row []byte) error {
+			v.rows.Leases++
+			_, err := splitLeaseKey(key)
+			if err == nil {
+				_, _, err = splitLease(row)
+			}
+			return err
+		}},
+	} {
+		if err := v.table(t.table, func(key, row []byte) error { return reportDamage(t.checkRow(key, row)) }); err != nil {
+			return err
+		}
 	}
-	err = v.table(tableLease, func(_, row []byte) error {
-		v.rows.Leases++
-		_, _, err := splitLease(row)
-		return reportDamage(err)
-	})
-	if err != nil {
-		return err
-	}
-	err = v.RecordTables(func(t RecordTable) { v.rows.Records += t.Records })
+	err := v.RecordTables(func(t RecordTable) { v.rows.Records += t.Records })
 	return errors.Join(reportDamage(err), v.ctx.Err())
 }
