@@ -23,6 +23,14 @@ const (
 	tableTime   = 't'
 )
 
+func isKnownTable(table byte) bool {
+	switch table {
+	case tableAttach, tableBulk, tableMember, tableData, tableJoin, tableLease, tableMeta, tableRecord, tableRevs, tableStaged, tableTime:
+		return true
+	}
+	return false
+}
+
 const (
 	tablePrefixLen = 3
 	revsPrefixLen  = tablePrefixLen + 12
@@ -177,14 +185,14 @@ func (g GroupID) checkKey(key []byte) error {
 	if len(key) <= tablePrefixLen || key[0] != byte(g>>8) || key[1] != byte(g) {
 		return fmt.Errorf("row %x does not belong to group %d", key, g)
 	}
-	switch key[2] {
-	case tableData:
+	switch table := key[2]; {
+	case table == tableData:
 		prefix, main, sub, err := engine.SplitVersion(key)
 		if err != nil || len(prefix) < tablePrefixLen || key[len(prefix)] != 0 || main <= 0 || sub > maxSub ||
 			(sub == 0) != (len(key) == len(prefix)+10) {
 			return fmt.Errorf("row %x does not encode a key and a revision", key)
 		}
-	case tableAttach, tableBulk, tableJoin, tableLease, tableMember, tableMeta, tableRecord, tableRevs, tableStaged, tableTime:
+	case isKnownTable(table):
 		if key[len(key)-1] != 0 {
 			return fmt.Errorf("row %x has an unexpected revision suffix", key)
 		}

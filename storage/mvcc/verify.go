@@ -1,7 +1,6 @@
 package mvcc
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -155,7 +154,7 @@ func (v *verifier) checkTableIDs() error {
 			ok = it.Next()
 			continue
 		}
-		if !bytes.Contains([]byte(tables), key[tablePrefixLen-1:tablePrefixLen]) {
+		if !isKnownTable(key[tablePrefixLen-1]) {
 			v.damage("unknown table %q", key[tablePrefixLen-1])
 		}
 		// Skip to the next table. Adding 1 to the table ID cannot overflow, because the iterator excludes table 0xff.
@@ -167,10 +166,6 @@ func (v *verifier) checkTableIDs() error {
 	}
 	return nil
 }
-
-// tables lists all known tables.
-const tables = string(tableAttach) + string(tableBulk) + string(tableMember) + string(tableData) + string(tableJoin) +
-	string(tableLease) + string(tableMeta) + string(tableRecord) + string(tableRevs) + string(tableStaged) + string(tableTime)
 
 func (v *verifier) dataRow(key, row []byte) error {
 	user, rev, err := splitDataKey(key)
