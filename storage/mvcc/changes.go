@@ -161,7 +161,8 @@ func (v *ChangesView) Close() { v.w.close() }
 // changesOfKey implements Changes for a single key. It needs no revision index, because a key's versions are adjacent.
 func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn func(*mvccpb.Event) error) error {
 	from = max(from, 1)
-	k := keyChanges{key: key, from: from, to: to, fn: fn}
+	k := keyVersions{key: key, from: from}
+	emitEvent := func(v Version) error { return fn(v.event()) }
 	lower := s.group.dataSeek(nil, key, to)
 	it, pending, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: s.group.dataSeek(nil, key, from-1)})
 	if err != nil {
@@ -174,6 +175,7 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 	if err := s.checkCompacted(from); err != nil {
 		return err
 	}
+	var v Version
 	ok := false
 	if len(k.bulk) == 0 {
 		ok = it.Last()
@@ -181,9 +183,10 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 		// First read the key as it was just before the requested revisions. This is needed to tell whether a bulk
 		// delete in these revisions deletes the key.
 		if it.SeekGE(s.group.dataSeek(nil, key, from-1)) {
-			if _, err := k.readEvent(it); err != nil {
+			if err := v.read(it); err != nil {
 				return err
 			}
+			k.setLast(&v)
 		}
 		ok = it.Prev()
 	}
@@ -194,58 +197,17 @@ func (s *Store) changesOfKey(ctx context.Context, key []byte, from, to int64, fn
 				return err
 			}
 		}
-		before := k.last
-		ev, err := k.readEvent(it)
-		if err != nil {
+		if err := v.read(it); err != nil {
 			return err
 		}
-		if err := k.maybeEmitDelete(before, ev.Kv.ModRevision-1); err != nil {
-			return err
-		}
-		if err := fn(ev); err != nil {
+		if err := k.emit(&v, emitEvent); err != nil {
 			return err
 		}
 	}
 	if err := it.Error(); err != nil {
 		return fmt.Errorf("mvcc: cannot read the changes to a key: %w", err)
 	}
-	return k.maybeEmitDelete(k.last, to)
-}
-
-// keyChanges holds the state of Store.changesOfKey while it turns the versions of one key into events.
-type keyChanges struct {
-	key      []byte
-	from, to int64
-	fn       func(*mvccpb.Event) error
-	// bulk holds the unfinished bulk deletes that may cover the key.
-	bulk bulkDeletes
-	// last is the most recently read version of the key. It is nil before the first version and after a tombstone.
-	last *Head
-}
-
-// readEvent returns the event of the iterator's current version.
-func (k *keyChanges) readEvent(it *engine.Iterator) (*mvccpb.Event, error) {
-	var v Version
-	if err := v.read(it); err != nil {
-		return nil, err
-	}
-	k.last = nil
-	if len(k.bulk) > 0 && !v.Tombstone {
-		k.last = &Head{Mod: v.Head.Mod, Lease: v.Head.Lease}
-	}
-	return v.event(), nil
-}
-
-// maybeEmitDelete emits a delete event if a bulk delete removes the given version of the key. It considers only bulk
-// deletes with a revision in [k.from, upTo].
-func (k *keyChanges) maybeEmitDelete(version *Head, upTo int64) error {
-	if version == nil || len(k.bulk) == 0 {
-		return nil
-	}
-	if main := k.bulk.deletedAt(k.key, *version, upTo); main >= k.from {
-		return k.fn(deletion(bytes.Clone(k.key), main))
-	}
-	return nil
+	return k.maybeEmitTombstone(to, emitEvent)
 }
 
 // event returns v as a put or delete event. The event holds copies of v's key and value.

@@ -180,20 +180,8 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
 	}
 	defer func() { _ = it.Close() }()
-	// last holds the metadata of the previously visited version.
-	var last *Head
-	// maybeEmitTombstone passes a tombstone to fn if a bulk delete removed the key at a revision in (last.Mod, upTo].
-	// The real tombstone might not be written yet, so fn gets a synthetic tombstone without a sub-revision.
-	maybeEmitTombstone := func(upTo int64) error {
-		if last == nil {
-			return nil
-		}
-		main := bulk.deletedAt(key, *last, upTo)
-		if last = nil; main == 0 {
-			return nil
-		}
-		return fn(&Version{Rev: Revision{Main: main}, Key: key, Tombstone: true})
-	}
+	k := keyVersions{key: key, from: 1, bulk: bulk}
+	emitVersion := func(v Version) error { return fn(&v) }
 	for ok := it.Last(); ok; ok = it.Prev() {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -205,20 +193,58 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		if !bytes.Equal(row.Key, key) {
 			continue
 		}
-		if err := maybeEmitTombstone(row.Rev.Main - 1); err != nil {
-			return err
-		}
-		if !row.Tombstone && len(bulk) > 0 {
-			last = &Head{Mod: row.Head.Mod, Lease: row.Head.Lease}
-		}
-		if err := fn(&row); err != nil {
+		if err := k.emit(&row, emitVersion); err != nil {
 			return err
 		}
 	}
 	if err := it.Error(); err != nil {
 		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
 	}
-	return maybeEmitTombstone(maxRevision)
+	return k.maybeEmitTombstone(maxRevision, emitVersion)
+}
+
+// keyVersions follows the stored versions of one key, oldest first. It adds the tombstones of pending bulk deletes,
+// which might not be written yet. These synthetic tombstones have no sub-revision.
+type keyVersions struct {
+	key []byte
+	// from is the lowest revision for which to add a tombstone. Invariant: from >= 1.
+	from int64
+	// bulk holds the pending bulk deletes that may cover the key.
+	bulk bulkDeletes
+	// last is the metadata of the previous version. It is nil before the first version, after a tombstone, and if there
+	// are no pending bulk deletes.
+	last *Head
+}
+
+// emit passes the key's next version to fn. If a bulk delete removed the previous version, fn first gets a tombstone.
+//
+// NB: fn takes a copy, so that Changes does not allocate a Version.
+func (k *keyVersions) emit(v *Version, fn func(Version) error) error {
+	if err := k.maybeEmitTombstone(v.Rev.Main-1, fn); err != nil {
+		return err
+	}
+	k.setLast(v)
+	return fn(*v)
+}
+
+// setLast records v as the previous version.
+func (k *keyVersions) setLast(v *Version) {
+	k.last = nil
+	if len(k.bulk) > 0 && !v.Tombstone {
+		k.last = &Head{Mod: v.Head.Mod, Lease: v.Head.Lease}
+	}
+}
+
+// maybeEmitTombstone passes a tombstone to fn if a bulk delete removed the previous version at a revision in
+// [k.from, upTo].
+func (k *keyVersions) maybeEmitTombstone(upTo int64, fn func(Version) error) error {
+	if k.last == nil {
+		return nil
+	}
+	if main := k.bulk.deletedAt(k.key, *k.last, upTo); main >= k.from {
+		return fn(Version{Rev: Revision{Main: main}, Key: k.key, Tombstone: true})
+	}
+	return nil
 }
 
 // KeyRevision identifies one version of a key. It also holds the revision of the key's next version.
