@@ -318,12 +318,7 @@ func (l *Log) Find(key string, from, to time.Time) ([]*Request, error) {
 // readNumber returns the 8 bytes that are stored under key, or zeros if there are none.
 func (l *Log) readNumber(key []byte) ([]byte, error) {
 	number := make([]byte, 8)
-	value, closer, err := l.db.Get(key)
-	if err == nil {
-		copy(number, value)
-		err = closer.Close()
-	} else if errors.Is(err, engine.ErrNotFound) {
-		err = nil
-	}
+	value, err := l.db.GetCopy(key)
+	copy(number, value)
 	return number, err
 }

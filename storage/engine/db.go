@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"errors"
 	"io"
 	"sync"
 	"sync/atomic"
@@ -69,6 +70,20 @@ func (d *DB) Get(key []byte) (value []byte, closer io.Closer, err error) {
 			}
 		}
 	}
+}
+
+// GetCopy is like [DB.Get], but returns a copy of the value, or nil if the key does not exist. An empty value is not
+// nil.
+func (d *DB) GetCopy(key []byte) ([]byte, error) {
+	value, closer, err := d.Get(key)
+	if errors.Is(err, ErrNotFound) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	value = append([]byte{}, value...)
+	return value, closer.Close()
 }
 
 // The following methods call Pebble directly. They open no read view, so they need not wait for a [Replace].

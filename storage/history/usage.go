@@ -64,16 +64,13 @@ func splitUsage(key, row []byte) (at usageKey, u Usage, err error) {
 
 // addStoredUsage reads the usage stored under key, if any, and adds it to u.
 func (st *Store) addStoredUsage(key []byte, u *Usage) error {
-	row, closer, err := st.db.Get(key)
-	if errors.Is(err, engine.ErrNotFound) {
-		return nil
-	}
-	if err != nil {
+	row, err := st.db.GetCopy(key)
+	if err != nil || row == nil {
 		return err
 	}
 	_, before, err := splitUsage(key, row)
 	u.add(before)
-	return errors.Join(err, closer.Close())
+	return err
 }
 
 // Usage returns the usage of each resource, such as "pods", and the history's total size on disk. Keys that belong to

@@ -147,14 +147,8 @@ func (s *Store) AttachedKeys(ctx context.Context, id int64, limit int) ([][]byte
 type Lease struct{ ID, TTL, Remaining int64 }
 
 func hasLease(db *engine.DB, id int64) (bool, error) {
-	_, closer, err := db.Get(CoreGroup.leaseKey(nil, id))
-	if errors.Is(err, engine.ErrNotFound) {
-		return false, nil
-	}
-	if err != nil {
-		return false, err
-	}
-	return true, closer.Close()
+	row, err := db.GetCopy(CoreGroup.leaseKey(nil, id))
+	return row != nil, err
 }
 
 // AttachedLeases calls fn for every lease that has attached keys, in ID order, even if the lease no

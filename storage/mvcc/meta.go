@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
-	"errors"
 	"fmt"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -79,15 +78,11 @@ func decodeApplied(b []byte) (Applied, error) {
 
 // readMeta returns a copy of the named metadata row, or nil if the row does not exist.
 func (s *Store) readMeta(name string) ([]byte, error) {
-	v, closer, err := s.db.Get(s.group.metaKey(name))
-	if errors.Is(err, engine.ErrNotFound) {
-		return nil, nil
-	}
+	row, err := s.db.GetCopy(s.group.metaKey(name))
 	if err != nil {
 		return nil, fmt.Errorf("mvcc: cannot read metadata row %s: %w", name, err)
 	}
-	out := append([]byte{}, v...)
-	return out, closer.Close()
+	return row, nil
 }
 
 func (s *Store) readMetaRevision(name string) (int64, error) {
