@@ -74,7 +74,7 @@ func openConsistentIters(ctx context.Context, stores []*Store, rev int64) ([]*en
 	}
 }
 
-func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func() int64) error {
+func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func() int64) (err error) {
 	for i, s := range stores {
 		revs, err := its[i].Clone(engine.CloneOptions{IterOptions: &engine.IterOptions{
 			LowerBound: s.group.revsKey(nil, Revision{}),
@@ -98,11 +98,7 @@ func (v *View) open(stores []*Store, its []*engine.Iterator, compactedRev func()
 	if v.Compacted = max(v.Compacted, compactedRev()); v.Compacted > v.Revision {
 		return ErrCompacted
 	}
-	row, err := viewRow(v.core, stores[0].group.metaKey(metaApplied))
-	if err != nil || row == nil {
-		return err
-	}
-	v.applied, err = decodeApplied(row)
+	v.applied, err = stores[0].viewApplied(v.core)
 	return err
 }
 
