@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -248,7 +249,7 @@ func (l *Log) commit(rows []row, key, value []byte) error {
 		}
 		batch := l.db.NewBatch()
 		defer func() { _ = batch.Close() }()
-		for _, r := range append(rows[:len(rows):len(rows)], row{key: key, value: value}) {
+		for _, r := range append(slices.Clip(rows), row{key: key, value: value}) {
 			if err := batch.Set(r.key, r.value, nil); err != nil {
 				return err
 			}

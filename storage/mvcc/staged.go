@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -15,7 +16,7 @@ import (
 func (b *Batch) Stage(piece []byte) error {
 	b.keyBuf = b.store.group.stagedKey(b.keyBuf[:0], len(b.staged))
 	// NB: limit the capacity so that append makes a copy, because another Batch may share the slice's array.
-	b.staged = append(b.staged[:len(b.staged):len(b.staged)], piece)
+	b.staged = append(slices.Clip(b.staged), piece)
 	return b.pb.Set(b.keyBuf, piece, nil)
 }
 

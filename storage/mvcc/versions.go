@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 )
@@ -175,7 +176,7 @@ func (s *Store) History(ctx context.Context, key []byte, fn func(*Version) error
 		return nil
 	}
 	lower := s.group.dataPrefix(nil, key)
-	it, bulk, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: engine.AppendPrefix(lower[:len(lower):len(lower)])})
+	it, bulk, err := s.view(&engine.IterOptions{LowerBound: lower, UpperBound: engine.AppendPrefix(slices.Clip(lower))})
 	if err != nil {
 		return fmt.Errorf("mvcc: cannot read the versions of a key: %w", err)
 	}
