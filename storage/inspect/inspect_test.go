@@ -104,9 +104,9 @@ func verify(t *testing.T, d *inspect.Dir) (damage []string, groups []inspect.Ver
 	return damage, groups
 }
 
-func keys(t *testing.T, d *inspect.Dir, prefix string, rev int64) (out []string) {
+func keys(t *testing.T, d *inspect.Dir, span mvcc.Span, rev int64) (out []string) {
 	t.Helper()
-	err := d.Keys(t.Context(), []byte(prefix), rev, false, func(kv *mvccpb.KeyValue) error {
+	err := d.Keys(t.Context(), span, rev, false, func(kv *mvccpb.KeyValue) error {
 		out = append(out, fmt.Sprintf("%s=%s@%d", kv.Key, kv.Value, kv.ModRevision))
 		return nil
 	})
@@ -143,13 +143,13 @@ func TestSound(t *testing.T) {
 
 func TestKeys(t *testing.T) {
 	d := look(t, filledFS(t, 0), "data")
-	require.Equal(t, []string{"/registry/leases/l=l@4", "/registry/pods/p=p3@9", "core=c3@8"}, keys(t, d, "", 0))
-	require.Equal(t, []string{"/registry/leases/l=l@4", "/registry/pods/p=p2@3"}, keys(t, d, "", 7))
-	require.Equal(t, []string{"/registry/pods/p=p2@3"}, keys(t, d, "/registry/p", 8))
+	require.Equal(t, []string{"/registry/leases/l=l@4", "/registry/pods/p=p3@9", "core=c3@8"}, keys(t, d, mvcc.Span{}, 0))
+	require.Equal(t, []string{"/registry/leases/l=l@4", "/registry/pods/p=p2@3"}, keys(t, d, mvcc.Span{}, 7))
+	require.Equal(t, []string{"/registry/pods/p=p2@3"}, keys(t, d, mvcc.SpanOf([]byte("/registry/p"), []byte("/registry/q")), 8))
 	nothing := func(*mvccpb.KeyValue) error { return nil }
-	require.ErrorContains(t, d.Keys(t.Context(), nil, 3, false, nothing), "revision 3 has been compacted; revisions 4 to 9 can be read")
-	require.ErrorContains(t, d.Keys(t.Context(), nil, 10, false, nothing), "revision 10 does not exist: the data directory is at revision 9")
-	require.ErrorIs(t, d.Keys(t.Context(), nil, 0, true, func(kv *mvccpb.KeyValue) error {
+	require.ErrorContains(t, d.Keys(t.Context(), mvcc.Span{}, 3, false, nothing), "revision 3 has been compacted; revisions 4 to 9 can be read")
+	require.ErrorContains(t, d.Keys(t.Context(), mvcc.Span{}, 10, false, nothing), "revision 10 does not exist: the data directory is at revision 9")
+	require.ErrorIs(t, d.Keys(t.Context(), mvcc.Span{}, 0, true, func(kv *mvccpb.KeyValue) error {
 		require.Empty(t, kv.Value)
 		return os.ErrClosed
 	}), os.ErrClosed)
@@ -644,7 +644,7 @@ func TestRealFiles(t *testing.T) {
 	require.ErrorIs(t, err, member.ErrLocked)
 	damage, _ := verify(t, d)
 	require.Empty(t, damage)
-	require.Len(t, keys(t, d, "/registry/pods/", 0), 201)
+	require.Len(t, keys(t, d, mvcc.SpanOf([]byte("/registry/pods/"), []byte("/registry/pods0")), 0), 201)
 	require.NoError(t, d.Close())
 	require.Equal(t, before, files(t, dir))
 
@@ -713,7 +713,7 @@ func TestBrokenLink(t *testing.T) {
 		if sub == "raft" { // The keys can still be read.
 			d, err := inspect.Open(inspect.Config{Dir: dir})
 			require.NoError(t, err)
-			require.NotEmpty(t, keys(t, d, "/", 0))
+			require.NotEmpty(t, keys(t, d, mvcc.SpanOf([]byte("/"), []byte("0")), 0))
 			require.NoError(t, d.Close())
 		}
 

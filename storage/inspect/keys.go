@@ -12,8 +12,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// Keys calls fn for every key with the prefix, in order. A revision of 0 means the latest applied one.
-func (d *Dir) Keys(ctx context.Context, prefix []byte, revision int64, keysOnly bool, fn func(*mvccpb.KeyValue) error) error {
+// Keys calls fn for every key in span, in order. A revision of 0 means the latest applied one.
+func (d *Dir) Keys(ctx context.Context, span mvcc.Span, revision int64, keysOnly bool, fn func(*mvccpb.KeyValue) error) error {
 	return d.guard(func() error {
 		space, err := d.space()
 		if err != nil {
@@ -27,7 +27,7 @@ func (d *Dir) Keys(ctx context.Context, prefix []byte, revision int64, keysOnly 
 		case revision < compacted:
 			return fmt.Errorf("revision %d has been compacted; revisions %d to %d can be read", revision, compacted, head)
 		}
-		cur, err := space.Scan(ctx, prefixSpan(prefix), revision)
+		cur, err := space.Scan(ctx, span, revision)
 		if err != nil {
 			return err
 		}
@@ -42,19 +42,6 @@ func (d *Dir) Keys(ctx context.Context, prefix []byte, revision int64, keysOnly 
 		}
 		return errors.Join(cur.Err(), cur.Close())
 	})
-}
-
-// prefixSpan is the span of the keys that begin with a prefix.
-func prefixSpan(prefix []byte) mvcc.Span {
-	end := append([]byte{}, prefix...)
-	for len(end) > 0 && end[len(end)-1] == 0xff {
-		end = end[:len(end)-1]
-	}
-	if len(end) == 0 {
-		return mvcc.Span{Key: prefix}
-	}
-	end[len(end)-1]++
-	return mvcc.Span{Key: prefix, End: end}
 }
 
 // History calls fn for every stored version of a key, including compacted versions, oldest first. Each Version is valid

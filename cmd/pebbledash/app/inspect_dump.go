@@ -8,8 +8,10 @@ import (
 
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/pebbledash/pebbledash/storage/inspect"
+	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 func newDump() *cobra.Command {
@@ -31,7 +33,8 @@ func newDump() *cobra.Command {
 			} else if format == formatTable {
 				table.row("KEY", "REVISION", "CREATED", "VERSION", "LEASE", "SIZE")
 			}
-			err := dir.Keys(cmd.Context(), []byte(prefix), revision, keysOnly, func(kv *mvccpb.KeyValue) (err error) {
+			span := mvcc.SpanOf([]byte(prefix), []byte(clientv3.GetPrefixRangeEnd(prefix)))
+			err := dir.Keys(cmd.Context(), span, revision, keysOnly, func(kv *mvccpb.KeyValue) (err error) {
 				switch {
 				case format == formatJSON:
 					err = writeJSON(out, kv)
