@@ -17,7 +17,10 @@ func (s *Store) HashKV(ctx context.Context, rev int64) (hash uint32, hashRev, co
 	if rev <= 0 {
 		rev = s.Revision()
 	}
-	if err := s.checkRevision(rev); err != nil {
+	if rev > s.Revision() {
+		return 0, 0, 0, ErrFutureRevision
+	}
+	if err := s.checkCompacted(rev); err != nil {
 		return 0, 0, 0, err
 	}
 	hash, compacted, err = HashKV(ctx, []*Store{s}, rev, 0)

@@ -29,14 +29,6 @@ const maxRevision = 1<<63 - 1
 // Latest is a revision that stands for the newest applied state.
 const Latest int64 = maxRevision
 
-// checkRevision returns an error if rev is in the future or has been compacted.
-func (s *Store) checkRevision(rev int64) error {
-	if rev > s.Revision() {
-		return ErrFutureRevision
-	}
-	return s.checkCompacted(rev)
-}
-
 func (s *Store) checkCompacted(rev int64) error {
 	if rev < s.Compacted() {
 		return ErrCompacted
