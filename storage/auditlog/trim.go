@@ -153,5 +153,5 @@ func (l *Log) deleteRange(ctx context.Context, lower, upper []byte) error {
 	if err := l.db.DeleteRange(lower, upper, engine.NoSync); err != nil {
 		return err
 	}
-	return l.db.Compact(ctx, lower, upper, false)
+	return l.db.Compact(ctx, lower, upper)
 }

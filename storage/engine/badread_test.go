@@ -59,7 +59,7 @@ func TestBadReadDuringCompaction(t *testing.T) {
 				lower, upper := spanBounds('a')
 
 				fs.countdown.Store(read)
-				err = breaker.Do(func() error { return errors.Join(db.Compact(t.Context(), lower, upper, false), db.Close()) })
+				err = breaker.Do(func() error { return errors.Join(db.Compact(t.Context(), lower, upper), db.Close()) })
 				spoiled = fs.countdown.Load() <= 0
 				require.True(t, spoiled || read > 1 && err == nil)
 				// After a failure Do returns early. Give Pebble a chance to do harm.
@@ -88,7 +88,7 @@ func TestBadReadDuringBreakerOpen(t *testing.T) {
 			lower, upper := spanBounds('a')
 			fs.countdown.Store(read)
 			for range 20 { // more than maxBackgroundErrors
-				err = db.Compact(t.Context(), lower, upper, false)
+				err = db.Compact(t.Context(), lower, upper)
 			}
 			spoiled = fs.countdown.Swap(0) <= 0
 			return err

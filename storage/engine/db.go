@@ -131,8 +131,8 @@ func (d *DB) Flush() error { return d.pebble.Flush() }
 func (d *DB) AsyncFlush() (flushed <-chan struct{}, err error) { return d.pebble.AsyncFlush() }
 
 // Compact runs an LSM compaction of [lower, upper].
-func (d *DB) Compact(ctx context.Context, lower, upper []byte, parallelize bool) error {
-	return d.pebble.Compact(ctx, lower, upper, parallelize)
+func (d *DB) Compact(ctx context.Context, lower, upper []byte) error {
+	return d.pebble.Compact(ctx, lower, upper, false /* parallelize */)
 }
 
 // Metrics returns Pebble's counters.

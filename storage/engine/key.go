@@ -21,9 +21,6 @@ import (
 //
 // The layout is part of the file format, and should not be changed.
 
-// MaxSuffix is the maximum number of bytes that [AppendVersion] appends to a key, including the 0x00 terminator.
-const MaxSuffix = 14
-
 // AppendPrefix appends the 0x00 terminator to key, which makes it a valid Pebble key with no revision. The result sorts
 // before anything that [AppendVersion] returns for the same key.
 func AppendPrefix(key []byte) []byte { return append(key, 0) }

@@ -95,6 +95,8 @@ func FuzzKeyOrder(f *testing.F) {
 }
 
 func TestSplitVersion(t *testing.T) {
+	// AppendVersion appends at most this many bytes, including the 0x00 terminator.
+	const maxSuffix = 14
 	for _, v := range oddVersions() {
 		prefix, main, sub, err := engine.SplitVersion(v.key())
 		if v.main == 0 {
@@ -103,10 +105,10 @@ func TestSplitVersion(t *testing.T) {
 		}
 		require.NoError(t, err)
 		require.Equal(t, version{string(prefix), main, sub}, v)
-		require.LessOrEqual(t, len(v.key()), len(v.prefix)+engine.MaxSuffix)
+		require.LessOrEqual(t, len(v.key()), len(v.prefix)+maxSuffix)
 	}
-	// A version with a sub-revision adds exactly MaxSuffix bytes.
-	require.Len(t, version{"abc", 1, 1}.key(), 3+engine.MaxSuffix)
+	// A version with a sub-revision adds exactly maxSuffix bytes.
+	require.Len(t, version{"abc", 1, 1}.key(), 3+maxSuffix)
 }
 
 // FuzzSplitVersion passes arbitrary bytes to SplitVersion. It must either refuse them, or return parts that

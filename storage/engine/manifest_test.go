@@ -198,7 +198,7 @@ func TestShortManifestSaysTheSame(t *testing.T) {
 				from := rng.IntN(5000)
 				require.NoError(t, db.Excise(t.Context(), engine.AppendPrefix(fmt.Appendf(nil, "%c%05d", span, from)), engine.AppendPrefix(fmt.Appendf(nil, "%c%05d", span, from+rng.IntN(100)+1))))
 			case n < 96:
-				require.NoError(t, db.Compact(t.Context(), lower, upper, false))
+				require.NoError(t, db.Compact(t.Context(), lower, upper))
 			default:
 				if rng.IntN(2) == 0 {
 					dir := fmt.Sprint("copy", step)

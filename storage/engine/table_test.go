@@ -76,7 +76,7 @@ func TestReplace(t *testing.T) {
 				set(t, db, span, 0, 1000, "old")
 			}
 			require.NoError(t, db.Flush())
-			require.NoError(t, db.Compact(context.Background(), []byte{0, 0}, []byte{'z', 0}, false))
+			require.NoError(t, db.Compact(context.Background(), []byte{0, 0}, []byte{'z', 0}))
 			for _, span := range []byte("abc") {
 				set(t, db, span, 500, 1000, "newer")
 				require.NoError(t, db.Delete(spanKey(span, 7), engine.NoSync))
@@ -121,7 +121,7 @@ func TestReplace(t *testing.T) {
 			set(t, db, 'b', 3, 1, "next")
 			require.Equal(t, map[string]int{"new": 498, "next": 1}, spanValues(t, db, 'b'))
 			require.NoError(t, db.Flush())
-			require.NoError(t, db.Compact(context.Background(), []byte{0, 0}, []byte{'z', 0}, false))
+			require.NoError(t, db.Compact(context.Background(), []byte{0, 0}, []byte{'z', 0}))
 			require.Equal(t, map[string]int{"new": 498, "next": 1}, spanValues(t, db, 'b'))
 			require.NoError(t, db.Close())
 		})
@@ -220,7 +220,7 @@ func TestTablesAreAsPebbles(t *testing.T) {
 	fs := engine.NewMem()
 	db := open(t, fs, false)
 	set(t, db, 'a', 0, 500, "value")
-	require.NoError(t, db.Compact(context.Background(), []byte{0, 0}, []byte{'z', 0}, false))
+	require.NoError(t, db.Compact(context.Background(), []byte{0, 0}, []byte{'z', 0}))
 	lower, upper := spanBounds('b')
 	require.NoError(t, engine.Replace(context.Background(), db, lower, upper,
 		[]string{writeTable(t, db, fs, "t", 'b', 0, 500, "value")}))
@@ -264,7 +264,7 @@ func TestFileIter(t *testing.T) {
 		require.NoError(t, db.Delete(spanKey('a', i), engine.NoSync))
 		require.NoError(t, db.Flush())
 	}
-	require.NoError(t, db.Compact(context.Background(), []byte{0, 0}, []byte{'z', 0}, false))
+	require.NoError(t, db.Compact(context.Background(), []byte{0, 0}, []byte{'z', 0}))
 	awaitZombies(t, db, kept)
 	require.Equal(t, map[string]int{"old": 100}, values(t, it))
 	require.NoError(t, it.Close())

@@ -100,7 +100,7 @@ func (st *Store) cut(ctx context.Context, c *cut) (ok bool, err error) {
 			return false, err
 		}
 		// Deleting rows frees no disk space until an LSM compaction runs, so force one.
-		if err := st.do(func() error { return st.db.Compact(ctx, r.Lower, r.Upper, false) }); err != nil {
+		if err := st.do(func() error { return st.db.Compact(ctx, r.Lower, r.Upper) }); err != nil {
 			return false, err
 		}
 	}

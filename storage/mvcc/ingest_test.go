@@ -296,7 +296,7 @@ func TestExportKeepsItsView(t *testing.T) {
 			fill(t, s, rng, 200)
 			require.NoError(t, s.Scrub(1000, func() bool { return true }))
 			require.NoError(t, db.Flush())
-			require.NoError(t, db.Compact(t.Context(), []byte{0}, []byte{0xff, 0}, false))
+			require.NoError(t, db.Compact(t.Context(), []byte{0}, []byte{0xff, 0}))
 		case 4:
 			ingest(t, db, fs, s, 1, 1<<20, chunks(t, ahead, 1000))
 		}
@@ -325,7 +325,7 @@ func TestIteratorsOutliveIngest(t *testing.T) {
 		seen = append(seen, fmt.Sprintf("%s@%d", e.Kv.Key, e.Kv.ModRevision))
 		if len(seen) == 1 {
 			ingest(t, s.db, s.fs, s.store, 1, 100, chunks(t, from.store, 100))
-			require.NoError(t, s.db.Compact(t.Context(), []byte{0}, []byte{0xff, 0}, false))
+			require.NoError(t, s.db.Compact(t.Context(), []byte{0}, []byte{0xff, 0}))
 		}
 		return nil
 	})
