@@ -111,7 +111,7 @@ func BenchmarkVersions(b *testing.B) {
 					b.ReportMetric(0, "ns/op")
 					if a != nil {
 						b.ReportMetric(float64(a.SlotTrims.Load()), "cuts")
-						_, disk, err := a.Usage(b.Context())
+						disk, err := a.DiskUsage()
 						require.NoError(b, err)
 						b.ReportMetric(100*float64(disk)/float64(freed*size), "%plain")
 						require.NoError(b, a.Close())

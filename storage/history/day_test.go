@@ -218,7 +218,9 @@ func BenchmarkDay(b *testing.B) {
 		require.NoError(b, a.Close())
 		a, err = history.OpenReadOnly(cfg) // Reopen, so that everything is on disk.
 		require.NoError(b, err)
-		usage, disk, err := a.Usage(b.Context())
+		usage, err := a.Usage(b.Context())
+		require.NoError(b, err)
+		disk, err := a.DiskUsage()
 		require.NoError(b, err)
 		require.GreaterOrEqual(b, int(usage["pods"].Versions), deployments*replicas*updates*4)
 		b.ReportMetric(float64(d.versions), "versions")

@@ -308,7 +308,9 @@ func TestWhole(t *testing.T) {
 					require.Equal(t, to, covered[0].To)
 				}
 				there := m.read(all, time.Time{}, always, false)
-				usage, disk, err := m.history.Usage(t.Context())
+				usage, err := m.history.Usage(t.Context())
+				require.NoError(t, err)
+				disk, err := m.history.DiskUsage()
 				require.NoError(t, err)
 				sum := int64(0)
 				for _, u := range usage {
@@ -526,7 +528,7 @@ func TestMaxBytes(t *testing.T) {
 	}
 	require.Greater(t, size(all), most/2)
 	require.Greater(t, size(prefix("/registry/pods/")), mostPods/2)
-	_, disk, err := m.history.Usage(t.Context())
+	disk, err := m.history.DiskUsage()
 	require.NoError(t, err)
 	require.LessOrEqual(t, disk, uint64(most))
 	since, ok := m.history.Since(prefix("/registry/pods/"))
@@ -601,7 +603,9 @@ func TestStorm(t *testing.T) {
 					since, _ := m.history.Since(prefix("/registry/nodes/"))
 					require.True(t, since.IsZero())
 				}
-				usage, disk, err := m.history.Usage(t.Context())
+				usage, err := m.history.Usage(t.Context())
+				require.NoError(t, err)
+				disk, err := m.history.DiskUsage()
 				require.NoError(t, err)
 				require.LessOrEqual(t, disk, uint64(most)+4<<10)
 				require.Less(t, usage["pods"].Bytes, int64(3*most))

@@ -73,9 +73,8 @@ func (st *Store) addStoredUsage(key []byte, u *Usage) error {
 	return err
 }
 
-// Usage returns the usage of each resource, such as "pods", and the history's total size on disk. Keys that belong to
-// no resource are counted under "".
-func (st *Store) Usage(ctx context.Context) (map[string]Usage, uint64, error) {
+// Usage returns the usage of each resource, such as "pods". Keys that belong to no resource are counted under "".
+func (st *Store) Usage(ctx context.Context) (map[string]Usage, error) {
 	all := map[string]Usage{}
 	err := st.UsageOverTime(ctx, func(_ time.Time, resource string, more Usage) {
 		u := all[resource]
@@ -83,13 +82,9 @@ func (st *Store) Usage(ctx context.Context) (map[string]Usage, uint64, error) {
 		all[resource] = u
 	})
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
-	disk, err := st.DiskUsage()
-	if err != nil {
-		return nil, 0, err
-	}
-	return all, disk, nil
+	return all, nil
 }
 
 // UsageOverTime reports to fn the number and size of the stored versions, by resource and by the ten-minute period in

@@ -216,7 +216,7 @@ func (kh *keyHistory) namespaceSpans(ctx context.Context, allKeys mvcc.Span, nam
 		}
 	}
 	if a := kh.usableStore(); a != nil {
-		usage, _, err := a.Usage(ctx)
+		usage, err := a.Usage(ctx)
 		if err != nil {
 			return nil, err
 		}
