@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -224,6 +226,39 @@ func TestVerifyCannotCheck(t *testing.T) {
 		require.Empty(t, got.Damage)
 		require.ErrorIs(t, got.Err, tc.want)
 	}
+}
+
+// If the scratch disk fills up during a flush, the database blocks forever. Verify must report the failure and remove
+// the files. The failed database must not affect the check of the next backup.
+func TestVerifyAfterFailedFlush(t *testing.T) {
+	cfg := backup.Config{Dir: "r", FS: engine.NewMem()}
+	addToLine(t, cfg, "a", 10, second(10))
+	addToLine(t, cfg, "b", 20, second(20))
+	var isFull atomic.Bool
+	disk := engine.WrapFaulty(engine.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		// This test's backups have no tables, so only a flush writes one.
+		if isFull.Load() && op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, ".sst") {
+			return syscall.ENOSPC
+		}
+		return nil
+	}))
+	verify := func() (results []backup.VerifyResult) {
+		c, scratch := catalog(t, cfg), memScratch(disk)
+		require.NoError(t, open(t, cfg).Verify(t.Context(), c.Checks(c.IDs), scratch, func(v backup.VerifyResult) {
+			_, err := disk.Stat(scratch.Dir)
+			require.ErrorIs(t, err, os.ErrNotExist)
+			results = append(results, v)
+			isFull.Store(false)
+		}))
+		require.Len(t, results, 2)
+		return results
+	}
+	want := verify()
+	isFull.Store(true)
+	got := verify()
+	require.Empty(t, got[0].Damage)
+	require.ErrorContains(t, got[0].Err, "the scratch directory is full")
+	require.Equal(t, want[1], got[1])
 }
 
 // If a prune removes a backup after the catalog was read, Verify does not report that backup as damaged.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"sync"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -73,6 +74,25 @@ func (r *Repository) readFile(ctx context.Context, f File, progress func(int64),
 type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
+
+// StoppableProgress returns a callback that calls fn until stop is called. stop waits for a running call. Use it for a
+// [Restore] under an [engine.Breaker], which can keep running after its caller has returned.
+func StoppableProgress(fn func(n int64)) (progress func(n int64), stop func()) {
+	var mu sync.Mutex // guards stopped, and is held while fn runs
+	stopped := false
+	progress = func(n int64) {
+		mu.Lock()
+		defer mu.Unlock()
+		if !stopped {
+			fn(n)
+		}
+	}
+	return progress, func() {
+		mu.Lock()
+		defer mu.Unlock()
+		stopped = true
+	}
+}
 
 // Restore turns the checkpoint written by [Repository.Copy] into the state of a new member.
 type Restore struct {

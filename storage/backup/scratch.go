@@ -3,6 +3,7 @@ package backup
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -29,25 +30,32 @@ type Scratch struct {
 type Restored struct{ restore *Restore }
 
 // WithRestored runs the planned restore in a scratch directory, and calls fn with the restored state.
+//
+// NB: if the database fails, WithRestored returns at once, and fn may still run. After an error, the caller must not
+// use variables that it shares with fn. s.Progress is never called after WithRestored has returned.
 func (r *Repository) WithRestored(ctx context.Context, p *Plan, s Scratch, fn func(*Restored) error) (err error) {
-	if err := s.FS.MkdirAll(s.Dir, dirMode); err != nil {
+	// Never reuse a path. A failed database stays open, so it keeps its lock and can still delete files.
+	dir := s.FS.PathJoin(s.Dir, rand.Text())
+	if err := s.FS.MkdirAll(dir, dirMode); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.FS.RemoveAll(s.Dir)) }()
-	if err := r.Copy(ctx, p.Backup, s.FS, s.Dir, s.Progress); err != nil {
+	if err := r.Copy(ctx, p.Backup, s.FS, dir, s.Progress); err != nil {
 		return err
 	}
-	guard := engine.NewGuard()
-	return guard.Do(func() (err error) {
+	progress, stopProgress := StoppableProgress(s.Progress)
+	defer stopProgress()
+	breaker := engine.NewBreaker(func(err error) error { return err })
+	return breaker.Do(func() (err error) {
 		db, err := engine.Open(engine.Config{
-			Dir: s.Dir, FS: s.FS, CacheBytes: scratchCacheBytes, MemTableBytes: scratchMemTableBytes,
-			Logger: slog.New(slog.DiscardHandler), Fatal: guard.Fatal,
+			Dir: dir, FS: s.FS, CacheBytes: scratchCacheBytes, MemTableBytes: scratchMemTableBytes,
+			Logger: slog.New(slog.DiscardHandler), Fatal: breaker.Fatal,
 		})
 		if err != nil {
 			return fmt.Errorf("cannot open the database: %w", err)
 		}
 		defer func() { err = errors.Join(err, db.Close()) }()
-		rs := &Restore{Repository: r, DB: db, Progress: s.Progress, Keep: func(string, string) bool { return true }}
+		rs := &Restore{Repository: r, DB: db, Progress: progress, Keep: func(string, string) bool { return true }}
 		if err := rs.Run(ctx, p); err != nil {
 			return err
 		}

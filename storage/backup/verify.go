@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"slices"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -74,23 +76,7 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 	// the previous backup and applying the segments between the two.
 	replayedHashes := map[string]uint32{}
 	for _, c := range checks {
-		m := c.Plan.Backup
-		v := VerifyResult{ID: m.ID, Revision: m.Revision}
-		err := r.WithRestored(ctx, m.Plan(), s, func(restored *Restored) (err error) {
-			if err := v.checkBackup(ctx, restored, m, replayedHashes); err != nil || len(c.Plan.Segments) == 0 {
-				return err
-			}
-			if err := restored.advance(ctx, c.Plan); err != nil {
-				return err
-			}
-			v.Segments, v.ReachedRevision = len(c.Plan.Segments), c.Plan.Revision
-			if c.next == nil {
-				_, err = v.checkRows(ctx, restored)
-			} else if replayedHashes[c.next.ID], err = restored.Hash(ctx, c.next.Revision); err != nil {
-				delete(replayedHashes, c.next.ID)
-			}
-			return err
-		})
+		v, err := r.runCheck(ctx, c, s, replayedHashes)
 		pruned := err != nil && r.wasPruned(ctx, c)
 		if c.hole != nil && !pruned {
 			v.Err = r.checkHole(ctx, c.hole, &v)
@@ -113,6 +99,35 @@ func (r *Repository) Verify(ctx context.Context, checks []Check, s Scratch, onRe
 		onResult(v)
 	}
 	return nil
+}
+
+// runCheck restores and checks one backup and its segments. It adds the next backup's expected hash to replayedHashes.
+func (r *Repository) runCheck(ctx context.Context, c Check, s Scratch, replayedHashes map[string]uint32) (VerifyResult, error) {
+	m := c.Plan.Backup
+	// The callback can outlive WithRestored. It owns v and hashes until it sets ended.
+	v, hashes := VerifyResult{ID: m.ID, Revision: m.Revision}, maps.Clone(replayedHashes)
+	var ended atomic.Bool
+	err := r.WithRestored(ctx, m.Plan(), s, func(restored *Restored) (err error) {
+		defer ended.Store(true)
+		if err := v.checkBackup(ctx, restored, m, hashes); err != nil || len(c.Plan.Segments) == 0 {
+			return err
+		}
+		if err := restored.advance(ctx, c.Plan); err != nil {
+			return err
+		}
+		v.Segments, v.ReachedRevision = len(c.Plan.Segments), c.Plan.Revision
+		if c.next == nil {
+			_, err = v.checkRows(ctx, restored)
+		} else if hashes[c.next.ID], err = restored.Hash(ctx, c.next.Revision); err != nil {
+			delete(hashes, c.next.ID)
+		}
+		return err
+	})
+	if !ended.Load() {
+		return VerifyResult{ID: m.ID, Revision: m.Revision}, err
+	}
+	maps.Copy(replayedHashes, hashes)
+	return v, err
 }
 
 // wasPruned reports whether Prune has removed the backup or any segment that the check needs. Readers do not lock an S3

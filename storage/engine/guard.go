@@ -6,6 +6,8 @@ import (
 )
 
 // Guard turns a panic or runtime.Goexit into an error. Either can occur when Pebble reads a damaged database.
+//
+// Use a Guard only for read-only databases. A writable one can block forever after a failure, and needs a [Breaker].
 type Guard struct{ fatal chan error }
 
 // NewGuard returns a Guard. Each database that it protects must be configured with the Guard's Fatal method.
