@@ -199,37 +199,27 @@ func restoreState(ctx context.Context, cfg RestoreConfig, dir *DataDir) (Restore
 		if err := f.Repository.Copy(ctx, f.Plan.Backup, cfg.FS, dir.StateDir(), f.Progress); err != nil {
 			return RestoreResult{}, err
 		}
+		progress, stopProgress := backup.StoppableProgress(f.Progress)
+		defer stopProgress()
+		files := *f
+		files.Progress, cfg.Files = progress, &files
 	}
-	var res RestoreResult // The goroutine below owns res until it sends on the done channel.
-	done, failed := make(chan error, 1), make(chan error, 1)
-	fail := func(err error) {
-		select {
-		case failed <- err:
-		default: // Report only the first failure.
-		}
-	}
-	// Use a goroutine, because Pebble may block forever or panic after a disk failure.
-	go func() {
-		defer func() {
-			if p := recover(); p != nil {
-				fail(fmt.Errorf("%v", p))
-			}
-		}()
+	var res RestoreResult
+	breaker := engine.NewBreaker(func(err error) error { return fmt.Errorf("%w: %w", errUnwritable, err) })
+	err := breaker.Do(func() error {
 		db, err := engine.Open(engine.Config{
 			Dir: dir.StateDir(), FS: cfg.FS, CacheBytes: restoreCacheBytes, MemTableBytes: restoreMemTableBytes,
-			Logger: cfg.Logger, Fatal: fail,
+			Logger: cfg.Logger, Fatal: breaker.Fatal,
 		})
-		if err == nil {
-			err = errors.Join(restoreRows(ctx, cfg, db, &res), db.Close())
+		if err != nil {
+			return err
 		}
-		done <- err
-	}()
-	select {
-	case err := <-done:
-		return res, err
-	case err := <-failed:
-		return RestoreResult{}, fmt.Errorf("%w: %w", errUnwritable, err)
+		return errors.Join(restoreRows(ctx, cfg, db, &res), db.Close())
+	})
+	if err != nil {
+		return RestoreResult{}, err // Do not read res, because the function above may still change it.
 	}
+	return res, nil
 }
 
 // errUnwritable means that the state could not be written.
