@@ -11,6 +11,7 @@ import (
 	"reflect"
 	"regexp"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -293,10 +294,15 @@ func (d *DataDir) listContents(sub string) ([]string, error) {
 // pebbleFile matches the names of the files of a Pebble database.
 var pebbleFile = regexp.MustCompile(`^(LOCK|(MANIFEST|OPTIONS)-\d+|marker\..+|.+\.dbtmp|\d+\.(log|sst|blob))$`)
 
-// listLogDatabase returns the names of Pebble's files in log/.
+// listLogDatabase returns the names of Pebble's files in log/. It returns no names if log/ holds no database.
 func (d *DataDir) listLogDatabase() ([]string, error) {
 	names, err := d.list(logName)
-	return slices.DeleteFunc(names, func(name string) bool { return !pebbleFile.MatchString(name) }), err
+	names = slices.DeleteFunc(names, func(name string) bool { return !pebbleFile.MatchString(name) })
+	// A database has more than .log files. On their own, these may be an operator's files, such as 20250101.log.
+	if !slices.ContainsFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".log") }) {
+		return nil, err
+	}
+	return names, err
 }
 
 // checkRemoved takes err, the result of an attempt to remove the subdirectory sub. It returns nil if sub is now gone or

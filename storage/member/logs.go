@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
-	"strings"
 
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -81,16 +80,14 @@ func (be *backend) openLogs() (logStore, error) {
 // removeLogRows removes the old log database. It deletes only the files in log/ that are named like Pebble's.
 func (be *backend) removeLogRows() error {
 	names, err := be.dir.listLogDatabase()
-	// If only .log files are present, they are not a Pebble database. Keep them, because they may be an operator's
-	// files, such as 20250101.log.
-	if !slices.ContainsFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".log") }) {
+	if len(names) == 0 {
 		return err
 	}
 	if be.cfg.FS.Remove(be.dir.LogDir()) == nil {
 		return nil // The directory was a symbolic link. Leave the link's target alone.
 	}
 	// Sort the names, so that numbered files such as 000123.log are removed first. Otherwise an interrupted removal
-	// could leave only .log files, and the check above would keep them forever.
+	// could leave only .log files, which listLogDatabase ignores, so they would stay forever.
 	slices.Sort(names)
 	for _, name := range names {
 		err = errors.Join(err, be.cfg.FS.Remove(be.cfg.FS.PathJoin(be.dir.LogDir(), name)))

@@ -166,6 +166,22 @@ func TestDatedFileInLogDir(t *testing.T) {
 	require.NoError(t, start(t, fs, nil).Close())
 	_, err = fs.Stat("data/log/20250101.log")
 	require.NoError(t, err)
+
+	// The file must not be mistaken for the raft logs if raft/ is missing, or is an empty mount point.
+	require.NoError(t, fs.RemoveAll("data/raft"))
+	cfg := member.Config{
+		Dir: "data", FS: fs, Name: "a", InitialCluster: "a=http://127.0.0.1:2380",
+		PeerURLs: []string{"http://127.0.0.1:2380"}, CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
+		Logger: slog.New(slog.DiscardHandler),
+	}
+	for _, want := range []string{"is missing the subdirectory raft/", "its raft log is missing"} {
+		_, openErr := member.Open(t.Context(), cfg)
+		names, err := fs.List("data/log")
+		require.NoError(t, err)
+		require.Equal(t, []string{"20250101.log"}, names)
+		require.ErrorContains(t, openErr, want)
+		require.NoError(t, fs.MkdirAll("data/raft", 0o700))
+	}
 }
 
 // A new member keeps the symbolic links that an operator has prepared.
