@@ -87,7 +87,6 @@ func (rp *readPath) readAt(ctx context.Context, op evaluate.Op, head int64) (eva
 func (m *Member) RangeStream(
 	ctx context.Context, r *evaluate.Range, serializable bool, tableVersion evaluate.TableVersion, w *evaluate.Walk,
 ) (evaluate.Result, error) {
-	m.metrics.ranges.Add(1)
 	// The read must fail if users or roles have changed since the caller checked permissions. Look for such a change
 	// just before w.Begin starts the response, so that a refused read sends nothing. If w.Begin is never called, look
 	// for the change after the read.
@@ -108,6 +107,9 @@ func (m *Member) RangeStream(
 	})
 	if err == nil && !started {
 		err = m.records.checkVersion(tableVersion)
+	}
+	if err == nil {
+		m.metrics.countRequest(r, &res)
 	}
 	return res, err
 }
