@@ -50,8 +50,9 @@ func (d *DataDir) loadExistingVersion() error {
 	return err
 }
 
-// CheckReadable returns an error if this process lacks permission to read a database file. It ignores all other errors.
-// The check is needed because Pebble can report an unreadable file as damaged.
+// CheckReadable returns an error if this process lacks permission to read a database file, or if state/ or raft/ is a
+// broken link. It ignores other errors of the files. The check is needed because Pebble can report an unreadable file
+// as damaged.
 func (d *DataDir) CheckReadable() error {
 	for _, sub := range []string{stateName, logName, logFilesName, historyName} {
 		names, err := d.listContents(sub)
@@ -67,7 +68,7 @@ func (d *DataDir) CheckReadable() error {
 			return fmt.Errorf("cannot read data directory %s: %w", d.dir, err)
 		}
 	}
-	return nil
+	return d.checkLinks()
 }
 
 // HasHistory reports whether the history's directory contains anything other than lost+found. It also returns true if

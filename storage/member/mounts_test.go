@@ -3,6 +3,7 @@ package member_test
 import (
 	"errors"
 	"io/fs"
+	"os"
 	"slices"
 	"syscall"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/pebbledash/pebbledash/storage/engine"
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/group"
+	"github.com/pebbledash/pebbledash/storage/inspect"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -111,5 +113,25 @@ func TestMountPoints(t *testing.T) {
 				require.Equal(t, stay, err == nil && len(names) > 0, "%v", names)
 			})
 		}
+	}
+}
+
+// A link to an unmounted volume must not be reported as damage.
+func TestInspectUnmountedVolume(t *testing.T) {
+	for _, sub := range []string{"state", "raft"} {
+		t.Run(sub, func(t *testing.T) {
+			dir := t.TempDir()
+			require.NoError(t, start(t, engine.OSFS(), nil, func(cfg *member.Config) { cfg.Dir = dir }).Close())
+			link := dir + "/" + sub
+			require.NoError(t, os.RemoveAll(link))
+			require.NoError(t, os.Symlink(dir+"/unmounted", link))
+			d, err := inspect.Open(inspect.Config{Dir: dir})
+			if sub == "raft" { // The state can be read without the raft logs.
+				require.NoError(t, err)
+				err = d.Verify(t.Context(), func(d inspect.Damage) { t.Error(d.Error()) }, func(inspect.VerifyResult) {})
+				require.NoError(t, d.Close())
+			}
+			require.EqualError(t, err, link+" is a broken symbolic link: check that all volumes are mounted")
+		})
 	}
 }
