@@ -96,19 +96,26 @@ type DataDir struct {
 	foreignFiles []string
 }
 
+// newDataDir applies the defaults of cfg. It does not touch the disk.
+func newDataDir(cfg DataDirConfig) (*DataDir, error) {
+	if cfg.Dir == "" {
+		return nil, errors.New("no data directory specified")
+	}
+	if cfg.FS == nil {
+		cfg.FS = engine.OSFS()
+	}
+	return &DataDir{
+		fs: cfg.FS, dir: cfg.Dir, logger: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)),
+		maxFormats: cmp.Or(cfg.Formats, group.NewestFormats),
+	}, nil
+}
+
 // OpenDataDir locks a data directory, creating it if necessary. It cleans up after an interrupted creation. A damaged
 // or foreign directory is refused and left untouched.
 func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
-	d := &DataDir{fs: cfg.FS, dir: cfg.Dir, maxFormats: cmp.Or(cfg.Formats, group.NewestFormats)}
-	if d.fs == nil {
-		d.fs = engine.OSFS()
-	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
-	d.logger = cfg.Logger
-	if d.dir == "" {
-		return nil, errors.New("no data directory specified")
+	d, err := newDataDir(cfg)
+	if err != nil {
+		return nil, err
 	}
 	// Inspect before writing anything, so that a foreign directory stays untouched.
 	version, err := d.inspect()
@@ -116,9 +123,9 @@ func OpenDataDir(cfg DataDirConfig) (*DataDir, error) {
 		return nil, err
 	}
 	if len(d.foreignFiles) > 0 {
-		cfg.Logger.Warn("ignoring unknown files in the data directory", "dir", d.dir, "files", summarizeNames(d.foreignFiles))
+		d.logger.Warn("ignoring unknown files in the data directory", "dir", d.dir, "files", summarizeNames(d.foreignFiles))
 	}
-	d.warnOfMode(cfg.Logger)
+	d.warnOfMode()
 	if version == nil {
 		if err := d.makeDir(); err != nil {
 			return nil, fmt.Errorf("cannot create data directory %s: %w", d.dir, err)

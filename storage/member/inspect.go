@@ -1,25 +1,21 @@
 package member
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
-	"github.com/pebbledash/pebbledash/storage/group"
 )
 
 // OpenForInspection opens the data directory of a stopped member in read-only mode. It locks the directory, so that the
 // member cannot start. It returns ErrLocked if the member is running.
 func OpenForInspection(cfg DataDirConfig) (*DataDir, error) {
-	if cfg.FS == nil {
-		cfg.FS = engine.OSFS()
+	d, err := newDataDir(cfg)
+	if err != nil {
+		return nil, err
 	}
-	if cfg.Dir == "" {
-		return nil, errors.New("no data directory specified")
-	}
-	d := &DataDir{fs: engine.ReadOnlyFS(cfg.FS), dir: cfg.Dir, maxFormats: cmp.Or(cfg.Formats, group.NewestFormats)}
+	d.fs = engine.ReadOnlyFS(d.fs)
 	if _, err := d.fs.Stat(d.dir); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("there is no data directory %s", d.dir)
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"os"
 	"path/filepath"
 )
@@ -54,9 +53,9 @@ const OthersMode = 0o077
 // dirMode is the mode that etcd uses. It keeps other users from reading keys and values.
 const dirMode = 0o700
 
-func (d *DataDir) warnOfMode(logger *slog.Logger) {
+func (d *DataDir) warnOfMode() {
 	if info, err := d.fs.Stat(d.dir); err == nil && info.Mode().Perm()&^dirMode != 0 {
-		logger.Warn("the data directory is accessible to other users; its mode should be 0700",
+		d.logger.Warn("the data directory is accessible to other users; its mode should be 0700",
 			"dir", d.dir, "mode", fmt.Sprintf("%#o", info.Mode().Perm()))
 	}
 }
