@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-
-	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
 // Info describes a member of the cluster. The core group stores it as JSON. This encoding is part of the file format,
@@ -127,8 +125,13 @@ func countStarted(members []Info) int {
 	return n
 }
 
-// StoredMembers returns the members in core's state, and the IDs of removed ones.
-func StoredMembers(core *mvcc.Store) (members []Info, removed []uint64, err error) {
+// MemberRows is core's mvcc.Store, or an mvcc.View.
+type MemberRows interface {
+	Members(fn func(id uint64, row []byte)) error
+}
+
+// StoredMembers returns the members in core's state, and the IDs of removed ones. Both are sorted by ID.
+func StoredMembers(core MemberRows) (members []Info, removed []uint64, err error) {
 	var bad error
 	err = core.Members(func(id uint64, row []byte) {
 		if len(row) == 0 {

@@ -1,17 +1,11 @@
 package member
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"slices"
-
-	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/storage/alarm"
 	"github.com/pebbledash/pebbledash/storage/auth"
@@ -98,24 +92,20 @@ func (bk *backups) addClusterData(src *snapshot.Source) error {
 	if err != nil {
 		return err
 	}
-	conf := &raftpb.ConfState{}
-	if err := proto.Unmarshal(row, conf); err != nil {
-		return fmt.Errorf("member: cannot decode the stored raft configuration: %w", err)
+	replicas, err := group.DecodeReplicas(row)
+	if err != nil {
+		return err
 	}
-	src.Voters, src.Learners = conf.Voters, conf.Learners
-	var bad error
-	err = src.View.Members(func(id uint64, row []byte) {
-		if len(row) == 0 {
-			src.Removed = append(src.Removed, id)
-			return
-		}
-		var i Info
-		bad = errors.Join(bad, json.Unmarshal(row, &i))
+	members, removed, err := StoredMembers(src.View)
+	if err != nil {
+		return err
+	}
+	src.Voters, src.Learners, src.Removed = replicas.Voters, replicas.Learners, removed
+	for _, i := range members {
 		src.Members = append(src.Members, snapshot.Member{
-			ID: id, PeerURLs: i.PeerURLs, IsLearner: slices.Contains(conf.Learners, id),
+			ID: i.ID, PeerURLs: i.PeerURLs, IsLearner: slices.Contains(replicas.Learners, i.ID),
 			Name: i.Name, ClientURLs: i.ClientURLs,
 		})
-	})
-	slices.SortFunc(src.Members, func(a, b snapshot.Member) int { return cmp.Compare(a.ID, b.ID) })
-	return errors.Join(err, bad)
+	}
+	return nil
 }
