@@ -31,8 +31,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 		}
 		// This is a restart, so ignore the bootstrap flags, as etcd does. Check only that keys are assigned to the same
 		// raft groups as before.
-		_, _, err := dir.Bind(Identity{Routes: cfg.Routes.String()}, cfg.Version)
-		if err != nil {
+		if err := dir.Bind(Identity{Routes: cfg.Routes.String()}, cfg.Version); err != nil {
 			return Identity{}, fmt.Errorf("member: %w", err)
 		}
 		return storedID, nil
@@ -69,7 +68,7 @@ func bindDir(ctx context.Context, dir *DataDir, cfg Config) (Identity, error) {
 	if err := dir.writeOrigin(began); err != nil {
 		return Identity{}, err
 	}
-	if _, _, err := dir.Bind(id, cfg.Version); err != nil {
+	if err := dir.Bind(id, cfg.Version); err != nil {
 		return Identity{}, fmt.Errorf("member: %w", err)
 	}
 	if err := dir.RaiseFormats(dir.clusterFormats); err != nil {

@@ -186,17 +186,17 @@ func (d *DataDir) CreatedBy() string {
 // Bind ties the data directory to one member.
 //
 // In a new directory, it durably stores the given identity, which must be complete. In an existing directory, it checks
-// the given name, IDs and routes against the stored ones. Fields that the caller leaves unset are not checked.
-func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bool, err error) {
+// only the routes, if they are set.
+func (d *DataDir) Bind(want Identity, createdBy string) error {
 	if d.version != nil {
-		if err := d.check(want); err != nil {
-			return Identity{}, false, err
+		if err := d.checkRoutes(want.Routes); err != nil {
+			return err
 		}
 		d.blockEtcd()
-		return d.version.identity, false, nil
+		return nil
 	}
 	if err := want.check(); err != nil {
-		return Identity{}, false, fmt.Errorf("cannot initialize data directory %s: %w", d.dir, err)
+		return fmt.Errorf("cannot initialize data directory %s: %w", d.dir, err)
 	}
 	if want.Joined {
 		want.Voters = nil // Normalize an empty list to nil, so that the identity is the same after a restart.
@@ -208,11 +208,11 @@ func (d *DataDir) Bind(want Identity, createdBy string) (id Identity, created bo
 		v.format = group.LogFileFormats
 	}
 	if err := d.create(v); err != nil {
-		return Identity{}, false, fmt.Errorf("cannot create data directory %s: %w", d.dir, err)
+		return fmt.Errorf("cannot create data directory %s: %w", d.dir, err)
 	}
 	d.version = v
 	d.blockEtcd()
-	return want, true, nil
+	return nil
 }
 
 // blockEtcd makes etcd fail to start in this data directory, by creating a file where etcd needs a directory. This

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/pebbledash/pebbledash/storage/engine"
@@ -29,25 +28,13 @@ func HoldsMember(dir string) (bool, error) {
 	return false, err
 }
 
-// check returns an error if the directory's identity differs from want. Unset fields of want are ignored.
-func (d *DataDir) check(want Identity) error {
-	have := d.version.identity
-	mismatch := func(field, have, want string) error {
-		return fmt.Errorf("data directory %s belongs to another member: its %s is %s, but the flags specify %s; "+
-			"correct the flags, or use a different data directory", d.dir, field, have, want)
-	}
-	switch {
-	case want.Name != "" && want.Name != have.Name:
-		return mismatch("name", strconv.Quote(have.Name), strconv.Quote(want.Name))
-	case want.ClusterID != 0 && want.ClusterID != have.ClusterID:
-		return mismatch("cluster ID", FormatID(have.ClusterID), FormatID(want.ClusterID))
-	case want.MemberID != 0 && want.MemberID != have.MemberID:
-		return mismatch("member ID", FormatID(have.MemberID), FormatID(want.MemberID))
-	case want.Routes != "" && want.Routes != have.Routes:
+// checkRoutes returns an error if the given routes are set, and differ from the directory's.
+func (d *DataDir) checkRoutes(routes string) error {
+	if stored := d.version.identity.Routes; routes != "" && routes != stored {
 		return fmt.Errorf("data directory %s was created with a different --resource-groups or --etcd-prefix (stored: "+
 			"%q; flags: %q): set the flags to the stored values, or create a new cluster "+
 			"with \"pebbledash snapshot restore\"",
-			d.dir, have.Routes, want.Routes)
+			d.dir, stored, routes)
 	}
 	return nil
 }

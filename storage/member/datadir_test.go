@@ -60,11 +60,12 @@ func openAndBind(fsys engine.FS, dir string, want Identity) (d *DataDir, created
 	if err != nil {
 		return nil, false, err
 	}
-	if _, created, err = d.Bind(want, "1.2.3"); err != nil {
+	_, isOld := d.Identity()
+	if err := d.Bind(want, "1.2.3"); err != nil {
 		_ = d.Close()
 		return nil, false, err
 	}
-	return d, created, nil
+	return d, !isOld, nil
 }
 
 func put(t *testing.T, fsys engine.FS, content string, elem ...string) {
@@ -86,17 +87,17 @@ func TestDataDir(t *testing.T) {
 	require.False(t, ok)
 	require.Empty(t, d.CreatedBy())
 
-	_, _, err = d.Bind(Identity{Name: "default", ClusterID: 1}, "1.2.3")
+	err = d.Bind(Identity{Name: "default", ClusterID: 1}, "1.2.3")
 	require.EqualError(t, err, "cannot initialize data directory /var/lib/pebbledash: the member's name, ID or cluster ID is missing")
-	_, _, err = d.Bind(Identity{Name: "caf\xe9", ClusterID: 1, MemberID: 2, Routes: "core=1", Joined: true}, "1.2.3")
+	err = d.Bind(Identity{Name: "caf\xe9", ClusterID: 1, MemberID: 2, Routes: "core=1", Joined: true}, "1.2.3")
 	require.EqualError(t, err, `cannot create data directory /var/lib/pebbledash: `+
 		`cannot write the VERSION file: a member name is not valid UTF-8, or the list of members is too long`)
-	id, created, err := d.Bind(testIdentity, "1.2.3")
-	require.NoError(t, err)
-	require.True(t, created)
+	require.NoError(t, d.Bind(testIdentity, "1.2.3"))
+	id, ok := d.Identity()
+	require.True(t, ok)
 	require.Equal(t, testIdentity, id)
-	// The directory is now bound, and refuses another identity.
-	_, _, err = d.Bind(Identity{Name: "other"}, "1.2.3")
+	// The directory is now bound, and refuses other routes.
+	err = d.Bind(Identity{Routes: "core=1"}, "1.2.3")
 	require.Error(t, err)
 	require.NoError(t, d.Close())
 
@@ -119,7 +120,7 @@ func TestDataDir(t *testing.T) {
 	put(t, fsys, "x", files, "000001.log")
 	put(t, fsys, "x", d.StateDir(), "000001.sst")
 
-	d, created, err = openAndBind(fsys, testDir, Identity{})
+	d, created, err := openAndBind(fsys, testDir, Identity{})
 	require.NoError(t, err)
 	require.False(t, created)
 	id, ok = d.Identity()
@@ -130,27 +131,15 @@ func TestDataDir(t *testing.T) {
 	require.Equal(t, "/var/lib/pebbledash/state", d.StateDir())
 	require.NoError(t, d.Close())
 
-	for _, c := range []struct {
-		want Identity
-		err  string
-	}{
-		{testIdentity, ""},
-		{Identity{Name: "default"}, ""},
+	for _, want := range []Identity{
+		testIdentity,
 		// On a restart, the initial members need not match the stored ones.
-		{Identity{Routes: testIdentity.Routes, Joined: true}, ""},
-		{Identity{Voters: []InitialMember{{7, "x", nil}}}, ""},
-		{Identity{Name: "infra0", ClusterID: testIdentity.ClusterID}, `its name is "default", but the flags specify "infra0"`},
-		{Identity{Name: "default", ClusterID: 7}, "its cluster ID is cdf818194e3a8c32, but the flags specify 7"},
-		{Identity{MemberID: 0xabc}, "its member ID is 8e9e05c52164694d, but the flags specify abc"},
+		{Routes: testIdentity.Routes, Joined: true},
+		{Voters: []InitialMember{{7, "x", nil}}},
 	} {
-		d, _, err = openAndBind(fsys, testDir, c.want)
-		if c.err == "" {
-			require.NoError(t, err)
-			require.NoError(t, d.Close())
-			continue
-		}
-		require.EqualError(t, err, "data directory /var/lib/pebbledash belongs to another member: "+c.err+
-			"; correct the flags, or use a different data directory")
+		d, _, err = openAndBind(fsys, testDir, want)
+		require.NoError(t, err)
+		require.NoError(t, d.Close())
 	}
 	_, err = OpenDataDir(DataDirConfig{})
 	require.EqualError(t, err, "no data directory specified")
@@ -606,7 +595,7 @@ func TestDataDirModes(t *testing.T) {
 	for range 2 {
 		d, err := OpenDataDir(DataDirConfig{Dir: dir, Logger: logger})
 		require.NoError(t, err)
-		_, _, err = d.Bind(testIdentity, "1.2.3")
+		err = d.Bind(testIdentity, "1.2.3")
 		require.NoError(t, err)
 		for _, path := range []string{dir, d.path(logFilesName), d.StateDir()} {
 			info, err := os.Stat(path)

@@ -126,7 +126,7 @@ func Restore(ctx context.Context, cfg RestoreConfig) (_ RestoreResult, err error
 		return RestoreResult{}, err
 	}
 	// Create the VERSION file last, because it marks the data directory as complete.
-	if _, _, err := dir.Bind(id, cfg.Version); err != nil {
+	if err := dir.Bind(id, cfg.Version); err != nil {
 		return RestoreResult{}, fmt.Errorf("member: %w", err)
 	}
 	res.ClusterID, res.MemberID = id.ClusterID, id.MemberID
