@@ -219,7 +219,7 @@ func (bk *backups) moments(from, to int64) (all []mvcc.Moment, err error) {
 // backupState returns the leases, alarms and auth data for a change set. It sets head.AllLeases if the result lists all
 // leases rather than just the changed ones.
 func (bk *backups) backupState(head *backup.ChangesHead) (*backup.State, error) {
-	core, state := bk.backend.stores()[0], new(backup.State)
+	core, state := bk.backend.core.store, new(backup.State)
 	var after lineage
 	err := json.Unmarshal([]byte(head.After.Lineage), &after)
 	if err == nil {

@@ -66,7 +66,7 @@ func (p *leaderPlacer) loop(ctx context.Context) {
 }
 
 func (p *leaderPlacer) placeLeaders() {
-	leads := p.backend.core.Status().Leader == p.id.MemberID
+	leads := p.backend.leads(p.backend.core)
 	if leads && !p.ledCore {
 		// This member has just become the leader of the core group. Skip the usual delay between leadership transfers.
 		for i := range p.ticksSinceMove {
@@ -117,10 +117,10 @@ func (p *leaderPlacer) placeLeader(i int, r *replica, leadsCore bool) {
 	}
 }
 
-// preferredLeader returns the member that should lead a group if SpreadLeaders is set.
+// preferredLeader returns the member that should lead a group other than core if SpreadLeaders is set.
 func (p *leaderPlacer) preferredLeader(r *replica) uint64 {
 	voters := p.backend.core.Replicas().Voters
-	if len(voters) == 0 || r.id == mvcc.CoreGroup {
+	if len(voters) == 0 {
 		return p.id.MemberID
 	}
 	core := max(slices.Index(voters, p.backend.core.Status().Leader), 0)
@@ -152,7 +152,7 @@ func (p *leaderPlacer) checkDisk() {
 	}
 	if to := p.handover.successorWithTimeout(); to != 0 {
 		for _, r := range p.backend.replicas {
-			if r.Status().Leader == p.id.MemberID {
+			if p.backend.leads(r) {
 				p.cfg.Logger.Warn("a write to the raft log has stalled; transferring leadership", "group", r.name, "to", FormatID(to))
 				r.TransferLeadership(to)
 			}
@@ -163,7 +163,7 @@ func (p *leaderPlacer) checkDisk() {
 // checkSequencer hands core's leadership to another member if this member has led core for three election timeouts
 // without becoming a working sequencer. That can happen if one of its replicas is missing or far behind.
 func (p *leaderPlacer) checkSequencer() {
-	if p.backend.core.Status().Leader != p.id.MemberID || p.seq.isLocal.Load() && p.backend.hasAllReplicas() {
+	if !p.backend.leads(p.backend.core) || p.seq.isLocal.Load() && p.backend.hasAllReplicas() {
 		p.waitTicks = 0
 		return
 	}

@@ -118,7 +118,7 @@ func voters(members []Info) []Info {
 func countStarted(members []Info) int {
 	n := 0
 	for _, i := range members {
-		if len(i.ClientURLs) > 0 {
+		if hasServed(i) {
 			n++
 		}
 	}

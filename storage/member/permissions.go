@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/pebbledash/pebbledash/storage/history"
 )
 
 // MakePrivate makes the member's files in dir accessible only to their owner. In earlier releases, the permissions
@@ -23,8 +25,8 @@ func MakePrivate(dir string) error {
 	}
 	logManifests, _ := fs.Glob(os.DirFS(dir), logName+"/MANIFEST-*")
 	for _, name := range []string{
-		historyName, historyName + ".damaged", checkpointsName, stateName, logName, logFilesName, tempLogFilesName,
-		versionName, tempName, lockName, holderName, peersName, originName, startedName, etcdName,
+		historyName, historyName + history.DamagedSuffix, checkpointsName, stateName, logName, logFilesName,
+		tempLogFilesName, versionName, tempName, lockName, holderName, peersName, originName, startedName, etcdName,
 	} {
 		if name == logName && len(logManifests) == 0 {
 			continue // log/ holds no database, so it belongs to the operator.

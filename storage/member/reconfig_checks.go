@@ -84,7 +84,7 @@ func (rc *reconfig) checkRemove(members []Info, target Info) error {
 		return nil
 	}
 	rest := slices.DeleteFunc(slices.Clone(v), func(i Info) bool { return i.ID == target.ID })
-	if n, newSize := countStarted(rest), len(rest); newSize == 0 || n < newSize/2+1 {
+	if countStarted(rest) < len(rest)/2+1 {
 		return ErrNotEnoughStarted
 	}
 	if target.ID != rc.id.MemberID && rc.network.isUnreachable(target.ID) {

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"context"
 	"errors"
 	"time"
 )
@@ -36,10 +37,5 @@ func (t *task) finished() bool {
 
 // waitForTask waits until t has finished, or until timeout has passed.
 func (e *env) waitForTask(t *task, timeout time.Duration) {
-	timer := e.cfg.Clock.NewTimer(timeout)
-	defer timer.Stop()
-	select {
-	case <-t.done:
-	case <-timer.C():
-	}
+	_ = e.await(context.Background(), t.done, timeout) // The context never ends, so await cannot fail.
 }
