@@ -26,10 +26,9 @@ func (d *DataDir) takeLock() error {
 	//   - a bare errno if another process holds the lock
 	//   - Pebble's own error if this process holds the lock
 	//   - a *PathError if LOCK cannot be created
-	var pathErr *fs.PathError
-	var errno syscall.Errno
-	held := !errors.As(err, &pathErr)
-	if held && errors.As(err, &errno) {
+	_, cannotCreate := errors.AsType[*fs.PathError](err)
+	held := !cannotCreate
+	if errno, ok := errors.AsType[syscall.Errno](err); held && ok {
 		held = errno == syscall.EAGAIN || errno == syscall.EACCES
 	}
 	if !held {

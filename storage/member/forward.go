@@ -209,8 +209,6 @@ func (pa *pendingAnswers) takeUpTo(revision int64) []*group.Proposal {
 		}
 		ready = append(ready, f.proposal)
 	}
-	rest := copy(pa.list, pa.list[len(ready):])
-	clear(pa.list[rest:])
-	pa.list = pa.list[:rest]
+	pa.list = slices.Delete(pa.list, 0, len(ready))
 	return ready
 }

@@ -42,8 +42,8 @@ func (ho *handover) canBeSequencer(ctx context.Context, id uint64) bool {
 	reply, err := ho.network.peers.Call(ctx, id, methodAppliedIndexes, nil)
 	if err != nil {
 		// A member that runs an older release rejects this call. Assume that such a member can be the sequencer.
-		var remote *peer.RemoteError
-		return errors.As(err, &remote)
+		_, refused := errors.AsType[*peer.RemoteError](err)
+		return refused
 	}
 	for _, r := range ho.backend.replicas {
 		index, n := binary.Uvarint(reply)

@@ -16,7 +16,7 @@ func (m *Member) AskReport(ctx context.Context, id uint64) ([]byte, error) {
 		return nil, peer.ErrNotSent
 	}
 	reply, err := m.network.peers.Call(ctx, id, methodReport, nil)
-	if remote := new(peer.RemoteError); errors.As(err, &remote) {
+	if _, refused := errors.AsType[*peer.RemoteError](err); refused {
 		return nil, ErrNoReports // serveReport never fails, so the error means that the peer does not know this RPC.
 	}
 	return reply, err

@@ -134,12 +134,7 @@ func (s *scrubber) scrubTo(ctx context.Context, rev int64) error {
 
 // scrubbed returns true if all groups have deleted the versions that a compaction at rev has freed.
 func (s *scrubber) scrubbed(rev int64) bool {
-	for _, r := range s.backend.replicas {
-		if !r.store.HasScrubbed(rev) {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(s.backend.replicas, func(r *replica) bool { return !r.store.HasScrubbed(rev) })
 }
 
 // CompactWait waits until this member has deleted the versions that a compaction at rev has freed.
