@@ -75,11 +75,9 @@ func NewTokensFactory(c TokenConfig) (TokensFactory, error) {
 // ParseTokenSpec splits a TokenConfig.Spec into its kind and options. As in etcd, unknown options
 // are not an error.
 func ParseTokenSpec(spec string) (kind string, options map[string]string, err error) {
-	kind, rest, hasOptions := strings.Cut(spec, ",")
-	options = map[string]string{}
-	for hasOptions {
-		var pair string
-		pair, rest, hasOptions = strings.Cut(rest, ",")
+	parts := strings.Split(spec, ",")
+	kind, options = parts[0], map[string]string{}
+	for _, pair := range parts[1:] {
 		name, value, ok := strings.Cut(pair, "=")
 		if _, isDuplicate := options[name]; !ok || isDuplicate || strings.Contains(value, "=") {
 			return "", nil, fmt.Errorf("%w: %q", errOptions, pair)
