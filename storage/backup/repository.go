@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -79,10 +80,7 @@ func Open(ctx context.Context, cfg Config) (*Repository, error) { return open(ct
 func OpenOrCreate(ctx context.Context, cfg Config) (*Repository, error) { return open(ctx, cfg, true) }
 
 func open(ctx context.Context, cfg Config, mayMake bool) (*Repository, error) {
-	r := &Repository{store: cfg.Store, key: cfg.Key, clock: cfg.Clock}
-	if r.clock == nil {
-		r.clock = clock.Real{}
-	}
+	r := &Repository{store: cfg.Store, key: cfg.Key, clock: cmp.Or[clock.Clock](cfg.Clock, clock.Real{})}
 	switch {
 	case r.store != nil:
 	case cfg.Dir == "":
