@@ -57,15 +57,11 @@ func (r RowLogs) Load(g mvcc.GroupID, entry func(raftlog.Position, int) error) (
 }
 
 func (r RowLogs) get(g mvcc.GroupID, table byte) ([]byte, error) {
-	row, closer, err := r.db.Get(logKey(g, table))
-	if errors.Is(err, engine.ErrNotFound) {
-		return nil, nil
-	}
+	row, err := r.db.GetCopy(logKey(g, table))
 	if err != nil {
 		return nil, fmt.Errorf("group: cannot read the raft log: %w", err)
 	}
-	out := append([]byte{}, row...)
-	return out, closer.Close()
+	return row, nil
 }
 
 // each is an iterator: it calls fn for every entry whose row key is in [lower, upper).
