@@ -84,10 +84,7 @@ func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb
 
 // UserGet returns a user's roles. Only root may ask for the roles of another user.
 func (s *authServer) UserGet(ctx context.Context, r *pb.AuthUserGetRequest) (*pb.AuthUserGetResponse, error) {
-	by, err := s.users.IdentifyLatest(ctx)
-	if err == nil {
-		err = by.State.CheckUser(by.Identity, r.Name)
-	}
+	by, err := s.users.CheckLatest(ctx, func(by Caller) error { return by.State.CheckUser(by.Identity, r.Name) })
 	var u *auth.User
 	if err == nil {
 		u, err = by.State.User(r.Name)
@@ -100,10 +97,7 @@ func (s *authServer) UserGet(ctx context.Context, r *pb.AuthUserGetRequest) (*pb
 
 // UserList lists the users.
 func (s *authServer) UserList(ctx context.Context, _ *pb.AuthUserListRequest) (*pb.AuthUserListResponse, error) {
-	by, err := s.users.IdentifyLatest(ctx)
-	if err == nil {
-		err = users.Admin(by)
-	}
+	by, err := s.users.CheckLatest(ctx, users.Admin)
 	if err != nil {
 		return nil, toGRPC(err)
 	}
@@ -179,10 +173,7 @@ func (s *authServer) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb
 
 // RoleGet returns a role's permissions. Only root and users with that role may call it.
 func (s *authServer) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb.AuthRoleGetResponse, error) {
-	by, err := s.users.IdentifyLatest(ctx)
-	if err == nil {
-		err = by.State.CheckRole(by.Identity, r.Role)
-	}
+	by, err := s.users.CheckLatest(ctx, func(by Caller) error { return by.State.CheckRole(by.Identity, r.Role) })
 	var role *auth.Role
 	if err == nil {
 		role, err = by.State.Role(r.Role)
@@ -201,10 +192,7 @@ func (s *authServer) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb
 
 // RoleList lists the roles.
 func (s *authServer) RoleList(ctx context.Context, _ *pb.AuthRoleListRequest) (*pb.AuthRoleListResponse, error) {
-	by, err := s.users.IdentifyLatest(ctx)
-	if err == nil {
-		err = users.Admin(by)
-	}
+	by, err := s.users.CheckLatest(ctx, users.Admin)
 	if err != nil {
 		return nil, toGRPC(err)
 	}

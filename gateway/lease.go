@@ -28,10 +28,7 @@ type leaseServer struct {
 
 // LeaseGrant creates a lease. If the request specifies no lease ID, the ID is chosen at random.
 func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
-	by, err := s.users.Identify(ctx)
-	if err == nil {
-		err = users.Authenticated(by)
-	}
+	by, err := s.users.Check(ctx, users.Authenticated)
 	if err != nil {
 		return nil, toGRPC(err)
 	}

@@ -50,7 +50,7 @@ type migrationServer struct {
 // withMigrationRecords checks that the client is an administrator, and then calls fn with the current migration
 // records. If the records change meanwhile and fn fails for that reason, fn is called again with the new records.
 func (s *migrationServer) withMigrationRecords(ctx context.Context, fn func(context.Context, migrations) error) error {
-	if err := s.users.CheckLatest(ctx, users.Admin); err != nil {
+	if _, err := s.users.CheckLatest(ctx, users.Admin); err != nil {
 		return toGRPC(err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
@@ -162,7 +162,7 @@ func (s *migrationServer) contents(ctx context.Context) (string, error) {
 
 // Status returns the progress of the migration. The call is linearizable.
 func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusRequest) (*migrationpb.StatusResponse, error) {
-	if err := s.users.CheckLatest(ctx, users.Admin); err != nil {
+	if _, err := s.users.CheckLatest(ctx, users.Admin); err != nil {
 		return nil, toGRPC(err)
 	}
 	revision, err := s.store.ReadIndex(ctx)

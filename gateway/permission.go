@@ -27,15 +27,13 @@ func newAuthority(cfg *Config, store Store, stopping <-chan struct{}) *users.Aut
 
 // checkPermission checks the caller against a rule, using this member's local copy of the users and roles.
 func (s *serviceBase) checkPermission(ctx context.Context, may users.Rule) error {
-	return toGRPC(s.users.Check(ctx, may))
+	_, err := s.users.Check(ctx, may)
+	return toGRPC(err)
 }
 
 // identifyAdmin returns the caller, or an error if the caller is not an administrator. It needs no quorum.
 func (s *serviceBase) identifyAdmin(ctx context.Context) (Caller, error) {
-	by, err := s.users.Identify(ctx)
-	if err == nil {
-		err = users.Admin(by)
-	}
+	by, err := s.users.Check(ctx, users.Admin)
 	return by, toGRPC(err)
 }
 

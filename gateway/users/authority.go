@@ -134,24 +134,24 @@ func (a *Authority) load(version int64, rows map[string][]byte, err error) *auth
 	return st
 }
 
-// Check checks the caller's permission against this member's users and roles, which may be stale. Use it for requests
-// that return only local data, or that etcd also checks locally.
-func (a *Authority) Check(ctx context.Context, may Rule) error {
+// Check identifies the caller, and checks its permission against this member's users and roles, which may be stale. Use
+// it for requests that return only local data, or that etcd also checks locally.
+func (a *Authority) Check(ctx context.Context, may Rule) (Caller, error) {
 	by, err := a.Identify(ctx)
 	if err != nil {
-		return err
+		return by, err
 	}
-	return may(by)
+	return by, may(by)
 }
 
 // CheckLatest is like Check, but linearizable: it sees every update of users and roles that was acknowledged before
 // the call.
-func (a *Authority) CheckLatest(ctx context.Context, may Rule) error {
+func (a *Authority) CheckLatest(ctx context.Context, may Rule) (Caller, error) {
 	by, err := a.IdentifyLatest(ctx)
 	if err != nil {
-		return err
+		return by, err
 	}
-	return may(by)
+	return by, may(by)
 }
 
 // Write checks the caller's permission, and then calls fn to do the write.
@@ -204,10 +204,7 @@ func (a *Authority) run(ctx context.Context, by Caller, trustRefusal bool, may R
 // the writes to make. If they conflict with another change, fn is called again.
 func (a *Authority) Change(ctx context.Context, fn func(*auth.State) ([]auth.Write, error)) error {
 	for {
-		by, err := a.IdentifyLatest(ctx)
-		if err == nil {
-			err = Admin(by)
-		}
+		by, err := a.CheckLatest(ctx, Admin)
 		if err != nil {
 			return err
 		}

@@ -37,7 +37,7 @@ func (a *Authority) HashPassword(ctx context.Context, password string) ([]byte, 
 	if len(password) > maxPassword {
 		return nil, bcrypt.ErrPasswordTooLong
 	}
-	if err := a.CheckLatest(ctx, Admin); err != nil {
+	if _, err := a.CheckLatest(ctx, Admin); err != nil {
 		return nil, err
 	}
 	return bcrypt.GenerateFromPassword([]byte(password), a.cfg.BcryptCost)

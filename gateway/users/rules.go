@@ -221,5 +221,6 @@ func (a *Authority) RecheckStream(ctx context.Context, by Caller, r *pb.RangeReq
 	if !a.PredatesUsers(by) {
 		return nil
 	}
-	return a.Check(ctx, func(by Caller) error { return by.CheckRange(r.Key, r.RangeEnd) })
+	_, err := a.Check(ctx, func(by Caller) error { return by.CheckRange(r.Key, r.RangeEnd) })
+	return err
 }
