@@ -24,18 +24,20 @@ type listPart struct {
 	bytes    int64   // the total size of the part's keys and values
 }
 
-// add appends kv. It returns false if the part is full; the caller must then call take and try again.
-func (p *listPart) add(kv *mvccpb.KeyValue) bool {
+// add appends kv. If the part is full, add first calls send, which must empty the part or fail.
+func (p *listPart) add(kv *mvccpb.KeyValue, send func() error) error {
 	size := pbencode.SizeKV(kv)
 	n := pbencode.SizeField(size)
 	if len(p.b)+n > p.maxBytes && len(p.b) > 0 {
-		return false
+		if err := send(); err != nil {
+			return err
+		}
 	}
 	p.grow(n)
 	p.b = pbencode.AppendKV(pbencode.AppendHead(p.b, rangeKVs, size), kv)
 	p.keys++
 	p.bytes += int64(len(kv.Key) + len(kv.Value))
-	return true
+	return nil
 }
 
 // grow makes room for n more bytes.

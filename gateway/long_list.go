@@ -105,14 +105,7 @@ func (l *longList) begin(e evaluate.Extent) (err error) {
 func (l *longList) add(kv *mvccpb.KeyValue) error {
 	l.bytesLeft -= int64(pbencode.SizeField(pbencode.SizeKV(kv)))
 	l.keysLeft--
-	if l.part.add(kv) {
-		return nil
-	}
-	if err := l.send(); err != nil {
-		return err
-	}
-	l.part.add(kv)
-	return nil
+	return l.part.add(kv, l.send)
 }
 
 // send sends the buffered part of the list. It first waits until nearly all earlier parts have been sent.

@@ -89,17 +89,9 @@ func (s *kvServer) sendChunks(r *pb.RangeRequest, stream grpc.ServerStream) erro
 		}
 		return nil
 	}
+	sendFull := func() error { return send(listEnd{}) }
 	res, err := s.walk(stream.Context(), &op, r.Serializable, &evaluate.Walk{
-		Take: func(kv *mvccpb.KeyValue) error {
-			if part.add(kv) {
-				return nil
-			}
-			if err := send(listEnd{}); err != nil {
-				return err
-			}
-			part.add(kv)
-			return nil
-		},
+		Take: func(kv *mvccpb.KeyValue) error { return part.add(kv, sendFull) },
 	})
 	if err == nil {
 		err = send(listEnd{s.header(res.Revision), res.More, res.Count})
