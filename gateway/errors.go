@@ -160,7 +160,7 @@ func codeOf(err error) codes.Code {
 	}
 }
 
-// streamError wraps an error from sending to the client, so that toGRPC does not translate it.
+// streamError wraps the error of a callback that sends to the client. toGRPC unwraps it, and does not translate it.
 type streamError struct{ error }
 
 func (e streamError) Unwrap() error { return e.error }

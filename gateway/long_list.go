@@ -57,8 +57,6 @@ type longList struct {
 	waitTime time.Duration
 	// keys and bytes are the numbers of keys and bytes sent so far.
 	keys, bytes int64
-	// paddingTooLarge is set if longList.begin has returned errPaddingExceedsLimit.
-	paddingTooLarge bool
 }
 
 // sendLongList reads the range r from the store, and sends it to the client in parts.
@@ -74,8 +72,6 @@ func (a *admitter) sendLongList(ctx context.Context, r *pb.RangeRequest, cpu *cp
 		return err
 	})
 	switch {
-	case l.paddingTooLarge:
-		err = errPaddingExceedsLimit
 	case err == nil:
 		err = l.finish()
 	case l.out != nil && status.Code(err) == codes.Unknown:
@@ -93,9 +89,8 @@ func (l *longList) begin(e evaluate.Extent) (err error) {
 	l.part.b = appendAnswerHeader(l.part.b, l.end.header)
 	l.bytesLeft, l.keysLeft = e.Bytes+minPadding, e.Keys
 	size := len(l.part.b) + int(l.bytesLeft) + len(l.appendSuffix(nil))
-	l.paddingTooLarge = size > grpcDefaultLimit && int64(size)-minPadding-e.Keys*evaluate.MaxOverestimatePerKey <= grpcDefaultLimit
-	if l.paddingTooLarge {
-		return errPaddingExceedsLimit
+	if size > grpcDefaultLimit && int64(size)-minPadding-e.Keys*evaluate.MaxOverestimatePerKey <= grpcDefaultLimit {
+		return streamError{errPaddingExceedsLimit}
 	}
 	l.admitter.codec.sent.Add(int64(size))
 	l.out, err = transport.SendLong(l.ctx, size)
