@@ -58,7 +58,7 @@
 //	long_list.go           a long answer to Range, streamed as it is read from the store
 //	list_part.go           encoding of one part of a long list or of a RangeStream
 //
-//	watch.go               the Watch service and its set of streams
+//	watch.go               the Watch service
 //	watch_stream.go        the loop of one stream: it receives requests, and creates and ends watches
 //	watch_send.go          grouping of events into responses; sending of these responses
 //	watch_large.go         sending of very large revisions with bounded memory

@@ -1,6 +1,8 @@
 package gateway
 
 import (
+	"context"
+
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
@@ -31,11 +33,19 @@ func (s *Server) registerServices() {
 	migration := &migrationServer{serviceBase: base, writer: s.writer, mirrors: make(chan struct{}, maxMirrors)}
 	var watch pb.WatchServer = pb.UnimplementedWatchServer{}
 	if s.cfg.Hub != nil {
+		stopped, cancel := context.WithCancel(s.lifetime)
+		s.background.Go(func() {
+			defer cancel()
+			select {
+			case <-s.stopping:
+			case <-s.cfg.Hub.Done():
+			}
+		})
 		ws := &watchServer{
 			serviceBase: base, resourceWatches: resourceWatches, refusals: refusals, stalls: s.stalls, codec: s.codec, metrics: s.metrics,
+			stopped: stopped,
 		}
 		ws.init()
-		s.background.Go(ws.wakeOnStop)
 		watch = ws
 	}
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -45,6 +44,9 @@ type watchServer struct {
 	stalls          *stallMonitor
 	codec           *codec
 	metrics         *serverMetrics
+	// stopped is cancelled when the server or the hub stops. It wakes every stream, so that streams need not select on
+	// the stop channels.
+	stopped context.Context //nolint:containedctx // It is the server's.
 
 	// interval is the time between periodic progress notifications.
 	interval time.Duration
@@ -58,15 +60,10 @@ type watchServer struct {
 	// prevKVBudget is a second memory budget, for responses that are large because they include previous values
 	// (PrevKv). The budgets are separate so that these responses cannot delay other large responses.
 	prevKVBudget *semaphore.Weighted
-
-	// mu guards streams. No other lock is taken while mu is held.
-	mu      sync.Mutex
-	streams map[*watchStream]struct{}
 }
 
-// init initializes s.streams, the semaphores and the progress interval. s.cfg and s.log must already be set.
+// init initializes the semaphores and the progress interval. s.cfg and s.log must already be set.
 func (s *watchServer) init() {
-	s.streams = map[*watchStream]struct{}{}
 	s.unmeasuredSlot = make(chan struct{}, 1)
 	s.measuredBudget = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes))
 	s.prevKVBudget = semaphore.NewWeighted(int64(s.cfg.MaxWatchResponseBytes / prevKVBudgetDivisor))
@@ -75,34 +72,6 @@ func (s *watchServer) init() {
 			slog.Duration("interval", s.interval), slog.Duration("minimum", minProgressInterval))
 		s.interval = minProgressInterval
 	}
-}
-
-// wakeOnStop wakes every stream when the server or the hub stops, so that streams need not select on the stop channels.
-func (s *watchServer) wakeOnStop() {
-	select {
-	case <-s.stopping:
-	case <-s.cfg.Hub.Done():
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for ws := range s.streams {
-		ws.wake()
-	}
-}
-
-func (s *watchServer) add(ws *watchStream) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.streams[ws] = struct{}{}
-}
-
-func (s *watchServer) remove(ws *watchStream) {
-	for w := range ws.progressWatches {
-		s.resourceWatches.remove(w)
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.streams, ws)
 }
 
 // watchRPC is the server's end of a Watch call.
@@ -122,8 +91,12 @@ func (s *watchServer) Watch(rpc watchRPC) error {
 	defer ws.events.Close()
 	// Make ws.serve check right away whether the server has already stopped.
 	ws.woken.Store(true)
-	s.add(ws)
-	defer s.remove(ws)
+	defer func() {
+		for w := range ws.progressWatches {
+			s.resourceWatches.remove(w)
+		}
+	}()
+	defer context.AfterFunc(s.stopped, ws.wake)()
 	defer context.AfterFunc(rpc.Context(), ws.wake)()
 	ws.initTransport()
 	err := ws.serve(rpc.Context())
