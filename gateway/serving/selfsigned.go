@@ -9,7 +9,6 @@ import (
 	"crypto/x509/pkix"
 	"encoding/pem"
 	"fmt"
-	"math/big"
 	"net"
 	"os"
 	"path/filepath"
@@ -40,13 +39,9 @@ func SelfSigned(folder string, hosts []string, years int, now time.Time) (certFi
 }
 
 func makeSelfSigned(hosts []string, from, until time.Time) (cert, key []byte, err error) {
-	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 128))
-	if err != nil {
-		return nil, nil, err
-	}
+	// x509.CreateCertificate generates the serial number.
 	template := &x509.Certificate{
-		SerialNumber: serial,
-		Subject:      pkix.Name{Organization: []string{"pebbledash"}},
+		Subject: pkix.Name{Organization: []string{"pebbledash"}},
 		// Allow for clock skew between members.
 		NotBefore:             from.Add(-time.Hour),
 		NotAfter:              until,
