@@ -52,17 +52,16 @@ type Config struct {
 type Handler struct {
 	cfg      Config
 	lifetime context.Context //nolint:containedctx // It is the server's.
-
-	// These fields are initialized on the first request.
-	once    sync.Once
-	handler http.Handler
-	err     error
+	// handler returns the result of [Handler.build], which runs on the first request.
+	handler func() (http.Handler, error)
 }
 
 // New returns a Handler. Its WebSockets are closed when lifetime is done.
 func New(lifetime context.Context, cfg Config) *Handler {
 	cfg.StallTimeout = cmp.Or(cfg.StallTimeout, defaultStallTimeout)
-	return &Handler{cfg: cfg, lifetime: lifetime}
+	h := &Handler{cfg: cfg, lifetime: lifetime}
+	h.handler = sync.OnceValues(h.build)
+	return h
 }
 
 // ResolveAlias rewrites the URL prefix /v3beta/ to /v3/.
@@ -74,19 +73,18 @@ func ResolveAlias(r *http.Request) {
 
 // ServeHTTP implements http.Handler.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	h.once.Do(h.init)
-	if h.err != nil {
-		http.Error(w, h.err.Error(), http.StatusServiceUnavailable)
+	handler, err := h.handler()
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
-	h.handler.ServeHTTP(w, r)
+	handler.ServeHTTP(w, r)
 }
 
-func (h *Handler) init() {
+func (h *Handler) build() (http.Handler, error) {
 	conn, err := h.cfg.Dial()
 	if err != nil {
-		h.err = err
-		return
+		return nil, err
 	}
 	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, boundedMarshaler{&runtime.HTTPBodyMarshaler{
 		Marshaler: &runtime.JSONPb{
@@ -104,16 +102,16 @@ func (h *Handler) init() {
 		lockpb.RegisterLockHandler,
 		electionpb.RegisterElectionHandler,
 	} {
-		if h.err = register(h.lifetime, mux, conn); h.err != nil {
-			return
+		if err := register(h.lifetime, mux, conn); err != nil {
+			return nil, err
 		}
 	}
 	limit := jsonGrowth * int64(h.cfg.MaxMessageBytes)
-	h.handler = h.webSockets(limit, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return h.webSockets(limit, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		limitedRequest := *r // Change a copy of r, because net/http still needs the original r.Body.
 		limitedRequest.Body = &boundedBody{ReadCloser: r.Body, max: limit, remaining: limit, isStream: streamsRequests(r)}
 		mux.ServeHTTP(w, &limitedRequest)
-	}))
+	})), nil
 }
 
 // streamsRequests reports whether r calls a method that takes a stream of requests.
