@@ -180,11 +180,7 @@ func (c Config) withDefaults() Config {
 		c.Routes = route.CoreOnly()
 	}
 	if c.Registerer == nil {
-		r := prometheus.NewRegistry()
-		c.Registerer = r
-		if c.Gatherer == nil {
-			c.Gatherer = r
-		}
+		c.Registerer = prometheus.NewRegistry()
 	}
 	if c.Gatherer == nil {
 		c.Gatherer, _ = c.Registerer.(prometheus.Gatherer)
