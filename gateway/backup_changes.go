@@ -47,13 +47,6 @@ func (s *backupServer) source() *backuppb.Head {
 	return head
 }
 
-func (s *backupServer) activeAlarms() (alarms []string) {
-	for _, a := range s.alarms.current.Load().members() {
-		alarms = append(alarms, a.String())
-	}
-	return alarms
-}
-
 // changesSender is an io.Writer that sends its input to the stream in chunks.
 type changesSender struct {
 	stream      changesStream

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
 // The fuzzers generate arbitrary requests. Validating a request must never panic. If a request is valid, the
@@ -170,11 +171,11 @@ func answerTo(txn *evaluate.Txn, succeeded bool) evaluate.Result {
 }
 
 func FuzzLeaseGrant(f *testing.F) {
-	seed(f, &pb.LeaseGrantRequest{TTL: -1, ID: -1}, &pb.LeaseGrantRequest{TTL: maxLeaseTTL + 1})
+	seed(f, &pb.LeaseGrantRequest{TTL: -1, ID: -1}, &pb.LeaseGrantRequest{TTL: lease.MaxTTL + 1})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		r := new(pb.LeaseGrantRequest)
-		if proto.Unmarshal(data, r) == nil && checkLeaseGrant(r) == nil && r.TTL > maxLeaseTTL {
-			t.Fatal("a TTL above maxLeaseTTL passed the check")
+		if proto.Unmarshal(data, r) == nil && checkLeaseGrant(r) == nil && r.TTL > lease.MaxTTL {
+			t.Fatal("a TTL above lease.MaxTTL passed the check")
 		}
 	})
 }

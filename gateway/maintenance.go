@@ -48,9 +48,7 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	if st.Leader == 0 {
 		resp.Errors = append(resp.Errors, rpctypes.ErrorDesc(rpctypes.ErrGRPCNoLeader))
 	}
-	for _, a := range s.alarms.current.Load().members() {
-		resp.Errors = append(resp.Errors, a.String())
-	}
+	resp.Errors = append(resp.Errors, s.activeAlarms()...)
 	return resp, nil
 }
 

@@ -40,6 +40,14 @@ func (s *serviceBase) isSelfCorrupt() bool {
 	return s.alarms.current.Load().hasCorruptAlarm(s.memberID)
 }
 
+// activeAlarms returns a description of each raised alarm.
+func (s *serviceBase) activeAlarms() (alarms []string) {
+	for _, a := range s.alarms.current.Load().members() {
+		alarms = append(alarms, a.String())
+	}
+	return alarms
+}
+
 // streamFailed logs and counts the failure of a stream, unless the client has merely disconnected.
 func (s *serviceBase) streamFailed(ctx context.Context, err error, failures interface{ Inc() }) {
 	if ctx.Err() != nil {

@@ -110,7 +110,7 @@ func TestLeases(t *testing.T) {
 	_, err = client.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: -5, TTL: 10})
 	requireRPC(t, rpctypes.ErrGRPCLeaseExist, err)
 	require.Equal(t, []int64{-5}, ids)
-	_, err = client.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: maxLeaseTTL + 1})
+	_, err = client.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: lease.MaxTTL + 1})
 	requireRPC(t, rpctypes.ErrGRPCLeaseTTLTooLarge, err)
 
 	store.do = func(_ context.Context, op evaluate.Op) (evaluate.Result, error) {

@@ -8,14 +8,13 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
+	"github.com/pebbledash/pebbledash/storage/lease"
 )
 
 const (
 	// A transaction may have totalOpsFactor * Config.MaxTxnOps operations in total, including nested ones. In etcd,
 	// only the request size limits this total.
 	totalOpsFactor = 64
-	// maxLeaseTTL is etcd's limit on the TTL of a lease, in seconds.
-	maxLeaseTTL = 9_000_000_000
 	// logOverhead is the number of bytes that etcd's log entry adds to a request. etcd's size limit applies to
 	// the whole entry.
 	logOverhead = 18
@@ -128,7 +127,7 @@ func checkOp(op *pb.RequestOp, maxOps, maxDepth int, total *int) error {
 
 // checkLeaseGrant refuses a TTL that is too large. One that is too small is later raised to the minimum.
 func checkLeaseGrant(r *pb.LeaseGrantRequest) error {
-	if r.GetTTL() > maxLeaseTTL {
+	if r.GetTTL() > lease.MaxTTL {
 		return rpctypes.ErrGRPCLeaseTTLTooLarge
 	}
 	return nil

@@ -115,7 +115,6 @@ type watch struct {
 	watcher  *watchcache.Watcher
 	prevKV   bool
 	fragment bool
-	notify   bool
 	// quiet is set if no events were sent since the last tick of the progress ticker.
 	quiet    bool
 	progress watchProgress

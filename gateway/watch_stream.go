@@ -282,7 +282,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	case r.WatchId != autoWatchID && ws.inUse(r.WatchId):
 		return ws.refuse(reasonDuplicateID)
 	}
-	w := &watch{id: r.WatchId, prevKV: r.PrevKv, fragment: r.Fragment, notify: r.ProgressNotify, quiet: true}
+	w := &watch{id: r.WatchId, prevKV: r.PrevKv, fragment: r.Fragment, quiet: true}
 	options := watchcache.Watch{Key: key, End: end, Start: r.StartRevision, Previous: r.PrevKv, Owner: w}
 	for _, f := range r.Filters {
 		switch f {
@@ -306,7 +306,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 		ws.nextID++
 	}
 	ws.watches[w.id] = w
-	if w.notify {
+	if r.ProgressNotify {
 		ws.progressWatches[w] = struct{}{}
 		ws.startTicker()
 		ws.maybeAddResourceWatch(w, r)
