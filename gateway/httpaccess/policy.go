@@ -100,7 +100,7 @@ func (p *Policy) CheckOrigin(w http.ResponseWriter, r *http.Request) bool {
 
 // CheckHost reports whether the request uses TLS or names an allowed host. If not, CheckHost writes an error response.
 func (p *Policy) CheckHost(w http.ResponseWriter, r *http.Request) bool {
-	if host := hostname(r); r.TLS == nil && !allowed(p.hosts, host) {
+	if host := Hostname(r); r.TLS == nil && !allowed(p.hosts, host) {
 		p.refuseHost(w, host)
 		return false
 	}
@@ -131,8 +131,8 @@ func (p *Policy) refuseOrigin(w http.ResponseWriter, origin string) {
 	http.Error(w, "pebbledash: requests from this origin are not allowed; to allow them, add the origin to --cors", http.StatusForbidden)
 }
 
-// hostname returns a request's bare host. For example, "[::1]:2379" becomes "::1".
-func hostname(r *http.Request) string {
+// Hostname returns a request's bare host. For example, "[::1]:2379" becomes "::1".
+func Hostname(r *http.Request) string {
 	host, _, err := net.SplitHostPort(r.Host)
 	if err != nil {
 		return strings.Trim(r.Host, "[]")

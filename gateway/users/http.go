@@ -3,7 +3,6 @@ package users
 import (
 	"context"
 	"errors"
-	"net"
 	"net/http"
 	"net/netip"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/gateway/httpaccess"
 	"github.com/pebbledash/pebbledash/storage/auth"
 )
 
@@ -76,7 +76,7 @@ func (c Caller) IsKnown(r *http.Request) bool {
 func (c Caller) MaySeeValues(r *http.Request) bool {
 	// An anonymous client must be local, and must address the server by IP or as localhost. Any other host name could
 	// be a DNS rebinding attack.
-	return c.IsKnown(r) || isLocal(r) && isIPOrLocalhost(r.Host)
+	return c.IsKnown(r) || isLocal(r) && isIPOrLocalhost(httpaccess.Hostname(r))
 }
 
 // isLocal reports whether a request comes from a loopback address.
@@ -86,10 +86,7 @@ func isLocal(r *http.Request) bool {
 }
 
 func isIPOrLocalhost(host string) bool {
-	if name, _, err := net.SplitHostPort(host); err == nil {
-		host = name
-	}
-	_, err := netip.ParseAddr(strings.Trim(host, "[]"))
+	_, err := netip.ParseAddr(host)
 	return err == nil || strings.EqualFold(host, "localhost")
 }
 
