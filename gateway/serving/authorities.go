@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"crypto/x509"
 	"fmt"
-	"os"
 	"sync/atomic"
 
 	"k8s.io/apiserver/pkg/server/dynamiccertificates"
@@ -36,15 +35,12 @@ func loadCAFile(file string) (*caFile, error) {
 
 // load reads the file. On failure the previous content stays in use.
 func (f *caFile) load() error {
-	content, err := os.ReadFile(f.file)
+	content, err := pemfile.Read(f.file)
 	if err != nil {
 		return err
 	}
 	if old := f.content.Load(); old != nil && bytes.Equal(content, (*old).CurrentCABundleContent()) {
 		return nil
-	}
-	if err := pemfile.Check(content); err != nil {
-		return fmt.Errorf("%s: %w", f.file, err)
 	}
 	next, err := dynamiccertificates.NewStaticCAContent(f.file, content)
 	if err != nil {

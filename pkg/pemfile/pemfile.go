@@ -40,7 +40,7 @@ func Check(content []byte) error {
 
 // LoadCertPool reads a file of CA certificates.
 func LoadCertPool(file string) (*x509.CertPool, error) {
-	content, err := read(file)
+	content, err := Read(file)
 	if err != nil {
 		return nil, err
 	}
@@ -53,11 +53,11 @@ func LoadCertPool(file string) (*x509.CertPool, error) {
 
 // LoadKeyPair reads a certificate and its private key.
 func LoadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
-	cert, err := read(certFile)
+	cert, err := Read(certFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
-	key, err := read(keyFile)
+	key, err := Read(keyFile)
 	if err != nil {
 		return tls.Certificate{}, err
 	}
@@ -68,7 +68,8 @@ func LoadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
 	return pair, nil
 }
 
-func read(file string) ([]byte, error) {
+// Read returns the content of a file that passes [Check].
+func Read(file string) ([]byte, error) {
 	content, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
