@@ -68,6 +68,26 @@ func LoadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
 	return pair, nil
 }
 
+// LoadClientTLS returns a client's TLS configuration. Without caFile, it trusts the system's CAs. Without certFile, it
+// has no client certificate. Errors name the flags --cacert, --cert and --key, with flagPrefix after the dashes.
+func LoadClientTLS(flagPrefix, caFile, certFile, keyFile string) (*tls.Config, error) {
+	cfg := &tls.Config{MinVersion: tls.VersionTLS12}
+	if caFile != "" {
+		var err error
+		if cfg.RootCAs, err = LoadCertPool(caFile); err != nil {
+			return nil, fmt.Errorf("--%scacert: %w", flagPrefix, err)
+		}
+	}
+	if certFile != "" {
+		pair, err := LoadKeyPair(certFile, keyFile)
+		if err != nil {
+			return nil, fmt.Errorf("cannot load --%scert and --%skey: %w", flagPrefix, flagPrefix, err)
+		}
+		cfg.Certificates = []tls.Certificate{pair}
+	}
+	return cfg, nil
+}
+
 // Read returns the content of a file that passes [Check].
 func Read(file string) ([]byte, error) {
 	content, err := os.ReadFile(file)

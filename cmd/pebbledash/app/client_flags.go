@@ -118,19 +118,10 @@ func (f *clientFlags) tls() (*tls.Config, error) {
 	if f.caCert == "" && f.cert == "" && f.serverName == "" && !f.insecureSkipTLSVerify {
 		return nil, nil
 	}
-	cfg := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: f.serverName, InsecureSkipVerify: f.insecureSkipTLSVerify}
-	if f.caCert != "" {
-		var err error
-		if cfg.RootCAs, err = pemfile.LoadCertPool(f.caCert); err != nil {
-			return nil, fmt.Errorf("--cacert: %w", err)
-		}
+	cfg, err := pemfile.LoadClientTLS("", f.caCert, f.cert, f.key)
+	if err != nil {
+		return nil, err
 	}
-	if f.cert != "" {
-		pair, err := pemfile.LoadKeyPair(f.cert, f.key)
-		if err != nil {
-			return nil, fmt.Errorf("cannot load --cert and --key: %w", err)
-		}
-		cfg.Certificates = []tls.Certificate{pair}
-	}
+	cfg.ServerName, cfg.InsecureSkipVerify = f.serverName, f.insecureSkipTLSVerify
 	return cfg, nil
 }

@@ -222,19 +222,10 @@ func tlsOf(cfg options.DiscoveryConfig) (*tls.Config, error) {
 	if cfg.Insecure && cfg.CertFile == "" && cfg.TrustedCAFile == "" && !cfg.SkipVerify && cfg.ServerName == "" {
 		return nil, nil
 	}
-	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: cfg.ServerName, InsecureSkipVerify: cfg.SkipVerify}
-	if cfg.TrustedCAFile != "" {
-		var err error
-		if config.RootCAs, err = pemfile.LoadCertPool(cfg.TrustedCAFile); err != nil {
-			return nil, fmt.Errorf("--discovery-cacert: %w", err)
-		}
+	config, err := pemfile.LoadClientTLS("discovery-", cfg.TrustedCAFile, cfg.CertFile, cfg.KeyFile)
+	if err != nil {
+		return nil, err
 	}
-	if cfg.CertFile != "" {
-		pair, err := pemfile.LoadKeyPair(cfg.CertFile, cfg.KeyFile)
-		if err != nil {
-			return nil, fmt.Errorf("cannot load --discovery-cert and --discovery-key: %w", err)
-		}
-		config.Certificates = []tls.Certificate{pair}
-	}
+	config.ServerName, config.InsecureSkipVerify = cfg.ServerName, cfg.SkipVerify
 	return config, nil
 }
