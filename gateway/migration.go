@@ -53,15 +53,15 @@ func (s *migrationServer) withMigrationRecords(ctx context.Context, fn func(cont
 	if _, err := s.users.CheckLatest(ctx, users.Admin); err != nil {
 		return toGRPC(err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
+	bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
 	for {
-		m, err := currentMigrations(ctx, s.store)
+		m, err := currentMigrations(bounded, s.store)
 		if err == nil {
-			err = fn(ctx, m)
+			err = fn(bounded, m)
 		}
 		if !errors.Is(err, evaluate.ErrRecordsChanged) {
-			return toGRPC(err)
+			return toGRPC(translateTimeout(ctx, err))
 		}
 	}
 }

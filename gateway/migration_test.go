@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -74,6 +75,16 @@ func TestMigrationFromItself(t *testing.T) {
 	_, addr := serve(t, Config{}, newFakeStore())
 	_, err := migrationpb.NewMigrationClient(dial(t, addr)).Begin(within(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: fakeCluster}})
 	require.ErrorContains(t, err, "this cluster itself")
+}
+
+// A call that exceeds RequestTimeout must fail with etcd's timeout error, because gateway/migrate repeats only such calls.
+func TestMigrationCallTimesOut(t *testing.T) {
+	store := newFakeStore()
+	_, err := store.WriteRecords(t.Context(), member.MirrorTable, 0, []mvcc.RecordWrite{{Key: member.MirrorOn, Value: []byte("{}")}})
+	require.NoError(t, err)
+	_, addr := serve(t, Config{RequestTimeout: time.Millisecond}, stalledRecords{store})
+	_, err = migrationpb.NewMigrationClient(dial(t, addr)).Abort(within(t), &migrationpb.AbortRequest{})
+	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }
 
 // A CORRUPT alarm blocks a migration's Mirror and Finish calls, as it blocks other writes. Abort still works.
