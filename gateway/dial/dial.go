@@ -60,7 +60,7 @@ func First(ctx context.Context, cfg Config, onConnect func(ctx context.Context, 
 		if failed == nil {
 			return conn, nil
 		}
-		if !isLearner(failed) {
+		if !IsLearner(failed) {
 			return nil, errors.Join(failed, err) // Report the errors of both the learners and the voters.
 		}
 	}
@@ -72,10 +72,11 @@ func isUnreachable(err error) bool {
 	return c == codes.Unavailable || c == codes.DeadlineExceeded
 }
 
-func isLearner(err error) bool { return errors.Is(err, rpctypes.ErrGRPCNotSupportedForLearner) }
+// IsLearner reports whether err is a learner's refusal of a call.
+func IsLearner(err error) bool { return errors.Is(err, rpctypes.ErrGRPCNotSupportedForLearner) }
 
 // cannotServe reports whether err concerns only one endpoint, so that another endpoint may succeed.
-func cannotServe(err error) bool { return isUnreachable(err) || isLearner(err) || isCorrupt(err) }
+func cannotServe(err error) bool { return isUnreachable(err) || IsLearner(err) || isCorrupt(err) }
 
 func isCorrupt(err error) bool { return errors.Is(err, rpctypes.ErrGRPCCorrupt) }
 
@@ -118,7 +119,7 @@ func first(
 		if !cannotServe(err) || ctx.Err() != nil {
 			return nil, learners, err
 		}
-		if isLearner(err) {
+		if IsLearner(err) {
 			learners = append(learners, endpoint)
 		}
 		errs = append(errs, err)
@@ -169,7 +170,7 @@ func logIn(ctx context.Context, cfg Config, conn *grpc.ClientConn) (context.Cont
 	}
 	r, err := auth.Authenticate(callCtx, &pb.AuthenticateRequest{Name: cfg.User, Password: cfg.Password})
 	switch {
-	case status.Code(err) == codes.FailedPrecondition && !isLearner(err): // Authentication is off. Continue without a token, as etcdctl does.
+	case status.Code(err) == codes.FailedPrecondition && !IsLearner(err): // Authentication is off. Continue without a token, as etcdctl does.
 		return ctx, nil
 	case err != nil:
 		return nil, err

@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
 
@@ -93,7 +94,7 @@ func connect(ctx context.Context, e Endpoint, attempt int, options ...grpc.DialO
 	if err == nil {
 		_ = conn.Close()
 		conn, err = grpc.NewClient(target, append(options, grpc.WithPerRPCCredentials(token(got.Token)))...)
-	} else if code := status.Code(err); code == codes.FailedPrecondition {
+	} else if status.Code(err) == codes.FailedPrecondition && !dial.IsLearner(err) {
 		err = nil // authentication is not enabled yet
 	}
 	if err != nil {

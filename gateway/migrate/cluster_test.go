@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
@@ -93,6 +94,47 @@ func TestStatusSkipsStoppedMember(t *testing.T) {
 	st, err := Status(t.Context(), Endpoint{URLs: []string{"http://" + addresses[0], "http://" + addresses[1]}})
 	require.NoError(t, err)
 	require.True(t, st.On)
+}
+
+// serve runs s until the test ends, and returns its URL.
+func serve(t *testing.T, s *grpc.Server) string {
+	t.Helper()
+	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	go func() { _ = s.Serve(l) }()
+	t.Cleanup(s.Stop)
+	return "http://" + l.Addr().String()
+}
+
+// A learner refuses the calls of a migration, so the next member must be tried.
+func TestLearnerIsSkipped(t *testing.T) {
+	learner := serve(t, grpc.NewServer(grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error {
+		return rpctypes.ErrGRPCNotSupportedForLearner
+	})))
+	s := grpc.NewServer()
+	migrationpb.RegisterMigrationServer(s, runningMigration{})
+	voter := serve(t, s)
+
+	t.Run("status", func(t *testing.T) {
+		st, err := Status(t.Context(), Endpoint{URLs: []string{learner, voter}})
+		require.NoError(t, err)
+		require.True(t, st.On)
+	})
+	t.Run("run", func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		var retried error
+		onRetry := func(err error) {
+			retried = err
+			cancel()
+		}
+		require.Error(t, Run(ctx, Config{From: Endpoint{URLs: []string{learner, voter}}, Clock: clock.Real{}, OnRetry: onRetry}))
+		require.ErrorIs(t, retried, rpctypes.ErrGRPCNotSupportedForLearner)
+	})
+	t.Run("login", func(t *testing.T) {
+		_, err := connect(t.Context(), Endpoint{URLs: []string{learner}, User: "root"}, 0)
+		require.ErrorIs(t, err, rpctypes.ErrGRPCNotSupportedForLearner, "the refusal does not mean that authentication is off")
+	})
 }
 
 // The attempts must cover every pair of source and destination URLs, in case each cluster has just one reachable

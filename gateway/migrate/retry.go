@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/pebbledash/pebbledash/gateway/dial"
 	"github.com/pebbledash/pebbledash/gateway/migrationpb"
 )
 
@@ -48,9 +49,9 @@ type transientError string
 
 func (e transientError) Error() string { return string(e) }
 
-// isTransient reports whether a retry may succeed after err.
+// isTransient reports whether a retry may succeed after err. A retry goes to the next member.
 func isTransient(err error) bool {
-	if errors.Is(err, io.EOF) || errors.As(err, new(transientError)) {
+	if errors.Is(err, io.EOF) || errors.As(err, new(transientError)) || dial.IsLearner(err) {
 		return true
 	}
 	s, ok := status.FromError(err)
