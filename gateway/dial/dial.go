@@ -149,6 +149,8 @@ func connect(cfg Config, endpoint string) (*grpc.ClientConn, error) {
 	target := "passthrough:///" + strings.TrimSuffix(address, "/")
 	if strings.HasPrefix(scheme, "unix") {
 		target = "unix:" + address
+	} else if !strings.Contains(target, "%25") {
+		target = strings.ReplaceAll(target, "%", "%25") // gRPC parses the target as a URL, so escape any IPv6 zone.
 	}
 	return grpc.NewClient(target, grpc.WithTransportCredentials(creds),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}),
