@@ -2,9 +2,9 @@ package app
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 	"time"
@@ -39,8 +39,9 @@ func (f *sideFlags) add(fs *pflag.FlagSet, side, description string, defaultURLs
 	fs.StringVar(&f.user, side+"-user", "", "Administrator of the --"+side+" cluster, as name:password. Required if authentication is enabled.")
 }
 
-func (f *sideFlags) endpoint() (migrate.Endpoint, error) {
-	e := migrate.Endpoint{URLs: f.urls, TLS: &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: f.insecureSkipVerify}}
+// endpoint returns the endpoint that the flags describe. It warns if certificates are given for a URL without TLS.
+func (f *sideFlags) endpoint(warnings io.Writer) (migrate.Endpoint, error) {
+	e := migrate.Endpoint{URLs: f.urls}
 	if len(f.urls) == 0 {
 		return e, usageError{fmt.Errorf("--%s is required", f.side)}
 	}
@@ -48,18 +49,19 @@ func (f *sideFlags) endpoint() (migrate.Endpoint, error) {
 	if e.User, e.Password, colon = strings.Cut(f.user, ":"); f.user != "" && !colon {
 		return e, usageError{fmt.Errorf("--%s-user must be name:password", f.side)}
 	}
-	if f.caFile != "" {
-		var err error
-		if e.TLS.RootCAs, err = pemfile.LoadCertPool(f.caFile); err != nil {
-			return e, fmt.Errorf("cannot load --%s-cacert: %w", f.side, err)
-		}
+	if (f.certFile == "") != (f.keyFile == "") {
+		return e, usageError{fmt.Errorf("--%s-cert and --%s-key must be set together", f.side, f.side)}
 	}
-	if f.certFile != "" || f.keyFile != "" {
-		pair, err := pemfile.LoadKeyPair(f.certFile, f.keyFile)
-		if err != nil {
-			return e, fmt.Errorf("--%s-cert: %w", f.side, err)
+	var err error
+	if e.TLS, err = pemfile.LoadClientTLS(f.side+"-", f.caFile, f.certFile, f.keyFile); err != nil {
+		return e, err
+	}
+	e.TLS.InsecureSkipVerify = f.insecureSkipVerify
+	for _, url := range f.urls {
+		// Do not refuse the URL, because command lines for released versions must keep working.
+		if (f.caFile != "" || f.certFile != "") && strings.HasPrefix(strings.ToLower(url), "http://") {
+			_, _ = fmt.Fprintf(warnings, "warning: the connection to %s is not encrypted, and ignores the certificates given for --%s; use https://\n", url, f.side)
 		}
-		e.TLS.Certificates = []tls.Certificate{pair}
 	}
 	return e, nil
 }
@@ -81,10 +83,10 @@ func (f *migrateFlags) add(fs *pflag.FlagSet) {
 func (f *migrateFlags) config(cmd *cobra.Command) (cfg migrate.Config, show *migrateProgress, err error) {
 	show = &migrateProgress{line: newLiveLine(cmd.ErrOrStderr()), clock: clock.Real{}}
 	cfg = migrate.Config{WorkDir: f.workDir, Clock: clock.Real{}, Report: show.report, OnRetry: show.retrying}
-	if cfg.From, err = f.from.endpoint(); err != nil {
+	if cfg.From, err = f.from.endpoint(cmd.ErrOrStderr()); err != nil {
 		return cfg, show, err
 	}
-	if cfg.To, err = f.to.endpoint(); err != nil {
+	if cfg.To, err = f.to.endpoint(cmd.ErrOrStderr()); err != nil {
 		return cfg, show, err
 	}
 	return cfg, show, os.MkdirAll(f.workDir, 0o700)
@@ -176,7 +178,7 @@ func newMigrateRequestCommand(use, short string, request func(context.Context, m
 	var to sideFlags
 	to.add(cmd.Flags(), "to", "the destination Pebbledash cluster", "http://127.0.0.1:2379")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		e, err := to.endpoint()
+		e, err := to.endpoint(cmd.ErrOrStderr())
 		if err != nil {
 			return err
 		}
