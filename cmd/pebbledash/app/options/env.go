@@ -20,7 +20,8 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 		return nil, nil
 	} else if file != nil && !file.Changed {
 		for _, kv := range environ {
-			if path, ok := strings.CutPrefix(kv, envName(ConfigFileFlag)+"="); ok && path != "" {
+			key, value, _ := strings.Cut(kv, "=")
+			if path := cleanValue(value); cleanKey(key) == envName(ConfigFileFlag) && path != "" {
 				return nil, fs.Set(ConfigFileFlag, path)
 			}
 		}
@@ -38,7 +39,7 @@ func ApplyEnv(fs *pflag.FlagSet, environ []string) (warnings []string, err error
 		name := flagOfEnv(key)
 		flag := fs.Lookup(name)
 		switch {
-		case value == "": // An empty variable counts as unset.
+		case value == "" || name == ConfigFileFlag && cleanValue(value) == "": // An empty variable counts as unset.
 		case flag == nil || isCommandFlag(name) && !flag.Changed || key != envName(name):
 			warnings = append(warnings, "unrecognized environment variable "+key)
 		case flag.Changed:

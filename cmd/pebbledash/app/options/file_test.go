@@ -228,6 +228,26 @@ func TestVariablesAsPeopleSaveThem(t *testing.T) {
 	require.NotContains(t, strings.Join(c.Warnings, ""), `""`)
 }
 
+// ETCD_CONFIG_FILE is cleaned like every other variable.
+func TestConfigFileVariable(t *testing.T) {
+	for variable, want := range map[string]string{
+		"ETCD_CONFIG_FILE=/etcd.yaml":        "/etcd.yaml",
+		"\ufeffETCD_CONFIG_FILE=/etcd.yaml":  "/etcd.yaml",
+		"export ETCD_CONFIG_FILE=/etcd.yaml": "/etcd.yaml",
+		"ETCD_CONFIG_FILE = /etcd.yaml":      "/etcd.yaml",
+		"ETCD_CONFIG_FILE='/etcd.yaml'\r":    "/etcd.yaml",
+		"ETCD_CONFIG_FILE=''":                "",
+	} {
+		t.Run(variable, func(t *testing.T) {
+			o, flags := allFlags()
+			warnings, err := ApplyEnv(flags, []string{variable})
+			require.NoError(t, err)
+			require.Equal(t, want, o.Global.ConfigFile)
+			require.Empty(t, warnings)
+		})
+	}
+}
+
 func TestNearest(t *testing.T) {
 	names := []string{"name", "data-dir", "cert-file", "initial-cluster"}
 	for given, want := range map[string]string{
