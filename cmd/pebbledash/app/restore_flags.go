@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"strings"
 
 	"github.com/spf13/pflag"
 
+	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/storage/member"
 )
 
@@ -46,9 +46,13 @@ func (f *restoreFlags) config() (member.RestoreConfig, error) {
 		return member.RestoreConfig{}, usageError{fmt.Errorf("--wal-dir=%s is not supported: the raft log is "+
 			"always stored in --data-dir", f.walDir)}
 	}
+	var peerURLs options.URLs
+	if err := peerURLs.Set(f.peerURLs); err != nil {
+		return member.RestoreConfig{}, fmt.Errorf("--initial-advertise-peer-urls: %w", err)
+	}
 	ver, _ := Version()
 	return member.RestoreConfig{
-		Dir: f.dataDir, Name: f.name, PeerURLs: strings.Split(f.peerURLs, ","),
+		Dir: f.dataDir, Name: f.name, PeerURLs: options.Strings(peerURLs),
 		InitialCluster: f.cluster, ClusterToken: f.token, BumpRevision: int64(f.bump), Version: ver,
 	}, nil
 }

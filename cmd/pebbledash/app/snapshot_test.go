@@ -100,6 +100,21 @@ func TestSnapshotRestoreCommand(t *testing.T) {
 	require.Contains(t, stderr, "is not empty")
 }
 
+// A restore accepts the same lists of peer URLs as the server.
+func TestRestorePeerURLs(t *testing.T) {
+	path := snapshotOf36(t)
+	restore := func(urls string) (int, string, string) {
+		return runMain(t, nil, "snapshot", "restore", path, "--data-dir="+t.TempDir()+"/data", "--initial-advertise-peer-urls="+urls)
+	}
+	code, _, stderr := restore("http://localhost:2380, ,http://localhost:2380,")
+	require.Zero(t, code, stderr)
+	for urls, want := range map[string]string{",": "no valid URLs given", "localhost": "URL scheme must be"} {
+		code, _, stderr = restore(urls)
+		require.Equal(t, exitFailed, code)
+		require.Contains(t, stderr, "--initial-advertise-peer-urls: "+want)
+	}
+}
+
 func TestRestoreSkipsExisting(t *testing.T) {
 	path, dir := snapshotOf36(t), filepath.Join(t.TempDir(), "data")
 	restore := func(file string) (int, string, string) {
