@@ -144,6 +144,29 @@ func TestInspectDamage(t *testing.T) {
 	require.Contains(t, stderr, "pebbledash snapshot restore")
 }
 
+// "verify" counts the problems that it does not print.
+func TestVerifyHiddenDamage(t *testing.T) {
+	// Each stray row belongs to a different unknown group or table, so each is one problem.
+	for database, label := range map[string]string{"state": "damaged: ", "history": "damaged: history: "} {
+		t.Run(database, func(t *testing.T) {
+			dir := inspected(t)
+			db, err := engine.Open(engine.Config{
+				Dir: filepath.Join(dir, database), EnableWAL: database == "history", CacheBytes: 1 << 20, MemTableBytes: 1 << 20,
+				Logger: slog.New(slog.DiscardHandler), Fatal: func(err error) { panic(err) },
+			})
+			require.NoError(t, err)
+			for i := range byte(maxDamage + 3) {
+				require.NoError(t, db.Set(engine.AppendPrefix([]byte{0x80 + i, 0, 'm', 'x'}), nil, engine.NoSync))
+			}
+			require.NoError(t, errors.Join(db.Flush(), db.Close()))
+			code, stdout, stderr := runMain(t, nil, "verify", dir)
+			require.Equal(t, exitFailed, code, stderr)
+			require.Contains(t, stdout, "\n"+label+"3 more problems are not shown\n")
+			require.Equal(t, maxDamage+1, strings.Count(stdout, label), stdout)
+		})
+	}
+}
+
 // If a member's log is damaged, "dump" still shows its state, and warns that writes may be missing.
 func TestDumpWithDamagedLog(t *testing.T) {
 	dir := inspected(t)

@@ -13,7 +13,8 @@ import (
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 )
 
-// maxDamage is the maximum number of damage reports that are printed for one group.
+// maxDamage is the maximum number of damage reports that are printed for one group, for the history, or for the
+// rest of the directory.
 const maxDamage = 20
 
 func newVerify() *cobra.Command {
@@ -48,9 +49,7 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 			line("damaged: %s", d.Description)
 		}
 	}, func(v inspect.VerifyResult) {
-		if numHidden := damageByGroup[v.Name] - maxDamage; numHidden > 0 {
-			line("damaged: group %s: %d more problems are not shown", v.Name, numHidden)
-		}
+		printHidden(line, "damaged: group "+v.Name, damageByGroup[v.Name])
 		state := "ok"
 		if v.Damaged > 0 {
 			state = "damaged"
@@ -60,6 +59,7 @@ func verify(ctx context.Context, dir *inspect.Dir, out io.Writer, path string) e
 		line("group %s: %d keys, %d versions, %d bytes at revision %d; log entries %d to %d (%d not applied); status: %s",
 			v.Name, v.Rows.Keys, v.Rows.Versions, v.Rows.Bytes, v.Revision, v.First, v.Last, v.Unapplied(), state)
 	})
+	printHidden(line, "damaged", damageByGroup[""])
 	if err != nil {
 		return err
 	}
@@ -87,6 +87,7 @@ func verifyHistory(ctx context.Context, dir *inspect.Dir, line func(string, ...a
 			line("damaged: history: %s", damage)
 		}
 	})
+	printHidden(line, "damaged: history", damaged)
 	switch {
 	case err != nil || !exists:
 	case damaged > 0:
@@ -97,4 +98,11 @@ func verifyHistory(ctx context.Context, dir *inspect.Dir, line func(string, ...a
 		line("history: %d versions since %s, %d bytes, %d on disk: ok", v.Versions, v.Oldest.UTC().Format(time.RFC3339), v.Bytes, v.Disk)
 	}
 	return damaged, err
+}
+
+// printHidden prints the number of problems beyond maxDamage, if there are any.
+func printHidden(line func(string, ...any), label string, problems int) {
+	if problems > maxDamage {
+		line("%s: %d more problems are not shown", label, problems-maxDamage)
+	}
 }
