@@ -10,39 +10,41 @@ import (
 	"strings"
 )
 
-// ParseURL is url.Parse with a clear error for an address that lacks its scheme.
+// ParseURL parses the URL of a listener or a member, and checks it as etcd does.
 func ParseURL(s string) (*url.URL, error) {
 	if _, _, err := net.SplitHostPort(s); err == nil && !strings.Contains(s, "/") && !strings.HasPrefix(s, "unix") {
 		return nil, fmt.Errorf("URL scheme must be http, https, unix, or unixs: "+
 			"%[1]q has no scheme; use http://%[1]s or https://%[1]s", s)
 	}
-	return url.Parse(s)
+	u, err := url.Parse(s)
+	if err != nil {
+		return nil, err
+	}
+	switch u.Scheme {
+	case "http", "https":
+		if _, _, err := net.SplitHostPort(u.Host); err != nil {
+			return nil, fmt.Errorf(`URL address does not have the form "host:port": %s`, s)
+		}
+		if u.Path != "" {
+			return nil, fmt.Errorf("URL must not contain a path: %s", s)
+		}
+	case "unix", "unixs":
+	default:
+		return nil, fmt.Errorf("URL scheme must be http, https, unix, or unixs: %q", s)
+	}
+	return u, nil
 }
 
-// ParseURLs checks URLs of listeners and members as etcd does, and returns them
-// normalized and sorted.
+// ParseURLs checks each URL with [ParseURL], and returns the URLs normalized and sorted.
 func ParseURLs(rawURLs []string) ([]string, error) {
 	if len(rawURLs) == 0 {
 		return nil, errors.New("no valid URLs given")
 	}
 	urls := make([]string, len(rawURLs))
 	for i, s := range rawURLs {
-		s = strings.TrimSpace(s)
-		u, err := ParseURL(s)
+		u, err := ParseURL(strings.TrimSpace(s))
 		if err != nil {
 			return nil, err
-		}
-		switch u.Scheme {
-		case "http", "https":
-			if _, _, err := net.SplitHostPort(u.Host); err != nil {
-				return nil, fmt.Errorf(`URL address does not have the form "host:port": %s`, s)
-			}
-			if u.Path != "" {
-				return nil, fmt.Errorf("URL must not contain a path: %s", s)
-			}
-		case "unix", "unixs":
-		default:
-			return nil, fmt.Errorf("URL scheme must be http, https, unix, or unixs: %q", s)
 		}
 		urls[i] = u.String()
 	}

@@ -125,25 +125,11 @@ func parseURLs(s string) (URLs, error) {
 	return slices.CompactFunc(urls, func(a, b url.URL) bool { return a.String() == b.String() }), nil
 }
 
+// parseURL is like [member.ParseURL], but also refuses a socket without a path.
 func parseURL(s string) (*url.URL, error) {
 	u, err := member.ParseURL(s)
-	if err != nil {
-		return nil, err
+	if err == nil && isUnix(*u) && u.Host+u.Path == "" {
+		return nil, errors.New("URL must contain the path of a socket: " + s)
 	}
-	switch u.Scheme {
-	case "http", "https":
-		if _, _, err := net.SplitHostPort(u.Host); err != nil {
-			return nil, fmt.Errorf("URL address does not have the form \"host:port\": %s", s)
-		}
-		if u.Path != "" {
-			return nil, fmt.Errorf("URL must not contain a path: %s", s)
-		}
-	case "unix", "unixs":
-		if u.Host+u.Path == "" {
-			return nil, errors.New("URL must contain the path of a socket: " + s)
-		}
-	default:
-		return nil, fmt.Errorf("URL scheme must be http, https, unix, or unixs: %s", s)
-	}
-	return u, nil
+	return u, err
 }
