@@ -116,12 +116,8 @@ func (o *ClientOptions) Validate() []error {
 		errs = append(errs, errors.New("--advertise-client-urls is required when --listen-client-urls is set explicitly"))
 	}
 	errs = append(errs, o.AdvertiseURLs.checkAdvertised("advertise-client-urls")...)
-	if o.MaxRequestBytes == 0 || o.MaxRequestBytes > maxMaxRequestBytes {
-		errs = append(errs, fmt.Errorf("--max-request-bytes must be between 1 and %d, not %d", maxMaxRequestBytes, o.MaxRequestBytes))
-	}
-	if o.MaxTxnOps == 0 || o.MaxTxnOps > math.MaxInt32 {
-		errs = append(errs, fmt.Errorf("--max-txn-ops must be between 1 and %d, not %d", math.MaxInt32, o.MaxTxnOps))
-	}
+	errs = append(errs, checkRange("max-request-bytes", o.MaxRequestBytes, 1, maxMaxRequestBytes)...)
+	errs = append(errs, checkRange("max-txn-ops", o.MaxTxnOps, 1, math.MaxInt32)...)
 	if o.GRPCTransport != transportPebbledash && o.GRPCTransport != transportGRPCGo {
 		errs = append(errs, fmt.Errorf("--grpc-transport must be %s or %s, not %q", transportPebbledash, transportGRPCGo, o.GRPCTransport))
 	}

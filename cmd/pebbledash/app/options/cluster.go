@@ -81,9 +81,7 @@ func (o *ClusterOptions) Validate(name string) []error {
 		errs = append(errs, fmt.Errorf("--initial-cluster-state must be %q or %q, not %q",
 			clusterStateNew, clusterStateExisting, o.ClusterState))
 	}
-	if o.MaxLearners < 0 || o.MaxLearners > maxMembers {
-		errs = append(errs, fmt.Errorf("--max-learners must be between 0 and %d, not %d", maxMembers, o.MaxLearners))
-	}
+	errs = append(errs, checkRange("max-learners", o.MaxLearners, 0, maxMembers)...)
 	return append(errs, o.validateInitialCluster(name)...)
 }
 

@@ -41,14 +41,8 @@ func (o *LimitOptions) AddFlags(fs *pflag.FlagSet) {
 
 // Validate returns an error for each problem with the options.
 func (o *LimitOptions) Validate() []error {
-	var errs []error
-	check := func(flag string, n int) {
-		if n < 0 || n > maxInflight {
-			errs = append(errs, fmt.Errorf("--%s must be between 0 and %d, not %d", flag, maxInflight, n))
-		}
-	}
-	check("max-requests-inflight", o.MaxRequestsInflight)
-	check("max-mutating-requests-inflight", o.MaxMutatingRequestsInflight)
+	errs := checkRange("max-requests-inflight", o.MaxRequestsInflight, 0, maxInflight)
+	errs = append(errs, checkRange("max-mutating-requests-inflight", o.MaxMutatingRequestsInflight, 0, maxInflight)...)
 	if _, err := o.resources(); err != nil {
 		errs = append(errs, fmt.Errorf("--resource-max-inflight: %w", err))
 	}

@@ -189,6 +189,14 @@ func (c CompletedOptions) validateListeners() []error {
 	return errs
 }
 
+// checkRange returns an error unless lo <= n <= hi.
+func checkRange[N int | uint](flag string, n, lo, hi N) []error {
+	if n < lo || n > hi {
+		return []error{fmt.Errorf("--%s must be between %d and %d, not %d", flag, lo, hi, n)}
+	}
+	return nil
+}
+
 // Config returns the finished configuration.
 //
 // REQUIRES: Validate returned no errors.

@@ -85,12 +85,8 @@ func (o *StorageOptions) Validate() []error {
 	} else if _, _, err := o.retention(); err != nil {
 		errs = append(errs, err)
 	}
-	if o.BlockCacheMiB < 1 || o.BlockCacheMiB > maxBlockCacheMiB {
-		errs = append(errs, fmt.Errorf("--block-cache-mib must be between 1 and %d, not %d", maxBlockCacheMiB, o.BlockCacheMiB))
-	}
-	if o.MemTableMiB < minMemTableMiB || o.MemTableMiB > maxMemTableMiB {
-		errs = append(errs, fmt.Errorf("--memtable-mib must be between %d and %d, not %d", minMemTableMiB, maxMemTableMiB, o.MemTableMiB))
-	}
+	errs = append(errs, checkRange("block-cache-mib", o.BlockCacheMiB, 1, maxBlockCacheMiB)...)
+	errs = append(errs, checkRange("memtable-mib", o.MemTableMiB, minMemTableMiB, maxMemTableMiB)...)
 	return errs
 }
 

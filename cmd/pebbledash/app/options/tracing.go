@@ -2,7 +2,6 @@ package options
 
 import (
 	"errors"
-	"fmt"
 
 	"github.com/spf13/pflag"
 )
@@ -47,9 +46,8 @@ func (o *TracingOptions) Validate() []error {
 	if o.ConfigFile != "" && o.Distributed {
 		errs = append(errs, errors.New("--tracing-config-file and --enable-distributed-tracing are mutually exclusive"))
 	}
-	if o.Distributed && (o.TracesPerMillion < 0 || o.TracesPerMillion > maxTracesPerMillion) {
-		errs = append(errs, fmt.Errorf("--distributed-tracing-sampling-rate must be between 0 and %d, not %d",
-			maxTracesPerMillion, o.TracesPerMillion))
+	if o.Distributed {
+		errs = append(errs, checkRange("distributed-tracing-sampling-rate", o.TracesPerMillion, 0, maxTracesPerMillion)...)
 	}
 	if o.Distributed && o.Address == "" {
 		errs = append(errs, errors.New("--distributed-tracing-address must not be empty"))

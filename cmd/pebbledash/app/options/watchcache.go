@@ -40,10 +40,7 @@ func (o *WatchCacheOptions) AddFlags(fs *pflag.FlagSet) {
 
 // Validate checks these options, and returns an error for each problem that it finds.
 func (o *WatchCacheOptions) Validate() []error {
-	var errs []error
-	if o.DefaultSize < 0 || o.DefaultSize > maxWatchCacheSize {
-		errs = append(errs, fmt.Errorf("--default-watch-cache-size must be between 0 and %d, not %d", maxWatchCacheSize, o.DefaultSize))
-	}
+	errs := checkRange("default-watch-cache-size", o.DefaultSize, 0, maxWatchCacheSize)
 	if o.MaxMiB < 1 || o.MaxMiB > maxWatchCacheMiB {
 		errs = append(errs, fmt.Errorf("--watch-cache-max-mib must be between 1 and %d, not %d; to disable the cache, set --watch-cache=false",
 			maxWatchCacheMiB, o.MaxMiB))
