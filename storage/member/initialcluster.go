@@ -70,6 +70,11 @@ func ParseInitialCluster(value, token string) (InitialCluster, error) {
 	return c, nil
 }
 
+// FormatPeerURLs returns one member's part of --initial-cluster: name=url,name=url. Without URLs it returns "name=".
+func FormatPeerURLs(name string, urls []string) string {
+	return name + "=" + strings.Join(urls, ","+name+"=")
+}
+
 // Member returns the member with the given name.
 func (c InitialCluster) Member(name string) (InitialMember, error) {
 	for _, m := range c.Members {
@@ -98,11 +103,10 @@ func (c InitialCluster) CheckAdvertised(ctx context.Context, name string, advert
 	missing := func(from, in []string) []string {
 		return slices.DeleteFunc(slices.Clone(in), func(u string) bool { return slices.Contains(from, u) })
 	}
-	formatPairs := func(urls []string) string { return name + "=" + strings.Join(urls, ","+name+"=") }
 	if urls := missing(advertised, m.PeerURLs); len(urls) > 0 {
 		return fmt.Errorf("--initial-cluster has %s, which is missing from --initial-advertise-peer-urls=%s (%w)",
-			formatPairs(urls), strings.Join(advertised, ","), cause)
+			FormatPeerURLs(name, urls), strings.Join(advertised, ","), cause)
 	}
 	return fmt.Errorf("--initial-advertise-peer-urls has %s, which is missing from --initial-cluster=%s (%w)",
-		strings.Join(missing(m.PeerURLs, advertised), ","), formatPairs(m.PeerURLs), cause)
+		strings.Join(missing(m.PeerURLs, advertised), ","), FormatPeerURLs(name, m.PeerURLs), cause)
 }

@@ -66,7 +66,7 @@ func (o *ClusterOptions) AddFlags(fs *pflag.FlagSet) {
 // Complete fills in the values that depend on other flags.
 func (o *ClusterOptions) Complete(name string) {
 	if o.InitialCluster == "" {
-		o.InitialCluster, o.defaulted = initialClusterOf(name, o.AdvertisePeerURLs), true
+		o.InitialCluster, o.defaulted = member.FormatPeerURLs(name, Strings(o.AdvertisePeerURLs)), true
 	}
 }
 
@@ -125,21 +125,11 @@ func (o *ClusterOptions) applyTo(c *CompletedConfig) {
 	c.MaxLearners = o.MaxLearners
 }
 
-func initialClusterOf(name string, urls URLs) string {
-	var parts []string
-	for _, u := range urls {
-		parts = append(parts, name+"="+u.String())
-	}
-	return strings.Join(parts, ",")
-}
-
 // formatInitialCluster formats c as name=url,name=url, sorted by name and then by URL.
 func formatInitialCluster(c member.InitialCluster) string {
 	var parts []string
 	for _, m := range c.Members {
-		for _, u := range m.PeerURLs {
-			parts = append(parts, m.Name+"="+u)
-		}
+		parts = append(parts, member.FormatPeerURLs(m.Name, m.PeerURLs))
 	}
 	return strings.Join(parts, ",")
 }
