@@ -60,12 +60,8 @@ func listen(urls []url.URL, tlsConfig *tls.Config) ([]Listener, error) {
 }
 
 // listenForGroups is like listen, but also sets Listener.Group.
-func listenForGroups(urls []options.GroupURL, tlsConfig *tls.Config) ([]Listener, error) {
-	plain := make([]url.URL, 0, len(urls))
-	for _, u := range urls {
-		plain = append(plain, u.URL)
-	}
-	opened, err := listen(plain, tlsConfig)
+func listenForGroups(urls options.GroupURLs, tlsConfig *tls.Config) ([]Listener, error) {
+	opened, err := listen(urls.URLs(), tlsConfig)
 	for i := range opened {
 		opened[i].Group = urls[i].Group
 	}

@@ -23,10 +23,8 @@ type certificates struct{ clients, members *serving.TLS }
 func newCertificates(c *options.CompletedConfig, logger *slog.Logger, clk clock.Clock) (*certificates, error) {
 	clients, members := c.TLS, c.PeerTLS
 	if c.AutoTLS && clients.CertFile == "" {
-		urls := slices.Concat(c.ListenClientURLs, c.ListenMetricsURLs, c.ListenOperatorsURLs, c.AdvertiseClientURLs)
-		for _, u := range c.GroupListenClientURLs {
-			urls = append(urls, u.URL)
-		}
+		urls := slices.Concat(c.ListenClientURLs, c.ListenMetricsURLs, c.ListenOperatorsURLs, c.AdvertiseClientURLs,
+			c.GroupListenClientURLs.URLs())
 		if err := selfSign(&clients, "client", urls, c, logger, clk); err != nil {
 			return nil, err
 		}

@@ -58,7 +58,7 @@ type CompletedConfig struct {
 	// Routes assigns keys to raft groups in a new cluster. An existing member reads the routes from its data directory.
 	Routes *route.Table
 	// GroupListenClientURLs is sorted. Every group that it names exists in Routes.
-	GroupListenClientURLs []GroupURL
+	GroupListenClientURLs GroupURLs
 	// SpreadLeaders distributes the groups' leaders over the members. If it is false, the leader of the core group
 	// leads all groups.
 	SpreadLeaders bool

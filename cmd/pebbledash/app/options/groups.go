@@ -47,10 +47,8 @@ func (o *GroupOptions) AddFlags(fs *pflag.FlagSet) {
 
 // Validate returns an error for each problem with the options.
 func (o *GroupOptions) Validate() []error {
-	var errs []error
-	for _, u := range o.ListenURLs.list() {
-		errs = append(errs, (&URLs{u.URL}).checkBind("group-listen-client-urls")...)
-	}
+	urls := URLs(o.ListenURLs.URLs())
+	errs := urls.checkBind("group-listen-client-urls")
 	routes, err := o.routes()
 	if err != nil {
 		return append(errs, err)
@@ -138,6 +136,15 @@ func (us *GroupURLs) String() string {
 
 // Type implements pflag.Value.
 func (us *GroupURLs) Type() string { return "group=urls" }
+
+// URLs returns the URLs without their groups, in the same order.
+func (us *GroupURLs) URLs() []url.URL {
+	urls := make([]url.URL, 0, len(*us))
+	for _, u := range *us {
+		urls = append(urls, u.URL)
+	}
+	return urls
+}
 
 // list returns a copy that the caller may keep.
 func (us *GroupURLs) list() []GroupURL { return slices.Clone(*us) }

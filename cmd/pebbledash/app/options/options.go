@@ -160,10 +160,8 @@ func (c CompletedOptions) Validate() []error {
 func (c CompletedOptions) validateListeners() []error {
 	var errs []error
 	shared := append(c.o.Client.ListenURLs.list(), c.o.Client.ListenHTTPURLs.list()...)
-	clients := slices.Concat(shared, c.o.Monitoring.ListenMetricsURLs.list(), c.o.Monitoring.ListenOperatorsURLs.list())
-	for _, u := range c.o.Groups.ListenURLs {
-		clients = append(clients, u.URL)
-	}
+	clients := slices.Concat(shared, c.o.Monitoring.ListenMetricsURLs.list(), c.o.Monitoring.ListenOperatorsURLs.list(),
+		c.o.Groups.ListenURLs.URLs())
 	for _, u := range clients {
 		if Secure(u) && !c.o.Security.Client.hasCert() {
 			errs = append(errs, errors.New("--cert-file and --key-file are required to listen on "+u.String()))

@@ -99,9 +99,9 @@ func printDifference(b *strings.Builder, prefix string, standard, v reflect.Valu
 			if urls := URLs(x); !reflect.DeepEqual(was.Interface(), x) {
 				fmt.Fprintf(b, "%s: %s\n", name, urls.String())
 			}
-		case []GroupURL:
-			if urls := GroupURLs(x); len(x) > 0 {
-				fmt.Fprintf(b, "%s: %s\n", name, urls.String())
+		case GroupURLs:
+			if len(x) > 0 {
+				fmt.Fprintf(b, "%s: %s\n", name, x.String())
 			}
 		case cliflag.NamedFlagSets:
 		case []uint16:

@@ -201,11 +201,7 @@ func (o *SecurityOptions) applyTo(c *CompletedConfig) {
 	if o.Client.DialCertFile != "" {
 		c.Warnings = append(c.Warnings, "--client-cert-file has no effect: this member does not connect to itself")
 	}
-	clients := slices.Clone(c.ListenClientURLs)
-	for _, u := range c.GroupListenClientURLs {
-		clients = append(clients, u.URL)
-	}
-	o.Client.warn(c, clients)
+	o.Client.warn(c, slices.Concat(c.ListenClientURLs, c.GroupListenClientURLs.URLs()))
 	o.Peer.warn(c, c.ListenPeerURLs)
 }
 
