@@ -128,21 +128,10 @@ func (p *Plan) AwaitDeletions(ctx context.Context, onProgress func(ref Ref, rema
 // isStuck reports whether the deletion of a namespace is blocked because the namespace controller cannot discover which
 // resources to delete.
 func isStuck(obj *unstructured.Unstructured) bool {
-	for _, c := range itemsAt(obj, "status", "conditions") {
-		if nestedString(c, "status") == "True" && matchesAny([]string{"NamespaceDeletionDiscoveryFailure", "NamespaceDeletionGroupVersionParsingFailure"}, nestedString(c, "type")) {
-			return true
-		}
-	}
-	return false
+	return len(trueConditions(obj, "NamespaceDeletionDiscoveryFailure", "NamespaceDeletionGroupVersionParsingFailure")) > 0
 }
 
 // deletionStatus explains why the deletion of obj has not finished. It joins the messages from obj's status.conditions.
 func deletionStatus(obj *unstructured.Unstructured) string {
-	var messages []string
-	for _, c := range itemsAt(obj, "status", "conditions") {
-		if nestedString(c, "status") == "True" && matchesAny([]string{"Namespace*", "Terminating"}, nestedString(c, "type")) {
-			messages = append(messages, nestedString(c, "message"))
-		}
-	}
-	return strings.Join(messages, "; ")
+	return strings.Join(trueConditions(obj, "Namespace*", "Terminating"), "; ")
 }

@@ -51,9 +51,7 @@ func (p *Plan) findAutoscalers(ctx context.Context) error {
 
 // hasScaledToZero reports whether an autoscaler has itself stopped all pods of its target.
 func hasScaledToZero(autoscaler *unstructured.Unstructured) bool {
-	return slices.ContainsFunc(itemsAt(autoscaler, "status", "conditions"), func(c *unstructured.Unstructured) bool {
-		return nestedString(c, "type") == "ScaledToZero" && nestedString(c, "status") == "True"
-	})
+	return len(trueConditions(autoscaler, "ScaledToZero")) > 0
 }
 
 // isAutoscaled reports whether a workload is an autoscaler's target, or was last scaled by a controller.

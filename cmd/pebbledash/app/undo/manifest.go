@@ -112,6 +112,16 @@ func itemsAt(obj *unstructured.Unstructured, path ...string) (items []*unstructu
 	return items
 }
 
+// trueConditions returns the message of each true condition in obj's status whose type matches one of the patterns.
+func trueConditions(obj *unstructured.Unstructured, patterns ...string) (messages []string) {
+	for _, c := range itemsAt(obj, "status", "conditions") {
+		if nestedString(c, "status") == "True" && matchesAny(patterns, nestedString(c, "type")) {
+			messages = append(messages, nestedString(c, "message"))
+		}
+	}
+	return messages
+}
+
 func replicasOf(obj *unstructured.Unstructured) int64 {
 	n, _ := nested(obj, "spec", "replicas").(int64)
 	return n
