@@ -12,7 +12,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	"golang.org/x/term"
 	utilerrors "k8s.io/apimachinery/pkg/util/errors"
 	utilnet "k8s.io/apimachinery/pkg/util/net"
 	cliflag "k8s.io/component-base/cli/flag"
@@ -194,7 +193,7 @@ such as ETCD_DATA_DIR for --data-dir. A flag overrides its variable.`,
 		return usageError{options.Explain(cmd.Flags(), err)}
 	})
 	sections = addSections(cmd.Flags(), o)
-	cliflag.SetUsageAndHelpFunc(cmd, sections, terminalWidth())
+	cliflag.SetUsageAndHelpFunc(cmd, sections, columnsOf(os.Stdout)) // A width of 0 disables wrapping.
 	cmd.CompletionOptions.DisableDefaultCmd = true
 	cmd.AddCommand(newSnapshotCommand(), newBackupCommand(environ), newMigrateCommand())
 	for _, parent := range []string{"snapshot", "backup"} {
@@ -251,14 +250,4 @@ func hostAddress() string {
 		return ""
 	}
 	return ip.String()
-}
-
-// terminalWidth returns the width of the terminal. If standard output is not a terminal, it returns 0, which disables
-// wrapping.
-func terminalWidth() int {
-	width, _, err := term.GetSize(int(os.Stdout.Fd()))
-	if err != nil {
-		return 0
-	}
-	return width
 }

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -27,6 +28,8 @@ type liveLine struct {
 }
 
 const (
+	// defaultColumns is the assumed width of a terminal that does not report its width.
+	defaultColumns = 80
 	// A progress bar is between minBarWidth and maxBarWidth columns wide.
 	minBarWidth = 10
 	maxBarWidth = 30
@@ -56,7 +59,7 @@ func (l *liveLine) show(now time.Time, fraction float64, text string) {
 		_, _ = fmt.Fprintln(l.out, text)
 		return
 	}
-	columns := columnsOf(l.out)
+	columns := cmp.Or(columnsOf(l.out), defaultColumns)
 	if fraction >= 0 {
 		text = withBar(fraction, text, columns)
 	}
@@ -74,20 +77,20 @@ func (l *liveLine) show(now time.Time, fraction float64, text string) {
 // sequence also clears the line's rows.
 func (l *liveLine) rewind() string {
 	// If the terminal was resized, the number of wrapped rows is unknown. In that case do not clear those rows.
-	if !l.drawn || l.extraRows == 0 || l.columns != columnsOf(l.out) {
+	if !l.drawn || l.extraRows == 0 || l.columns != cmp.Or(columnsOf(l.out), defaultColumns) {
 		return "\r"
 	}
 	return fmt.Sprintf("\r\x1b[%dA\x1b[J", l.extraRows)
 }
 
-// columnsOf returns the width of a terminal, or 80 if it is unknown.
+// columnsOf returns the width of a terminal, or 0 if it is unknown.
 func columnsOf(out io.Writer) int {
 	if f, ok := terminal.Raw(out).(*os.File); ok {
-		if columns, _, err := term.GetSize(int(f.Fd())); err == nil && columns > 0 {
+		if columns, _, err := term.GetSize(int(f.Fd())); err == nil {
 			return columns
 		}
 	}
-	return 80
+	return 0
 }
 
 // withBar puts a progress bar in front of the given text. The text must be ASCII. The result is narrower than the given
