@@ -78,8 +78,7 @@ func Main(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 }
 
 func printError(stderr io.Writer, err error) {
-	var aggregate utilerrors.Aggregate
-	if errors.As(err, &aggregate) {
+	if aggregate, ok := errors.AsType[utilerrors.Aggregate](err); ok {
 		for _, e := range aggregate.Errors() {
 			fmt.Fprintf(stderr, "error: %s\n", e)
 		}

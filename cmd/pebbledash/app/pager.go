@@ -107,7 +107,7 @@ func page(cmd *cobra.Command, shellCommand string, environ []string, write func(
 // pagerError returns an error only if the pager does not exist (exit code 127). It ignores other exit codes.
 func pagerError(name string, err error) error {
 	const notFound = 127
-	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) && exit.ExitCode() == notFound {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == notFound {
 		return fmt.Errorf("cannot find the pager %q: set PAGER to another pager, or set PAGER=cat to disable paging", name)
 	}
 	return nil
