@@ -52,9 +52,8 @@ type CompletedConfig struct {
 	// MaxLearners is the maximum number of non-voting members.
 	MaxLearners int
 
-	// ResourceGroups and EtcdPrefix hold the values of --resource-groups and --etcd-prefix.
-	ResourceGroups string
-	EtcdPrefix     string
+	// EtcdPrefix is the value of --etcd-prefix.
+	EtcdPrefix string
 	// Routes assigns keys to raft groups in a new cluster. An existing member reads the routes from its data directory.
 	Routes *route.Table
 	// GroupListenClientURLs is sorted. Every group that it names exists in Routes.

@@ -7,7 +7,6 @@ import "github.com/spf13/pflag"
 type GlobalOptions struct {
 	ConfigFile string
 	Version    bool
-	Help       bool
 }
 
 // AddFlags adds --config-file, --version and --help to fs.
@@ -15,7 +14,7 @@ func (o *GlobalOptions) AddFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.ConfigFile, ConfigFileFlag, o.ConfigFile,
 		"Configuration file in YAML, as in etcd. All other flags and variables are then ignored.")
 	fs.BoolVar(&o.Version, "version", o.Version, "Print the version and exit.")
-	fs.BoolVarP(&o.Help, "help", "h", o.Help, "Print this help and exit.")
+	fs.BoolP("help", "h", false, "Print this help and exit.") // Cobra reads this flag.
 }
 
 // isCommandFlag reports whether a flag belongs to [GlobalOptions]. The configuration file cannot set such a flag.

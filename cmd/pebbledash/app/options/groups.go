@@ -83,7 +83,7 @@ func (o *GroupOptions) applyTo(c *CompletedConfig) {
 	if o.ResourceGroups != route.DefaultResourceGroups {
 		c.warnOfAliases("resource-groups", o.ResourceGroups)
 	}
-	c.ResourceGroups, c.EtcdPrefix = o.ResourceGroups, o.EtcdPrefix
+	c.EtcdPrefix = o.EtcdPrefix
 	c.Routes, _ = o.routes() // Validate has rejected invalid values.
 	c.GroupListenClientURLs = o.ListenURLs.list()
 	c.SpreadLeaders = o.SpreadLeaders

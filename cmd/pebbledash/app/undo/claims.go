@@ -132,7 +132,7 @@ func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) erro
 	for _, index := range []map[Ref][]*Step{users.workloads, users.statefulSets} {
 		for ref, steps := range index {
 			for _, s := range steps {
-				if ref.Name != "" && isUpdate(s) {
+				if ref.Name != "" && s.Action == Update {
 					atRisk[ref.Namespace] = append(atRisk[ref.Namespace], s)
 				}
 			}
@@ -172,8 +172,6 @@ func (p *Plan) guardUnselectedClaims(ctx context.Context, users claimUsers) erro
 	return nil
 }
 
-func isUpdate(s *Step) bool { return s.Action == Update }
-
 func (p *Plan) bindOrRefuse(ctx context.Context, s *Step, past func() (pastVolumes, error)) {
 	switch err := p.bind(ctx, s, past); {
 	case err == nil:
@@ -208,7 +206,7 @@ func (p *Plan) guardDeletingClaim(ctx context.Context, claim *Step, users []*Ste
 	// Refuse to update the workloads that use the claim. An update could stop their pods, and Kubernetes deletes the
 	// claim as soon as no pod uses it.
 	for _, s := range users {
-		if isUpdate(s) {
+		if s.Action == Update {
 			s.skip(Refuse, fmt.Sprintf("an update would replace its running pods, and the disk of claim %s would then "+
 				"be erased", claim.Name))
 		}

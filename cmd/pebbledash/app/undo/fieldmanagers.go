@@ -37,12 +37,12 @@ type owner struct {
 // owners are the field managers of one field, or of an object.
 type owners []owner
 
-// ownersOf returns an object's field managers, each classed as a person or a controller. Tools that people run, such as
-// kubectl, count as a person. extraTools holds name patterns for more such tools.
-func ownersOf(obj *unstructured.Unstructured, extraTools []string) (all owners) {
+// owners returns an object's field managers, each classed as a person or a controller. Tools that people run, such as
+// kubectl, count as a person. p.Managers holds name patterns for more such tools.
+func (p *Plan) owners(obj *unstructured.Unstructured) (all owners) {
 	for _, entry := range obj.GetManagedFields() {
 		o := owner{manager: entry.Manager, subfields: fieldsOf(entry)}
-		o.person = matchesAny(toolManagers, o.manager) || matchesAny(extraTools, o.manager) || o.hasToolAnnotation()
+		o.person = matchesAny(toolManagers, o.manager) || matchesAny(p.Managers, o.manager) || o.hasToolAnnotation()
 		all = append(all, o)
 	}
 	return all
@@ -170,5 +170,3 @@ func transferFields(entries, preferred, fallback []metav1.ManagedFieldsEntry) ([
 	}
 	return entries, nil
 }
-
-func (p *Plan) owners(obj *unstructured.Unstructured) owners { return ownersOf(obj, p.Managers) }
