@@ -45,7 +45,9 @@ type diffPage struct {
 	Redacted, Reveal bool
 	Note             string
 	// Truncated is set if only the start of a long value is compared.
-	Truncated       bool
+	Truncated bool
+	// MayHideChange is set if the versions may differ in fields that this binary does not know.
+	MayHideChange   bool
 	PredatesHistory bool
 	Head            *historypb.Head
 	RestoreCommand  string
@@ -97,6 +99,7 @@ func (c *console) diff(r *http.Request) (string, any, error) {
 func (c *console) linesOf(p *diffPage) (a, b []string) {
 	before, plainBefore, secretBefore := c.contentOf(p, p.Before)
 	after, plainAfter, secretAfter := c.contentOf(p, p.After)
+	p.MayHideChange = before != nil && after != nil && objects.MayHideChange(p.Before.Value, p.After.Value)
 	isSecret := secretBefore || secretAfter
 	p.Redacted = isSecret && !p.Reveal
 	a, b, err := objects.Lines(before, after, p.Reveal)

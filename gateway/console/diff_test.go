@@ -5,8 +5,14 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/encoding/protowire"
+	"k8s.io/apimachinery/pkg/runtime"
+
+	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/pkg/clock"
 )
 
 // TestCompare rebuilds both versions from a diff, in both the unified and the side-by-side view. It checks the lines,
@@ -71,6 +77,28 @@ func TestCompare(t *testing.T) {
 	p.compare(long, changed)
 	require.Len(t, p.Lines, 2*diffContext+2)
 	require.Equal(t, line{Kind: removed, Before: "50000", BeforeLine: 50_001}, p.Lines[diffContext])
+}
+
+// The page warns if the versions differ in a field of a newer Kubernetes, which the diff cannot show.
+func TestDiffOfUnknownField(t *testing.T) {
+	c := &console{Config: Config{Prefix: "/registry", Clock: clock.NewManual(time.Unix(1, 0))}}
+	layout, err := c.parse("diff")
+	require.NoError(t, err)
+	for _, kind := range []string{"ConfigMap", "Novelty"} {
+		version := func(text string) *historypb.Version {
+			raw := protowire.AppendString(protowire.AppendTag(nil, 99, protowire.BytesType), text)
+			value, err := (&runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: "v1", Kind: kind}, Raw: raw}).Marshal()
+			require.NoError(t, err)
+			return &historypb.Version{Value: append([]byte("k8s\x00"), value...)}
+		}
+		for text, warns := range map[string]bool{"old": false, "new": true} {
+			p := diffPage{Before: version("old"), After: version(text), Head: &historypb.Head{}}
+			p.compare(c.linesOf(&p))
+			var html strings.Builder
+			require.NoError(t, layout.ExecuteTemplate(&html, "content", p))
+			require.Equal(t, warns, strings.Contains(html.String(), "may differ in fields"), "%s, %s", kind, text)
+		}
+	}
 }
 
 // BenchmarkCompare diffs maxDiffLines lines, using the slowest known input.

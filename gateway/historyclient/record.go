@@ -74,6 +74,7 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 	// Check whether versions are missing between d.last and v. If so, the two must not be compared, because the
 	// difference would include changes that v's author did not make.
 	isGap := v.CreateRevision != d.last.GetCreateRevision() || v.Version > d.last.GetVersion()+1
+	prevValue := d.last.GetValue()
 	d.last = v
 	if v.Time > 0 {
 		r.Time = new(time.UnixMilli(v.Time).UTC())
@@ -103,7 +104,12 @@ func (d *Describer) Describe(v *historypb.Version) *Record {
 		r.Note = "the previous version is unknown"
 	default:
 		r.FieldManagers = objects.Managers(d.Before, obj)
-		if r.Changes = objects.Changes(d.Before, obj); len(r.Changes) == 0 {
+		if r.Changes = objects.Changes(d.Before, obj); len(r.Changes) > 0 {
+			break
+		}
+		if objects.MayHideChange(prevValue, v.Value) {
+			r.Note = "may differ in fields that this binary does not know"
+		} else {
 			r.ChangeType = Unchanged
 		}
 	}

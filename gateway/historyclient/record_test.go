@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"google.golang.org/protobuf/encoding/protowire"
+	"k8s.io/apimachinery/pkg/runtime"
 
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
@@ -34,4 +36,20 @@ func TestEmptiedValue(t *testing.T) {
 	d := historyclient.Describer{DescribeRaw: func(_, value []byte) string { return string(value) }}
 	d.Describe(&historypb.Version{Key: []byte("k"), Value: []byte("v"), CreateRevision: 2, Version: 1})
 	require.False(t, d.Describe(&historypb.Version{Key: []byte("k"), CreateRevision: 2, Version: 2}).OnlyStatus())
+}
+
+// Lists of changes must not hide a write that changes only a field of a newer Kubernetes.
+func TestChangeOfUnknownField(t *testing.T) {
+	var d historyclient.Describer
+	describe := func(version int64, text string) *historyclient.Record {
+		raw := protowire.AppendString(protowire.AppendTag(nil, 99, protowire.BytesType), text)
+		value, err := (&runtime.Unknown{TypeMeta: runtime.TypeMeta{APIVersion: "v1", Kind: "ConfigMap"}, Raw: raw}).Marshal()
+		require.NoError(t, err)
+		return d.Describe(&historypb.Version{Key: []byte("k"), Value: append([]byte("k8s\x00"), value...), Version: version})
+	}
+	describe(1, "old")
+	r := describe(2, "new")
+	require.Equal(t, "changed: may differ in fields that this binary does not know", r.Summary())
+	require.False(t, r.OnlyStatus())
+	require.Equal(t, "unchanged", describe(3, "new").Summary())
 }

@@ -44,6 +44,18 @@ func Losses(value []byte) []Loss {
 	return l
 }
 
+// MayHideChange reports whether two stored values may differ in a part that Decode drops. A comparison of the decoded
+// objects would miss such a change.
+//
+// REQUIRES: Decode returns an object for both values.
+func MayHideChange(before, after []byte) bool {
+	isLossy := func(value []byte) bool {
+		_, err := Decode(value)
+		return err != nil || len(Losses(value)) > 0
+	}
+	return !bytes.Equal(before, after) && (isLossy(before) || isLossy(after))
+}
+
 type losses []Loss
 
 // message checks an encoded protobuf message, and records a Loss for each field that the Go struct type lacks.

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -125,16 +124,10 @@ func (d *differ) show(oldest, newest *historypb.Version, filter func(...*unstruc
 	if err := writeDiff(d.out, text, d.coloured); err != nil || before == nil || after == nil {
 		return err
 	}
-	if !bytes.Equal(oldest.Value, newest.Value) && (hasUnknownFields(oldest.Value) || hasUnknownFields(newest.Value)) {
+	if objects.MayHideChange(oldest.Value, newest.Value) {
 		_, err = fmt.Fprintf(d.out, "%s may differ in fields that this binary does not know\n", name)
 	}
 	return err
-}
-
-// hasUnknownFields reports whether objects.Decode fails on value, or drops a part of it.
-func hasUnknownFields(value []byte) bool {
-	_, err := objects.Decode(value)
-	return err != nil || len(objects.Losses(value)) > 0
 }
 
 func writeDiff(out io.Writer, text string, coloured bool) error {
