@@ -194,9 +194,13 @@ func TestGapInHistory(t *testing.T) {
 	var log memoryLog
 	log.post("apiserver", list(call{user: "alice", verb: "patch", response: marked}, call{user: "bob", verb: "delete", response: marked}))
 	key := []byte("/registry/pods/shop/web")
-	before := &historypb.Version{Key: key, Revision: 10, Version: 1, Value: []byte(pod())}
-	after := &historypb.Version{Key: key, Revision: 20, Version: 3, Value: []byte(marked), Time: noon}
-	require.Equal(t, "probably alice or bob", historyclient.Byline(Finder{&log}.Authors(before, after), nil))
+	before := &historypb.Version{Key: key, Revision: 10, CreateRevision: 10, Version: 1, Value: []byte(pod())}
+	for name, after := range map[string]*historypb.Version{
+		"the same pod":     {Key: key, Revision: 20, CreateRevision: 10, Version: 3, Value: []byte(marked), Time: noon},
+		"a re-created pod": {Key: key, Revision: 20, CreateRevision: 15, Version: 2, Value: []byte(marked), Time: noon},
+	} {
+		require.Equal(t, "probably alice or bob", historyclient.Byline(Finder{&log}.Authors(before, after), nil), name)
+	}
 }
 
 func TestClusterScopedEvents(t *testing.T) {

@@ -47,7 +47,8 @@ func newChange(before, after *historypb.Version) *change {
 	c := &change{Version: after, cur: decode(after)}
 	// Use the earlier version only if it directly precedes the new one. If versions are missing in between, a
 	// comparison would mix the changes of several users.
-	if before != nil && bytes.Equal(before.Key, after.Key) && (after.Deleted || before.Version+1 == after.Version) {
+	if before != nil && bytes.Equal(before.Key, after.Key) &&
+		(after.Deleted || before.CreateRevision == after.CreateRevision && before.Version+1 == after.Version) {
 		c.prev = decode(before)
 	}
 	if c.cur != nil && (c.prev != nil || c.isCreation()) {
