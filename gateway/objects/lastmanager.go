@@ -37,28 +37,37 @@ func lastManager(value []byte) string {
 			entries = o.ManagedFields
 		}
 	}
-	name, latest := "", metav1.Time{}
+	var newest newestManager
 	for _, e := range entries {
-		if name == "" || e.Time != nil && !e.Time.Before(&latest) {
-			name = e.Manager
-			if e.Time != nil {
-				latest = *e.Time
-			}
+		var seconds int64
+		if e.Time != nil {
+			seconds = e.Time.Unix()
 		}
+		newest.add(e.Manager, seconds)
 	}
-	return name
+	return newest.name
 }
 
 func managerOfProtobuf(unknown []byte) string {
-	name, latest := "", int64(0)
+	var newest newestManager
 	_, metadata := find(unknown, unknownRaw)
 	_, metadata = find(metadata, objectMetadata)
 	for rest, entry := find(metadata, metaFields); entry != nil; rest, entry = find(rest, metaFields) {
 		_, manager := find(entry, entryManager)
 		_, at := find(entry, entryTime)
-		if seconds := number(at, timestampSeconds); name == "" || seconds >= latest {
-			name, latest = string(manager), seconds
-		}
+		newest.add(string(manager), number(at, timestampSeconds))
 	}
-	return name
+	return newest.name
+}
+
+// newestManager selects the newest entry of managedFields. Among entries of the same second, it selects the last.
+type newestManager struct {
+	name    string
+	seconds int64 // the entry's Unix time, or 0 if it has none
+}
+
+func (n *newestManager) add(name string, seconds int64) {
+	if name != placeholderManager && (n.name == "" || seconds >= n.seconds) {
+		n.name, n.seconds = name, seconds
+	}
 }
