@@ -57,7 +57,7 @@ manifests, like "pebbledash history manifests":
 			return usageError{fmt.Errorf("expected one backup ID, but got %d arguments", len(args))}
 		case len(args) == 1 && f.at != "":
 			return usageError{errors.New("--at cannot be combined with a backup ID")}
-		case len(args) == 0 && f.at == "":
+		case len(args) == 0 && strings.TrimSpace(f.at) == "":
 			return usageError{fmt.Errorf("specify what to restore: give a backup ID or the word %q, or set --at", backup.Latest)}
 		case f.line != "" && f.at == "":
 			return usageError{errors.New("--line needs --at")}

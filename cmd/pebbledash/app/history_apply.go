@@ -44,7 +44,7 @@ the cluster. A PersistentVolumeClaim is restored only together with its volume.`
 		if u.targets, u.config.Selector, err = u.flags.selection(args, *selectorText); err != nil {
 			return err
 		}
-		if *at == "" {
+		if strings.TrimSpace(*at) == "" {
 			return usageError{errors.New("--at is required; use a value such as " + historyclient.MomentHelp)}
 		}
 		kube, err := u.flags.kube.config(cmd.ErrOrStderr())

@@ -189,6 +189,9 @@ To undo an accident, use "history apply", which runs many more checks.
 		if err != nil {
 			return err
 		}
+		if strings.TrimSpace(*at) == "" { // An unset shell variable yields "", which would select every version.
+			return usageError{errors.New("--at must not be empty; use a value such as " + historyclient.MomentHelp)}
+		}
 		hr, err := f.open(cmd, *at, *at, targets)
 		if err != nil {
 			return err

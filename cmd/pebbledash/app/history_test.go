@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -173,6 +174,24 @@ func TestMisleadingArguments(t *testing.T) {
 		code, _, stderr := runMain(t, nil, args...)
 		require.Equal(t, 64, code, stderr)
 		require.Contains(t, stderr, want)
+	}
+}
+
+// An unset shell variable yields an empty --at, which must not select a moment.
+func TestEmptyMoment(t *testing.T) {
+	missing := filepath.Join(t.TempDir(), "missing")
+	for want, args := range map[string][]string{
+		"--at must not be empty":  {"history", "manifests", "-n", "shop", "--kubeconfig=" + missing},
+		"--at is required":        {"history", "apply", "-n", "shop", "--kubeconfig=" + missing},
+		"specify what to restore": {"backup", "restore", "-n", "shop", "--repository=" + missing},
+	} {
+		t.Run(args[1], func(t *testing.T) {
+			for _, at := range []string{"--at=", "--at= "} {
+				code, _, stderr := runMain(t, nil, append(args, at)...)
+				require.Contains(t, stderr, want, "%q", at)
+				require.Equal(t, exitUsage, code, "%q", at)
+			}
+		})
 	}
 }
 
