@@ -93,7 +93,7 @@ func (c *console) changesBetween(r *http.Request) (string, any, error) {
 }
 
 func (c *console) fillChanges(r *http.Request, p *changesPage) (err error) {
-	if p.scope, err = c.scopeOf(r, cmp.Or(p.Filter, c.root())); err != nil {
+	if p.scope, err = c.scopeOf(r, cmp.Or(p.Filter, c.Prefix.Root())); err != nil {
 		return err
 	}
 	req := c.request(p.scope)
@@ -190,7 +190,7 @@ func (p *pairs) sortAndTrim() {
 // isWanted reports whether the page should show a key. The key must lie in the range returned by p.scope.keys().
 func (c *console) isWanted(p *changesPage, key []byte) bool {
 	hidesHeartbeats := p.Filter == "" || p.scope.Namespace != ""
-	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.root(), string(key)))
+	return p.scope.has(c.Prefix, key) && (!hidesHeartbeats || !historyclient.IsHeartbeat(c.Prefix.Root(), string(key)))
 }
 
 // readByRevision reads the page's changes in batches of revisions, newest batch first. It returns mvcc.ErrCompacted if

@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"net/http"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -257,6 +256,3 @@ func (c *console) jsonHandler(getData func(*console, *http.Request) (any, error)
 		_ = json.NewEncoder(w).Encode(data) // Ignore the error: the client may have disconnected.
 	})
 }
-
-// root returns kube-apiserver's --etcd-prefix with a trailing slash.
-func (c *console) root() string { return strings.TrimSuffix(string(c.Prefix), "/") + "/" }

@@ -58,7 +58,9 @@ func count(n int64) string { return strings.ReplaceAll(humanize.Comma(n), ",", "
 const maxShownBytes = 64 << 10
 
 // shortKey removes kube-apiserver's prefix from key.
-func (c *console) shortKey(key string) string { return cmp.Or(strings.TrimPrefix(key, c.root()), key) }
+func (c *console) shortKey(key string) string {
+	return cmp.Or(strings.TrimPrefix(key, c.Prefix.Root()), key)
+}
 
 func asYAML(v any) string {
 	text, err := terminal.YAML(v)

@@ -58,7 +58,7 @@ func (c *console) keys(r *http.Request) (string, any, error) {
 	q := r.URL.Query()
 	p := keysPage{Prefix: q.Get("prefix"), After: q.Get("after")}
 	if !q.Has("prefix") {
-		p.Prefix = c.root()
+		p.Prefix = c.Prefix.Root()
 	}
 	var err error
 	if p.Moment, err = c.parsePageMoment(r, "keys", field{"prefix", p.Prefix}); err != nil {

@@ -99,7 +99,7 @@ func (c *console) changesSince(r *http.Request, selection scope, from int64) (an
 		return answer, err
 	}
 	// Hide Kubernetes Leases and Events by default. In a large cluster they would bury all other changes.
-	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !historyclient.IsHeartbeat(c.root(), selection.Prefix)
+	s.hidesHeartbeats = r.URL.Query().Get("all") != "yes" && !historyclient.IsHeartbeat(c.Prefix.Root(), selection.Prefix)
 	closed := c.Source.Closed()
 	s.from, s.to = from, closed
 	answer = changes{Changes: []change{}, Next: closed + 1}
@@ -161,7 +161,7 @@ type changeRange struct {
 // changesIn appends the selected changes to out.Changes. If it stops at maxChanges, it sets out.Next.
 func (c *console) changesIn(ctx context.Context, s *changeRange, out *changes) error {
 	err := c.eachChange(ctx, s.start, s.end, s.from, s.to, func(e *mvccpb.Event) error {
-		if !s.scope.has(c.Prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.root(), string(e.Kv.Key)) {
+		if !s.scope.has(c.Prefix, e.Kv.Key) || s.hidesHeartbeats && historyclient.IsHeartbeat(c.Prefix.Root(), string(e.Kv.Key)) {
 			return nil
 		}
 		if n := len(out.Changes); n == maxChanges {

@@ -79,9 +79,9 @@ func (c *console) scopeOf(r *http.Request, filter string) (scope, error) {
 	resource, rest, hasSlash := strings.Cut(filter, "/")
 	// The input is ambiguous. First try it as a namespace or, if it contains a slash, as a key relative to
 	// kube-apiserver's prefix. If nothing matches, look up the part before the first slash as a resource name.
-	guess, at := scope{Prefix: c.root(), Namespace: filter}, search.ObjectRefOf(c.Prefix, []byte(c.root()+filter))
+	guess, at := scope{Prefix: c.Prefix.Root(), Namespace: filter}, search.ObjectRefOf(c.Prefix, []byte(c.Prefix.Root()+filter))
 	if hasSlash {
-		guess = scope{Prefix: c.root() + filter, Name: string(at.Name)}
+		guess = scope{Prefix: c.Prefix.Root() + filter, Name: string(at.Name)}
 	}
 	var denied error
 	if !hasSlash || strings.Contains(string(at.Path), "/") {
@@ -124,7 +124,7 @@ func (c *console) resourcePath(r *http.Request, name string) (string, error) {
 	}
 	// The history may still contain a custom resource whose definition has been deleted.
 	if path, pathErr := route.PathOf(objects.Resource(name)); pathErr == nil && status.Code(err) == codes.NotFound {
-		if ok, _ := c.hasVersions(r, scope{Prefix: c.root() + path + "/"}, member.Moment{}); ok {
+		if ok, _ := c.hasVersions(r, scope{Prefix: c.Prefix.Root() + path + "/"}, member.Moment{}); ok {
 			return path, nil
 		}
 	}
@@ -133,7 +133,7 @@ func (c *console) resourcePath(r *http.Request, name string) (string, error) {
 
 // scopeIn selects objects of one resource. The last argument has the form "", "name", "namespace/" or "namespace/name".
 func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
-	s := scope{Prefix: c.root() + path + "/", Name: rest}
+	s := scope{Prefix: c.Prefix.Root() + path + "/", Name: rest}
 	namespace, name, ok := strings.Cut(rest, "/")
 	if !ok {
 		if objects.ScopeOf(path) == objects.ClusterWide {
@@ -144,7 +144,7 @@ func (c *console) scopeIn(r *http.Request, path, rest string) (scope, error) {
 	s.Prefix, s.Name = s.Prefix+rest, name
 	// Check that the namespace exists. Ignore errors, because the check reads all resources, and the user might lack
 	// permission for some.
-	if ok, err := c.hasVersions(r, scope{Prefix: c.root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
+	if ok, err := c.hasVersions(r, scope{Prefix: c.Prefix.Root(), Namespace: namespace}, member.Moment{}); !ok && err == nil {
 		return s, status.Errorf(codes.NotFound, "no such namespace: %q", namespace)
 	}
 	return s, nil

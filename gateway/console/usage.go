@@ -181,7 +181,7 @@ func (c *console) storeUsage(r *http.Request) (title string, data any, err error
 			continue
 		}
 		f := resourceRow{StoredResource: i, Prefix: c.keysOf(i.Name), Percent: percent(sortColumn.number(&i.Status), sortColumn.number(&p.Total))}
-		if all := replaced[strings.Trim(strings.TrimPrefix(f.Prefix, c.root()), "/")]; all != nil && f.Prefix != "" {
+		if all := replaced[strings.Trim(strings.TrimPrefix(f.Prefix, c.Prefix.Root()), "/")]; all != nil && f.Prefix != "" {
 			f.Plot, f.PlotMax = plot(all)
 			p.HasPlots = true
 		}

@@ -27,14 +27,14 @@ func objectRefOf(prefix route.Prefix, key []byte) *objectRef {
 
 // keys returns the key range that r selects, in the form of an etcd Range request.
 func (r objectRef) keys(prefix route.Prefix) (key, end []byte) {
-	keyPrefix := strings.TrimSuffix(string(prefix), "/")
+	keyPrefix := prefix.Root()
 	for _, part := range []string{r.path, r.namespace} {
 		if part != "" {
-			keyPrefix += "/" + part
+			keyPrefix += part + "/"
 		}
 	}
 	if r.name != "" {
-		return []byte(keyPrefix + "/" + r.name), nil
+		return []byte(keyPrefix + r.name), nil
 	}
-	return []byte(keyPrefix + "/"), route.PathEnd([]byte(keyPrefix + "/"))
+	return []byte(keyPrefix), route.PathEnd([]byte(keyPrefix))
 }

@@ -47,7 +47,7 @@ func builtinPath(name string) (string, bool) {
 
 // ResourceName returns kubectl's name for a resource. path is the resource's storage path below --etcd-prefix.
 func ResourceName(prefix route.Prefix, path string) string {
-	name := prefix.ResourceName(strings.TrimSuffix(string(prefix), "/") + "/" + path)
+	name := prefix.ResourceName(prefix.Root() + path)
 	if group, resource, ok := strings.Cut(name, "/"); ok {
 		return resource + "." + group
 	}
@@ -58,7 +58,7 @@ func (s *Searcher) nameOf(path string) string { return ResourceName(s.prefix, pa
 
 // keyPrefix turns a path such as "pods" into a key prefix such as "/registry/pods/". An empty path gives "/registry/".
 func (s *Searcher) keyPrefix(path string) string {
-	return strings.TrimSuffix(strings.TrimSuffix(string(s.prefix), "/")+"/"+path, "/") + "/"
+	return strings.TrimSuffix(s.prefix.Root()+path, "/") + "/"
 }
 
 // Resources resolves a kubectl resource name to storage paths, one for each API group with such a resource. It

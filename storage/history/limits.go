@@ -55,7 +55,7 @@ func newClasses(prefix route.Prefix, common Limits, byResource map[string]Limits
 		c.byName[name] = len(c.all)
 		c.all = append(c.all, class{name, byResource[name]})
 	}
-	root := strings.TrimSuffix(string(prefix), "/") + "/"
+	root := prefix.Root()
 	// Keys outside the root prefix use the limits of the resource named [Other]. If no such limits are configured, the
 	// map lookup returns 0, the index of the default limits.
 	other := c.byName[Other]
@@ -119,7 +119,7 @@ func (c *classes) touches(resource string, span mvcc.Span) bool {
 	if resource == Other {
 		return true
 	}
-	start := strings.TrimSuffix(string(c.prefix), "/") + "/" + resource + "/"
+	start := c.prefix.Root() + resource + "/"
 	return string(span.Key) < route.PathEnd(start) && (span.End == nil || string(span.End) > start)
 }
 

@@ -77,7 +77,7 @@ func parseEntries(value, prefix string) (map[string]entry, error) {
 		if err != nil {
 			return nil, err
 		}
-		at := strings.TrimSuffix(prefix, "/") + "/" + relPath
+		at := Prefix(prefix).Root() + relPath
 		if other, ok := owners[at]; ok && other.group != e.group {
 			return nil, fmt.Errorf("%s#%s and %s#%s assign the same key prefix %s/ to different groups; remove one of the two entries",
 				other.resource, other.group, e.resource, e.group, at)

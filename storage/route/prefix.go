@@ -22,6 +22,9 @@ func ParsePrefix(s string) (Prefix, error) {
 // Join appends a path to the prefix. For example, "/registry" and "pods" give "/registry/pods".
 func (p Prefix) Join(relPath string) string { return path.Join(string(p), relPath) }
 
+// Root returns the prefix with a trailing slash, such as "/registry/".
+func (p Prefix) Root() string { return strings.TrimSuffix(string(p), "/") + "/" }
+
 // PathEnd returns the exclusive end of the key range below path. For "/a/" it returns "/a0".
 //
 // REQUIRES: path ends with a slash.

@@ -117,7 +117,7 @@ name them.`
 		}
 		hr.warnNotKept(cmd.ErrOrStderr())
 		return output(cmd, environ, func(out io.Writer) error {
-			return writeRecords(out, format, strings.TrimSuffix(f.etcdPrefix, "/")+"/", all, *wide, isColoured(cmd.OutOrStdout(), environ))
+			return writeRecords(out, format, f.prefix.Root(), all, *wide, isColoured(cmd.OutOrStdout(), environ))
 		})
 	})
 	return cmd

@@ -192,7 +192,7 @@ func (k *kubeHistory) version(v *v1alpha1.ObjectVersion) *historypb.Version {
 		value = v.Object.Raw
 	}
 	// Do not use k.prefix.Join: if a name contained "..", Join would resolve it and return another object's key.
-	key := strings.TrimSuffix(string(k.prefix), "/") + "/" + path + "/" + v.ObjectName
+	key := k.prefix.Root() + path + "/" + v.ObjectName
 	return &historypb.Version{
 		Key: []byte(key), Value: value, Revision: v.Revision, Time: millisOf(v.Time),
 		CreateRevision: v.CreateRevision, Version: v.Version, Deleted: v.Version == 0, Authors: v1alpha1.ToProto(v.Authors),

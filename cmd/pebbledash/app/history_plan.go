@@ -138,7 +138,7 @@ func refOf(prefix route.Prefix, key string) undo.Ref {
 // names a single object, that object is included whether or not it has changed.
 func (hr *historyReader) changes(prefix route.Prefix, t target, fn func(*undo.Change)) error {
 	hr.onlyChanged = t.specificity() != undo.ByName
-	root := strings.TrimSuffix(string(prefix), "/") + "/"
+	root := prefix.Root()
 	var c *undo.Change
 	var key string
 	flush := func() {

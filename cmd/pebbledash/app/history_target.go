@@ -36,12 +36,12 @@ type target struct {
 func keyTarget(key string) target { return target{key: key, explicit: true} }
 
 func prefixTarget(path string) target {
-	return target{key: path, end: path[:len(path)-1] + "0", explicit: true}
+	return target{key: path, end: route.PathEnd(path), explicit: true}
 }
 
 // namespaceTarget selects everything in a namespace, or all objects if namespace is "".
 func namespaceTarget(prefix route.Prefix, namespace string) target {
-	t := prefixTarget(strings.TrimSuffix(string(prefix), "/") + "/")
+	t := prefixTarget(prefix.Root())
 	t.namespace, t.kubeNamespace, t.explicit = namespace, namespace, false
 	return t
 }
