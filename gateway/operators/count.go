@@ -12,6 +12,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
+	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
 	"github.com/pebbledash/pebbledash/storage/route"
@@ -104,11 +105,7 @@ func (c *counter) nameOf(path string) string {
 	if path == "" {
 		return route.OtherName
 	}
-	name := c.prefix.ResourceName(path)
-	if group, resource, ok := strings.Cut(name, "/"); ok {
-		name = strings.ReplaceAll(resource, "/", ".") + "." + group
-	}
-	return name
+	return search.ResourceName(c.prefix, strings.TrimPrefix(path, c.prefix.Root()))
 }
 
 // count reads every stored version once, and returns a tally for each resource.
@@ -123,7 +120,7 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 		isLive, isOld := isNewest && !v.Tombstone, !isNewest && !v.Tombstone && prevVer.Rev.Main >= since
 		isWrite := v.Rev.Main >= since
 		if isLive || isOld || isWrite {
-			t, namespace := c.tally(tallies, v.Key, since)
+			t, namespace := c.tally(tallies, v.Key, since), string(search.ObjectRefOf(c.prefix, v.Key).Namespace)
 			size := int64(len(v.Key) + len(v.Value))
 			manager := ""
 			if !v.Tombstone && (isLive || isWrite) {
@@ -162,22 +159,17 @@ func (c *counter) count(ctx context.Context) (map[string]*tally, error) {
 	return tallies, err
 }
 
-// tally returns the map entry for the key's resource, and creates the entry if needed. It also returns the key's
-// namespace, or "" if there is none.
-func (c *counter) tally(tallies map[string]*tally, key []byte, since int64) (t *tally, namespace string) {
+// tally returns the map entry for the key's resource, and creates the entry if needed.
+func (c *counter) tally(tallies map[string]*tally, key []byte, since int64) *tally {
 	path := c.prefix.ResourcePath(key)
-	if t = tallies[string(path)]; t == nil {
+	t := tallies[string(path)]
+	if t == nil {
 		t = &tally{namespaces: map[string]*v1alpha1.Share{}, managers: map[string]*v1alpha1.Share{}}
 		t.status.HistorySince = since
 		t.status.Group = c.groupOf(key)
 		tallies[string(path)] = t
 	}
-	if len(path) > 0 {
-		if i := bytes.IndexByte(key[len(path):], '/'); i > 0 {
-			namespace = string(key[len(path):][:i])
-		}
-	}
-	return t, namespace
+	return t
 }
 
 func (c *counter) groupOf(key []byte) string {

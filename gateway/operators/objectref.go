@@ -1,8 +1,7 @@
 package operators
 
 import (
-	"strings"
-
+	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -14,15 +13,11 @@ type objectRef struct {
 
 // objectRefOf parses a key. It returns nil if the key does not belong to an object.
 func objectRefOf(prefix route.Prefix, key []byte) *objectRef {
-	path, isObject := prefix.ResourceOf(key)
-	if !isObject {
+	r := search.ObjectRefOf(prefix, key)
+	if r.Path == nil {
 		return nil
 	}
-	r := &objectRef{path: string(path), name: string(key[len(prefix.ResourcePath(key)):])}
-	if namespace, name, ok := strings.Cut(r.name, "/"); ok {
-		r.namespace, r.name = namespace, name
-	}
-	return r
+	return &objectRef{path: string(r.Path), namespace: string(r.Namespace), name: string(r.Name)}
 }
 
 // keys returns the key range that r selects, in the form of an etcd Range request.

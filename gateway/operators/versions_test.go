@@ -16,3 +16,13 @@ func TestWrappedStatus(t *testing.T) {
 	err := asStatus(errors.Join(apierrors.NewForbidden(allResources, "", errRevoked)))
 	require.EqualValues(t, http.StatusForbidden, responsewriters.ErrorToAPIStatus(err).Code)
 }
+
+// A key with an empty segment in its resource names no object, so a list of versions must skip it.
+func TestKeysOfNoObject(t *testing.T) {
+	p := &page{versions: &versions{cfg: &Config{Prefix: "/registry"}}, query: &query{}, mayRead: func([]byte) (bool, error) { return true, nil }}
+	for key, want := range map[string]bool{"/registry/pods/shop/a": true, "/registry//a": false, "/registry/example.com//a": false} {
+		got, err := p.visible([]byte(key))
+		require.NoError(t, err)
+		require.Equal(t, want, got, key)
+	}
+}

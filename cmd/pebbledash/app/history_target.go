@@ -7,6 +7,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/undo"
 	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -62,17 +63,9 @@ func keyOf(prefix route.Prefix, object string) string {
 // objectKeyTarget returns a [target] for a single key, and fills in the resource, namespace and name from the key.
 func objectKeyTarget(prefix route.Prefix, key string) target {
 	t := keyTarget(key)
-	path := prefix.ResourcePath([]byte(key))
-	if path == nil {
-		return t
-	}
-	t.resource = prefix.ResourceName(string(path))
-	if group, resource, grouped := strings.Cut(t.resource, "/"); grouped {
-		t.resource = resource + "." + group
-	}
-	t.object = key[len(path):]
-	if namespace, name, ok := strings.Cut(t.object, "/"); ok {
-		t.kubeNamespace, t.object = namespace, name
+	if ref := search.ObjectRefOf(prefix, []byte(key)); ref.Path != nil {
+		t.resource = search.ResourceName(prefix, string(ref.Path))
+		t.kubeNamespace, t.object = string(ref.Namespace), string(ref.Name)
 	}
 	return t
 }
