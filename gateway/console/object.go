@@ -9,6 +9,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/gateway/search"
 )
 
 type objectPage struct {
@@ -109,8 +110,4 @@ func (p *objectPage) show(value []byte, reveal bool) {
 	}
 }
 
-// isSecretKey reports whether a key belongs to the "secrets" resource.
-func (c *console) isSecretKey(key []byte) bool {
-	path, _ := c.Prefix.ResourceOf(key)
-	return string(path) == "secrets"
-}
+func (c *console) isSecretKey(key []byte) bool { return search.ObjectRefOf(c.Prefix, key).IsSecret() }

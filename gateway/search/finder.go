@@ -78,7 +78,7 @@ func (f *finder) consider(c mvcc.Cursor) error {
 		shortKey = key[len(strings.TrimSuffix(string(f.prefix), "/"))+1:]
 	}
 	needsValue := f.matcher.needsValue(shortKey)
-	if len(f.matcher.missingWords) > 0 && isSecretKey(key, f.ref) {
+	if len(f.matcher.missingWords) > 0 && f.ref.IsSecret() {
 		return nil
 	}
 	isAfter := bytes.Compare(key, f.request.After) > 0

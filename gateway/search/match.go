@@ -109,11 +109,6 @@ func (m *matcher) matches(plain []byte) bool {
 	return !isSecret(plain)
 }
 
-// isSecretKey reports whether key is the key of a Secret, under any --etcd-prefix.
-func isSecretKey(key []byte, ref ObjectRef) bool {
-	return string(ref.Path) == "secrets" || ref.Path == nil && bytes.Contains(key, []byte("/secrets/"))
-}
-
 // isSecret reports whether a value holds a Kubernetes Secret, judging by its kind and not by its key.
 func isSecret(plain []byte) bool {
 	if !bytes.Contains(plain, []byte("Secret")) {

@@ -39,6 +39,11 @@ func ObjectRefOf(prefix route.Prefix, key []byte) ObjectRef {
 	return p
 }
 
+// IsSecret reports whether the key belongs to a Secret, under any --etcd-prefix.
+func (r ObjectRef) IsSecret() bool {
+	return string(r.Path) == "secrets" || r.Path == nil && bytes.Contains(r.Name, []byte("/secrets/"))
+}
+
 // builtinPath looks up a built-in resource by name, and returns its storage path.
 func builtinPath(name string) (string, bool) {
 	path, err := route.PathOf(objects.Resource(name))
