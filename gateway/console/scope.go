@@ -37,8 +37,7 @@ func (s scope) has(prefix route.Prefix, key []byte) bool {
 	if s.Name != "" && string(at.Name) != s.Name {
 		return false
 	}
-	// The scope of a namespace includes the Namespace object itself.
-	return s.Namespace == "" || string(at.Namespace) == s.Namespace || string(at.Path) == "namespaces" && string(at.Name) == s.Namespace
+	return s.Namespace == "" || at.InNamespace(s.Namespace)
 }
 
 // request returns a request for the versions in a scope.

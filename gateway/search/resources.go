@@ -39,6 +39,13 @@ func ObjectRefOf(prefix route.Prefix, key []byte) ObjectRef {
 	return p
 }
 
+// InNamespace reports whether the object is in the given namespace, or is that Namespace itself.
+//
+// REQUIRES: namespace is not empty.
+func (r ObjectRef) InNamespace(namespace string) bool {
+	return string(r.Namespace) == namespace || string(r.Path) == "namespaces" && string(r.Name) == namespace
+}
+
 // IsSecret reports whether the key belongs to a Secret, under any --etcd-prefix.
 func (r ObjectRef) IsSecret() bool {
 	return string(r.Path) == "secrets" || r.Path == nil && bytes.Contains(r.Name, []byte("/secrets/"))
@@ -151,8 +158,7 @@ func (s *Searcher) customPaths(ctx context.Context, name string, visible Visible
 // checkNamespace returns a NotFound error unless the caller can see the namespace or an object in it.
 func (s *Searcher) checkNamespace(ctx context.Context, name string, visible Visible) error {
 	inNamespace := func(key []byte) (bool, error) {
-		ref := ObjectRefOf(s.prefix, key)
-		if string(ref.Namespace) != name && (string(ref.Path) != "namespaces" || string(ref.Name) != name) {
+		if !ObjectRefOf(s.prefix, key).InNamespace(name) {
 			return false, nil
 		}
 		return visible(key)

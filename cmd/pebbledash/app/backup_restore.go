@@ -13,6 +13,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
 	"github.com/pebbledash/pebbledash/gateway/historypb"
+	"github.com/pebbledash/pebbledash/gateway/search"
 	"github.com/pebbledash/pebbledash/storage/backup"
 	"github.com/pebbledash/pebbledash/storage/member"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
@@ -123,11 +124,7 @@ func (f *backupRestoreFlags) printNamespace(cmd *cobra.Command, environ []string
 	if err != nil {
 		return err
 	}
-	namespaceKey := []byte(selected.prefix.Join("namespaces/" + f.namespace))
-	inNamespace := func(key []byte) bool {
-		path := selected.prefix.ResourcePath(key)
-		return bytes.Equal(key, namespaceKey) || path != nil && bytes.HasPrefix(key[len(path):], []byte(f.namespace+"/"))
-	}
+	inNamespace := func(key []byte) bool { return search.ObjectRefOf(selected.prefix, key).InNamespace(f.namespace) }
 	var all []*unstructured.Unstructured
 	var unreadable []string
 	err = withScratch(cmd, *f.scratch, p.Bytes(), func(s backup.Scratch, _ *progress) error {
