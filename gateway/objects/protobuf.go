@@ -29,45 +29,38 @@ const (
 // find looks for the first length-delimited field with the given number. It returns the bytes after the field, and the
 // field's content. Both are nil if the field is absent or the message is damaged.
 func find(message []byte, field protowire.Number) (rest, content []byte) {
-	for len(message) > 0 {
-		num, kind, n := protowire.ConsumeTag(message)
-		if n < 0 {
-			return nil, nil
-		}
-		message = message[n:]
-		if num == field && kind == protowire.BytesType {
-			b, n := protowire.ConsumeBytes(message)
-			if n < 0 {
-				return nil, nil
-			}
-			return message[n:], b[:len(b):len(b)]
-		}
-		if n = protowire.ConsumeFieldValue(num, kind, message); n < 0 {
-			return nil, nil
-		}
-		message = message[n:]
+	message = seek(message, field, protowire.BytesType)
+	b, n := protowire.ConsumeBytes(message)
+	if n < 0 {
+		return nil, nil
 	}
-	return nil, nil
+	return message[n:], b[:len(b):len(b)]
 }
 
 // number returns the value of a varint field, or 0 if the field is absent.
 func number(message []byte, field protowire.Number) int64 {
+	v, _ := protowire.ConsumeVarint(seek(message, field, protowire.VarintType))
+	return int64(v)
+}
+
+// seek looks for the first field with the given number and wire type, and returns the bytes after its tag. It returns
+// nil if the field is absent or the message is damaged.
+func seek(message []byte, field protowire.Number, wireType protowire.Type) []byte {
 	for len(message) > 0 {
 		num, kind, n := protowire.ConsumeTag(message)
 		if n < 0 {
-			return 0
+			return nil
 		}
 		message = message[n:]
-		if num == field && kind == protowire.VarintType {
-			v, _ := protowire.ConsumeVarint(message)
-			return int64(v)
+		if num == field && kind == wireType {
+			return message
 		}
 		if n = protowire.ConsumeFieldValue(num, kind, message); n < 0 {
-			return 0
+			return nil
 		}
 		message = message[n:]
 	}
-	return 0
+	return nil
 }
 
 // fieldsByType caches the results of protobufFields.
