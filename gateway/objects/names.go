@@ -1,7 +1,6 @@
 package objects
 
 import (
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -63,10 +62,13 @@ func PathOfStored(name string) (string, error) {
 	return route.PathOf(name)
 }
 
-// Resources returns Kubernetes' built-in resources, indexed by their paths below kube-apiserver's --etcd-prefix.
-func Resources() map[string]schema.GroupResource { return maps.Clone(builtinResources()) }
+// BuiltinResource returns the built-in resource at a path below kube-apiserver's --etcd-prefix, if there is one.
+func BuiltinResource(path string) (schema.GroupResource, bool) {
+	r, ok := builtinResources()[path]
+	return r, ok
+}
 
-// builtinResources is like Resources, but its callers share the map, and must not change it.
+// builtinResources returns Kubernetes' built-in resources, indexed by their paths. Callers must not change the map.
 var builtinResources = sync.OnceValue(func() map[string]schema.GroupResource {
 	all := map[string]schema.GroupResource{}
 	for kind := range scheme.Scheme.AllKnownTypes() {
@@ -89,6 +91,12 @@ var builtinResources = sync.OnceValue(func() map[string]schema.GroupResource {
 func IsBuiltin(path string) bool {
 	_, ok := builtinResources()[path]
 	return ok || slices.Contains(clusterWide, path) || slices.Contains(route.EphemeralResources(), path)
+}
+
+// BuiltinPath returns the path of the built-in resource with the given kubectl name, if there is one.
+func BuiltinPath(name string) (string, bool) {
+	path, err := route.PathOf(Resource(name))
+	return path, err == nil && IsBuiltin(path)
 }
 
 // IsExperimental reports whether a built-in resource has only alpha and beta versions. Kubernetes disables such

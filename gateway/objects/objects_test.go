@@ -381,13 +381,14 @@ func TestCustomResourceOf(t *testing.T) {
 
 // TestResources checks the storage paths of built-in resources, on which the permission checks depend.
 func TestResources(t *testing.T) {
-	all := objects.Resources()
 	for path, want := range map[string]string{
 		"secrets": "secrets", "deployments": "deployments.apps", "events": "events", "ingress": "ingresses.networking.k8s.io",
 		"minions": "nodes", "services/specs": "services", "services/endpoints": "endpoints", "controllers": "replicationcontrollers",
 		"networkpolicies": "networkpolicies.networking.k8s.io", "roles": "roles.rbac.authorization.k8s.io", "namespaces": "namespaces",
 	} {
-		require.Equal(t, want, all[path].String(), path)
+		got, _ := objects.BuiltinResource(path)
+		require.Equal(t, want, got.String(), path)
 	}
-	require.NotContains(t, all, "services")
+	_, ok := objects.BuiltinResource("services")
+	require.False(t, ok)
 }

@@ -174,7 +174,7 @@ func (p *page) toObjectVersion(v *member.PastVersion, ref *objectRef) (item *v1a
 		version.Time = v.Time.UnixMilli()
 	}
 	record := p.describer.Describe(version)
-	resource := p.authorizer.resource(ref.path).String()
+	resource := resourceAt(ref.path).String()
 	if resource == allResources.String() {
 		resource = strings.ReplaceAll(ref.path, "/", ".")
 	}

@@ -24,7 +24,7 @@ func TestSearchFollowsRBAC(t *testing.T) {
 		return authorizer.DecisionNoOpinion, "", nil
 	})
 	var seen []string
-	s := &versions{cfg: &Config{Prefix: "/registry"}, authorizer: newVersionAuthorizer("/registry", rbac)}
+	s := &versions{cfg: &Config{Prefix: "/registry"}, authorizer: &versionAuthorizer{prefix: "/registry", kube: rbac}}
 	s.cfg.Search = func(_ context.Context, _ *searchpb.FindRequest, visible func([]byte) (bool, error)) (*searchpb.FindResponse, error) {
 		for _, key := range []string{"/other/shop/a", "/registry/minions/a", "/registry/pods/bank/a", "/registry/pods/shop/a", "/registry/secrets/shop/a"} {
 			ok, err := visible([]byte(key))

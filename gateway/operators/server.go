@@ -97,7 +97,7 @@ func New(cfg Config) (*Server, error) {
 
 func (s *Server) build(cfg *Config) error {
 	g := &gate{s.direct, readOnly(nil)}
-	versionAuth := newVersionAuthorizer(cfg.Prefix, nil)
+	versionAuth := &versionAuthorizer{prefix: cfg.Prefix}
 	if cfg.Kubeconfig != "" {
 		k, err := delegate(s.ctx, cfg.Kubeconfig, cfg.Logger)
 		if err != nil {

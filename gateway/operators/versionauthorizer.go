@@ -27,20 +27,14 @@ type versionAuthorizer struct {
 	prefix route.Prefix
 	// kube authorizes the users of kube-apiserver. It is nil without a kubeconfig.
 	kube authorizer.Authorizer
-	// resources holds Kubernetes' built-in resources, indexed by their storage paths below --etcd-prefix.
-	resources map[string]schema.GroupResource
 }
 
-func newVersionAuthorizer(prefix route.Prefix, kube authorizer.Authorizer) *versionAuthorizer {
-	return &versionAuthorizer{prefix: prefix, kube: kube, resources: objects.Resources()}
-}
-
-// resource returns the Kubernetes resource that is stored under path, or allResources if the path is unknown.
+// resourceAt returns the Kubernetes resource that is stored under path, or allResources if the path is unknown.
 //
 // Permission checks must use this result, not the resource name that the user typed. The typed name may be an alias
 // for a different resource.
-func (a *versionAuthorizer) resource(path string) schema.GroupResource {
-	if known, ok := a.resources[path]; ok {
+func resourceAt(path string) schema.GroupResource {
+	if known, ok := objects.BuiltinResource(path); ok {
 		return known
 	}
 	if group, name, ok := strings.Cut(path, "/"); ok && strings.Contains(group, ".") && name != "" && !strings.Contains(name, "/") {
@@ -67,7 +61,7 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 		visible = func(key []byte) (bool, error) {
 			ok, err := by.Visible(key)
 			if err != nil {
-				return false, apierrors.NewForbidden(a.resource(q.path), q.name, errRevoked)
+				return false, apierrors.NewForbidden(resourceAt(q.path), q.name, errRevoked)
 			}
 			return ok, nil
 		}
@@ -82,7 +76,7 @@ func (a *versionAuthorizer) check(ctx context.Context, q *query) (visible func(k
 	}
 	// If the user lacks permission, return an error rather than a misleading empty list.
 	if err == nil && !allowed {
-		err = apierrors.NewForbidden(a.resource(q.path), q.name, errors.New("to read the versions of an object, you need permission to read that object"))
+		err = apierrors.NewForbidden(resourceAt(q.path), q.name, errors.New("to read the versions of an object, you need permission to read that object"))
 	}
 	return visible, err
 }
@@ -147,7 +141,7 @@ func (u *kubeUser) mayReadAny(ctx context.Context, refs ...objectRef) (bool, err
 
 // attributes returns the input for kube-apiserver's authorizer: a request by the user to read the given scope.
 func (u *kubeUser) attributes(ref objectRef) authorizer.AttributesRecord {
-	resource := u.resource(ref.path)
+	resource := resourceAt(ref.path)
 	a := authorizer.AttributesRecord{
 		User: u.userInfo, Verb: "list", Namespace: ref.namespace, APIGroup: resource.Group, APIVersion: "*", Resource: resource.Resource,
 		ResourceRequest: true,

@@ -10,6 +10,8 @@ import (
 	"unicode"
 
 	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/pebbledash/pebbledash/gateway/objects"
 )
 
 const (
@@ -134,7 +136,7 @@ func isSelector(term string) bool {
 func isObject(term string) bool {
 	kind, _, ok := strings.Cut(term, "/")
 	if ok {
-		_, ok = builtinPath(kind)
+		_, ok = objects.BuiltinPath(kind)
 	}
 	return ok
 }

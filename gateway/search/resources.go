@@ -51,12 +51,6 @@ func (r ObjectRef) IsSecret() bool {
 	return string(r.Path) == "secrets" || r.Path == nil && bytes.Contains(r.Name, []byte("/secrets/"))
 }
 
-// builtinPath looks up a built-in resource by name, and returns its storage path.
-func builtinPath(name string) (string, bool) {
-	path, err := route.PathOf(objects.Resource(name))
-	return path, err == nil && objects.IsBuiltin(path)
-}
-
 // ResourceName returns kubectl's name for a resource. path is the resource's storage path below --etcd-prefix.
 func ResourceName(prefix route.Prefix, path string) string {
 	name := prefix.ResourceName(prefix.Root() + path)
@@ -76,7 +70,7 @@ func (s *Searcher) keyPrefix(path string) string {
 // Resources resolves a kubectl resource name to storage paths, one for each API group with such a resource. It
 // fails with NotFound if the caller can see no such resource.
 func (s *Searcher) Resources(ctx context.Context, name string, visible Visible) ([]string, error) {
-	if path, ok := builtinPath(name); ok && !objects.IsExperimental(path) {
+	if path, ok := objects.BuiltinPath(name); ok && !objects.IsExperimental(path) {
 		return []string{path}, nil
 	}
 	var paths []string
@@ -89,7 +83,7 @@ func (s *Searcher) Resources(ctx context.Context, name string, visible Visible) 
 
 // resources is like [Searcher.Resources], but must run within withSlot.
 func (s *Searcher) resources(ctx context.Context, name string, visible Visible) ([]string, error) {
-	path, isBuiltin := builtinPath(name)
+	path, isBuiltin := objects.BuiltinPath(name)
 	if isBuiltin && !objects.IsExperimental(path) {
 		return []string{path}, nil
 	}

@@ -132,7 +132,7 @@ func namesOf(args []string) ([]string, error) {
 	}
 	for _, name := range names {
 		// "deployment ingress" may mean the deployment called ingress, or all deployments and all ingresses.
-		if path, err := route.PathOf(objects.Resource(name)); err == nil && objects.IsBuiltin(path) {
+		if _, ok := objects.BuiltinPath(name); ok {
 			return nil, usageError{fmt.Errorf("%q could be an object name or a resource type: use %s/%s to select the "+
 				"object, or %s,%s to select both resource types",
 				name, resource, name, resource, name)}

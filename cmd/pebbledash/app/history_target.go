@@ -53,7 +53,7 @@ func keyOf(prefix route.Prefix, object string) string {
 	key := prefix.Join(object)
 	if path, _ := prefix.ResourceOf([]byte(key)); !objects.IsBuiltin(string(path)) {
 		resource, name, _ := strings.Cut(object, "/")
-		if path, err := route.PathOf(objects.Resource(resource)); err == nil && objects.IsBuiltin(path) {
+		if path, ok := objects.BuiltinPath(resource); ok {
 			return prefix.Join(path + "/" + name)
 		}
 	}
