@@ -98,7 +98,7 @@ func (s *historyServer) readVersions(ctx context.Context, req *member.VersionsRe
 				Partly: h.PartlyDisabled, NotKept: h.NotKept,
 			}))
 		},
-		func(v *member.PastVersion) error { return wrapSendError(emit(fromVersion(v))) })
+		func(v *member.PastVersion) error { return wrapSendError(emit(VersionOf(v))) })
 	return toGRPC(err)
 }
 
@@ -192,7 +192,8 @@ func toMoment(m *historypb.Moment) (member.Moment, error) {
 	return at, nil
 }
 
-func fromVersion(v *member.PastVersion) *historypb.Version {
+// VersionOf converts v to its protobuf message. The result shares the key and the value with v.
+func VersionOf(v *member.PastVersion) *historypb.Version {
 	return &historypb.Version{
 		Key: v.Key, Revision: v.Rev.Main, CreateRevision: v.Head.Create, Version: v.Head.Version, Lease: v.Head.Lease,
 		Value: v.Value, Deleted: v.Tombstone, Time: toMillis(v.Time),

@@ -79,8 +79,7 @@ func (c *counter) load(context.Context) ([]object, error) {
 		r.Name = c.nameOf(path)
 		c.paths.Store(r.Name, path)
 		r.Status.CountedAt = metav1.NewTime(now.Truncate(time.Second))
-		r.Status.Namespaces = largest(t.namespaces, func(s *v1alpha1.Share) int64 { return s.Bytes })
-		r.Status.FieldManagers = largest(t.managers, func(s *v1alpha1.Share) int64 { return s.Writes })
+		r.Status.Namespaces, r.Status.FieldManagers = t.rankings()
 		c.last = append(c.last, r)
 		all[r.Name] = *t
 	}

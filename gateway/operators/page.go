@@ -17,8 +17,8 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
 
+	"github.com/pebbledash/pebbledash/gateway"
 	"github.com/pebbledash/pebbledash/gateway/historyclient"
-	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/operators/v1alpha1"
 	"github.com/pebbledash/pebbledash/storage/member"
@@ -167,13 +167,7 @@ func (p *page) add(v *member.PastVersion, alreadyListed bool) error {
 // toObjectVersion converts v to the API's type. matchesLabels is true if v or the previous version matches the label
 // selector.
 func (p *page) toObjectVersion(v *member.PastVersion, ref *objectRef) (item *v1alpha1.ObjectVersion, matchesLabels bool, err error) {
-	version := &historypb.Version{
-		Key: v.Key, Value: v.Value, Revision: v.Rev.Main, Version: v.Head.Version, CreateRevision: v.Head.Create, Deleted: v.Tombstone,
-	}
-	if !v.Time.IsZero() {
-		version.Time = v.Time.UnixMilli()
-	}
-	record := p.describer.Describe(version)
+	record := p.describer.Describe(gateway.VersionOf(v))
 	resource := resourceAt(ref.path).String()
 	if resource == allResources.String() {
 		resource = strings.ReplaceAll(ref.path, "/", ".")

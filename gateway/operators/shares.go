@@ -13,28 +13,30 @@ import (
 //
 // REQUIRES: the user is permitted to see these resources.
 func (s *Server) Shares(resources []string) (namespaces, managers []v1alpha1.Share) {
-	return s.counter.sum(resources)
-}
-
-func (c *counter) sum(resources []string) (namespaces, managers []v1alpha1.Share) {
-	counted := c.tallies.Load()
+	counted := s.counter.tallies.Load()
 	if counted == nil {
 		return nil, nil
 	}
 	add := func(to, all map[string]*v1alpha1.Share) {
-		for _, s := range all {
-			sum := share(to, s.Name)
-			sum.Keys += s.Keys
-			sum.Bytes += s.Bytes
-			sum.Writes += s.Writes
+		for _, part := range all {
+			sum := share(to, part.Name)
+			sum.Keys += part.Keys
+			sum.Bytes += part.Bytes
+			sum.Writes += part.Writes
 		}
 	}
-	byNamespace, byManager := map[string]*v1alpha1.Share{}, map[string]*v1alpha1.Share{}
+	total := tally{namespaces: map[string]*v1alpha1.Share{}, managers: map[string]*v1alpha1.Share{}}
 	for _, name := range resources {
-		add(byNamespace, (*counted)[name].namespaces)
-		add(byManager, (*counted)[name].managers)
+		add(total.namespaces, (*counted)[name].namespaces)
+		add(total.managers, (*counted)[name].managers)
 	}
-	return largest(byNamespace, func(s *v1alpha1.Share) int64 { return s.Bytes }), largest(byManager, func(s *v1alpha1.Share) int64 { return s.Writes })
+	return total.rankings()
+}
+
+// rankings returns the namespaces with the most bytes, and the field managers with the most writes.
+func (t *tally) rankings() (namespaces, managers []v1alpha1.Share) {
+	return largest(t.namespaces, func(s *v1alpha1.Share) int64 { return s.Bytes }),
+		largest(t.managers, func(s *v1alpha1.Share) int64 { return s.Writes })
 }
 
 // share returns shares[name], creating it if needed. It returns nil if name is empty.

@@ -29,7 +29,7 @@ func TestSharesOfAllResources(t *testing.T) {
 	c := &counter{lifetime: t.Context(), source: source, routes: routes, prefix: "/registry", clock: clock.NewManual(time.Unix(1, 0))}
 	_, err = c.load(t.Context())
 	require.NoError(t, err)
-	namespaces, _ := c.sum([]string{"pods", "jobs"})
+	namespaces, _ := (&Server{counter: c}).Shares([]string{"pods", "jobs"})
 	require.Len(t, namespaces, maxShares)
 	require.Equal(t, "spread", namespaces[0].Name)
 	require.EqualValues(t, 2, namespaces[0].Keys, "secrets were not asked for")

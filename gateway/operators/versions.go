@@ -98,7 +98,8 @@ func (s *versions) List(ctx context.Context, options *internalversion.ListOption
 	return list, nil
 }
 
-func asStatus(err error) error {
+// asStatus converts an error to the status that the client gets. It never returns nil.
+func asStatus(err error) *apierrors.StatusError {
 	var apiStatus apierrors.APIStatus
 	switch {
 	case errors.As(err, &apiStatus):

@@ -77,11 +77,7 @@ func (w *watcher) begin(ctx context.Context, bookmark bool) ([]watch.Event, erro
 func (w *watcher) run(ctx context.Context, events []watch.Event) {
 	defer close(w.events)
 	if err := w.follow(ctx, events); err != nil && ctx.Err() == nil {
-		status := apierrors.NewInternalError(err).Status()
-		if apiStatus, ok := err.(apierrors.APIStatus); ok {
-			status = apiStatus.Status()
-		}
-		w.send(ctx, watch.Event{Type: watch.Error, Object: &status})
+		w.send(ctx, watch.Event{Type: watch.Error, Object: &asStatus(err).ErrStatus})
 	}
 }
 
