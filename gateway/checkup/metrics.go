@@ -131,13 +131,13 @@ func (s *sample) add(name string, m *dto.Metric) {
 		addHistogram(s.waits, m.GetHistogram())
 	case certificateMetric:
 		if !math.IsInf(value, 0) {
-			s.certExpiry[label(m, "side")] = time.Unix(int64(value), 0)
+			s.certExpiry[Label(m, "side")] = time.Unix(int64(value), 0)
 		}
 	case handledMetric:
-		if label(m, "grpc_code") != "OK" {
+		if Label(m, "grpc_code") != "OK" {
 			return
 		}
-		switch label(m, "grpc_service") + "/" + label(m, "grpc_method") {
+		switch Label(m, "grpc_service") + "/" + Label(m, "grpc_method") {
 		case "pebbledash.backup.v1.Backup/Create", "etcdserverpb.Maintenance/Snapshot":
 			s.backups += value
 		case "pebbledash.backup.v1.Backup/Changes":
@@ -154,7 +154,8 @@ func (s *sample) add(name string, m *dto.Metric) {
 	}
 }
 
-func label(m *dto.Metric, name string) string {
+// Label returns the value of a metric's label, or "" if the metric has no such label.
+func Label(m *dto.Metric, name string) string {
 	for _, l := range m.GetLabel() {
 		if l.GetName() == name {
 			return l.GetValue()

@@ -81,8 +81,7 @@ type failure struct {
 
 func failureOf(err error) failure {
 	f := failure{Text: err.Error()}
-	var missing notFound
-	if errors.As(err, &missing) {
+	if missing, ok := errors.AsType[notFound](err); ok {
 		f.Key = missing.key
 	}
 	if s, ok := status.FromError(err); ok {

@@ -117,20 +117,12 @@ type level struct {
 	topWaiting  float64
 }
 
-func (s *state) level(m *dto.Metric) (l *level, resource string) {
-	name := ""
-	for _, label := range m.GetLabel() {
-		switch label.GetName() {
-		case "priority_level":
-			name = label.GetValue()
-		case "resource":
-			resource = label.GetValue()
-		}
-	}
+func (s *state) level(m *dto.Metric) *level {
+	name := checkup.Label(m, "priority_level")
 	if s.Levels[name] == nil {
 		s.Levels[name] = &level{}
 	}
-	return s.Levels[name], resource
+	return s.Levels[name]
 }
 
 // measure fills in the fields of s that come from this member's Prometheus metrics.
@@ -148,18 +140,16 @@ func (c *console) measure(s *state) error {
 			case name == "etcd_debugging_mvcc_watcher_total":
 				s.Watches += value(m)
 			case strings.HasSuffix(name, "_flowcontrol_nominal_limit_seats"):
-				l, _ := s.level(m)
-				l.Seats = value(m)
+				s.level(m).Seats = value(m)
 			case strings.HasSuffix(name, "_flowcontrol_current_executing_seats"):
-				l, _ := s.level(m)
-				l.Used += value(m)
+				s.level(m).Used += value(m)
 			case strings.HasSuffix(name, "_flowcontrol_current_inqueue_requests"):
-				l, resource := s.level(m)
+				l := s.level(m)
 				waiting := value(m)
 				s.Waiting += waiting
 				l.Waiting += waiting
 				if waiting > l.topWaiting {
-					l.topWaiting, l.TopResource = waiting, resource
+					l.topWaiting, l.TopResource = waiting, checkup.Label(m, "resource")
 				}
 			}
 		}

@@ -81,12 +81,8 @@ func columns(sortBy string) (all []column, sorted *column) {
 		{SortKey: "writes", Name: "Writes", number: func(s *status) int64 { return s.Writes }},
 		{SortKey: "unchanged", Name: "No-op writes", number: func(s *status) int64 { return s.NoOpWrites }},
 	}
-	sorted = &all[0]
-	for i := range all {
-		if all[i].SortKey == sortBy {
-			sorted = &all[i]
-		}
-	}
+	i := slices.IndexFunc(all, func(c column) bool { return c.SortKey == sortBy })
+	sorted = &all[max(i, 0)]
 	sorted.IsSorted = true
 	return all, sorted
 }
