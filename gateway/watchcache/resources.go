@@ -9,11 +9,13 @@ import (
 
 	"github.com/pebbledash/pebbledash/storage/evaluate"
 	"github.com/pebbledash/pebbledash/storage/mvcc"
+	"github.com/pebbledash/pebbledash/storage/route"
 )
 
 // Resources maps keys to resources. route.Prefix implements it.
 type Resources interface {
 	// ResourcePath returns the prefix that identifies the key's resource, or nil if the key belongs to no resource.
+	// The prefix ends with a slash.
 	ResourcePath(key []byte) []byte
 	// ResourceName returns the operator-facing name of the resource at path.
 	ResourceName(path string) string
@@ -219,9 +221,7 @@ func (rs *resources) invalidate(b *bulk) {
 	// Event buffers that are created from now on must start after this delete, because they will lack its events.
 	rs.bufferStartRev = b.revision
 	for _, r := range *rs.byPath.Load() {
-		end := []byte(r.path)
-		end[len(end)-1]++
-		if b.touches([]byte(r.path), end) {
+		if b.touches([]byte(r.path), []byte(route.PathEnd(r.path))) {
 			r.buffer.reset(b.revision)
 			r.objects.clear()
 		}
@@ -374,9 +374,7 @@ func (rs *resources) load(r *resource) bool {
 	rs.loadMu.Lock()
 	defer rs.loadMu.Unlock()
 	revision := rs.published.Load()
-	end := []byte(r.path)
-	end[len(end)-1]++
-	span := mvcc.Span{Key: []byte(r.path), End: end}
+	span := mvcc.Span{Key: []byte(r.path), End: []byte(route.PathEnd(r.path))}
 	if !rs.mayFit(span, revision) {
 		return false
 	}

@@ -37,10 +37,6 @@ type span struct {
 	endedAt int64
 }
 
-func newSpan(key, end []byte, maxEvents int) *span {
-	return &span{key: key, end: end, maxEvents: maxEvents}
-}
-
 // upper returns the exclusive end of the span, or nil if it is unbounded. REQUIRES: the span is not
 // a single key.
 func (sp *span) upper() []byte {

@@ -37,7 +37,7 @@ func (x *index) get(key, end []byte, maxEvents int) *span {
 	if len(end) == 0 {
 		sp := x.exact[string(key)]
 		if sp == nil {
-			sp = newSpan(key, end, maxEvents)
+			sp = &span{key: key, end: end, maxEvents: maxEvents}
 			if x.exact == nil {
 				x.exact = make(map[string]*span)
 			}
@@ -48,7 +48,7 @@ func (x *index) get(key, end []byte, maxEvents int) *span {
 	rk := rangeKey{string(key), string(end)}
 	sp := x.ranges[rk]
 	if sp == nil {
-		sp = newSpan(key, end, maxEvents)
+		sp = &span{key: key, end: end, maxEvents: maxEvents}
 		if x.ranges == nil {
 			x.ranges = make(map[rangeKey]*span)
 		}

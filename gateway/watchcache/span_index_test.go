@@ -55,7 +55,7 @@ func TestIndex(t *testing.T) {
 		}
 		require.LessOrEqual(t, len(found), len(live))
 	}
-	require.Panics(t, func() { remove(nil, newSpan([]byte("a"), []byte("b"), 1)) })
+	require.Panics(t, func() { remove(nil, &span{key: []byte("a"), end: []byte("b")}) })
 }
 
 func TestWindow(t *testing.T) {
