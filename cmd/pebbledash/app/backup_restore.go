@@ -119,7 +119,7 @@ func restoreDataDir(cmd *cobra.Command, r *backup.Repository, p *backup.Plan, cf
 
 // printNamespace carries out the restore plan p in a scratch directory, and prints a namespace's objects as manifests.
 func (f *backupRestoreFlags) printNamespace(cmd *cobra.Command, environ []string, r *backup.Repository, p *backup.Plan) error {
-	selected := historyFlags{etcdPrefix: f.etcdPrefix, namespace: f.namespace, consistency: "l"}
+	selected := historyFlags{etcdPrefix: f.etcdPrefix, namespace: f.namespace}
 	targets, err := selected.targets(nil)
 	if err != nil {
 		return err

@@ -55,8 +55,6 @@ Secrets are never searched. It fails if nothing matches.`
 			return usageError{errors.New("a query is required, such as nginx, kind:pods or app=web")}
 		case *limit < 1 || *limit > search.MaxLimit:
 			return usageError{fmt.Errorf("--limit must be between 1 and %d", search.MaxLimit)}
-		case f.consistency != "l" && f.consistency != "s":
-			return usageError{fmt.Errorf("--consistency must be \"l\" (linearizable) or \"s\" (serializable), not %q", f.consistency)}
 		}
 		hr, err := f.connect(cmd, "", "")
 		if err != nil {

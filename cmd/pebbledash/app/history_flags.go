@@ -69,9 +69,6 @@ func (f *historyFlags) targets(args []string) (all []target, err error) {
 	if strings.Contains(f.namespace, "/") || f.namespace != "" && f.allNamespaces {
 		return nil, usageError{errors.New("--namespace must not contain a slash or be combined with --all-namespaces")}
 	}
-	if f.consistency != "l" && f.consistency != "s" {
-		return nil, usageError{fmt.Errorf("--consistency must be \"l\" (linearizable) or \"s\" (serializable), not %q", f.consistency)}
-	}
 	if len(args) == 0 {
 		if f.namespace == "" && !f.allNamespaces {
 			return nil, usageError{errors.New("specify a resource or an object (such as deployments/web), " +
@@ -233,6 +230,9 @@ func (f *historyFlags) open(cmd *cobra.Command, start, end string, targets []tar
 }
 
 func (f *historyFlags) connect(cmd *cobra.Command, from, to string) (*historyReader, error) {
+	if f.consistency != "l" && f.consistency != "s" {
+		return nil, usageError{fmt.Errorf("--consistency must be \"l\" (linearizable) or \"s\" (serializable), not %q", f.consistency)}
+	}
 	hr := &historyReader{serializable: f.consistency == "s"}
 	now := time.Now()
 	var err error
