@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -145,8 +144,7 @@ func writeFound(out io.Writer, all []*searchpb.Object, format string) error {
 			name = string(o.Key)
 		}
 		if format == formatTable {
-			cell := func(text string) string { return printable([]byte(cmp.Or(text, "-"))) }
-			table.row(cell(o.Namespace), cell(name), humanize.IBytes(uint64(o.Bytes)), age, cell(o.Match))
+			table.row(textCell(o.Namespace), textCell(name), humanize.IBytes(uint64(o.Bytes)), age, textCell(o.Match))
 		} else if err := json.NewEncoder(out).Encode(foundJSON{string(o.Key), o.Resource, o.Namespace, o.Name, o.Bytes, created, o.Revision, o.Match}); err != nil {
 			return err
 		}

@@ -18,12 +18,15 @@ import (
 // formatSummary returns the summary of r, escaped for a terminal. Put the summary in a table's last column, because
 // colour codes break the alignment.
 func formatSummary(r *historyclient.Record, coloured bool) string {
-	text := printable([]byte(r.Summary()))
+	text := terminal.EscapeLine(r.Summary())
 	if !coloured {
 		return text
 	}
 	return colour(text, map[string]string{historyclient.Created: green, historyclient.Deleted: red}[r.ChangeType])
 }
+
+// textCell escapes text for a table. It returns "-" for an empty text.
+func textCell(text string) string { return terminal.EscapeLine(cmp.Or(text, "-")) }
 
 // wideTable is the value of --wide, which adds columns to a table of changes. Its methods build the table's rows.
 type wideTable bool
@@ -40,9 +43,8 @@ func (wide wideTable) header(cells ...any) []any {
 }
 
 func (wide wideTable) row(r *historyclient.Record, coloured bool, cells ...any) []any {
-	cell := func(text string) string { return terminal.EscapeLine(cmp.Or(text, "-")) }
-	if cells = append(cells, cell(r.Byline())); wide {
-		cells = append(cells, cell(historyclient.UserAgents(r.Authors)), cell(historyclient.AuditIDs(r.Authors)))
+	if cells = append(cells, textCell(r.Byline())); wide {
+		cells = append(cells, textCell(historyclient.UserAgents(r.Authors)), textCell(historyclient.AuditIDs(r.Authors)))
 	}
 	return append(cells, formatSummary(r, coloured))
 }
@@ -140,7 +142,7 @@ func writeRecords(out io.Writer, format, root string, all []*historyclient.Recor
 	tabs := newTableWriter(out)
 	tabs.row(wide.header("TIME", "REVISION", "OBJECT")...)
 	for _, r := range all {
-		tabs.row(wide.row(r, coloured, formatTime(r.Millis), r.Revision, printable([]byte(strings.TrimPrefix(r.Key, root))))...)
+		tabs.row(wide.row(r, coloured, formatTime(r.Millis), r.Revision, terminal.EscapeLine(strings.TrimPrefix(r.Key, root)))...)
 	}
 	return tabs.flush()
 }

@@ -7,6 +7,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/spf13/cobra"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -161,8 +162,8 @@ func decodeVersion(v *historypb.Version) (obj *unstructured.Unstructured, note s
 // diffLine escapes and colours a line of a diff.
 func diffLine(line string, coloured bool) string {
 	// Escape control characters, so that stored text cannot control the terminal.
-	if text := strings.TrimSuffix(line, "\n"); strings.ContainsFunc(text, func(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f || 0x80 <= r && r < 0xa0 }) {
-		line = text[:1] + printable([]byte(text[1:])) + "\n"
+	if text := strings.TrimSuffix(line, "\n"); strings.ContainsFunc(text, func(r rune) bool { return r != '\t' && unicode.IsControl(r) }) {
+		line = text[:1] + terminal.EscapeLine(text[1:]) + "\n"
 	}
 	if !coloured {
 		return line

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pebbledash/pebbledash/gateway/historypb"
 	"github.com/pebbledash/pebbledash/gateway/objects"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 )
 
 // historyReader reads the history of a member, either directly or through kube-apiserver.
@@ -223,7 +224,7 @@ func (hr *historyReader) warnNotKept(w io.Writer) {
 			name = "most resources"
 		}
 		fmt.Fprintf(w, "warning: this member keeps no history of %s; their versions from before the last compaction are missing\n",
-			printable([]byte(name)))
+			terminal.EscapeLine(name))
 	}
 }
 

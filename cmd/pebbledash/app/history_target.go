@@ -8,6 +8,7 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/undo"
 	"github.com/pebbledash/pebbledash/gateway/objects"
 	"github.com/pebbledash/pebbledash/gateway/search"
+	"github.com/pebbledash/pebbledash/pkg/terminal"
 	"github.com/pebbledash/pebbledash/storage/route"
 )
 
@@ -88,7 +89,7 @@ func (t *target) String() string {
 	if t.kubeNamespace != "" {
 		text += " in namespace " + t.kubeNamespace
 	}
-	return printable([]byte(text))
+	return terminal.EscapeLine(text)
 }
 
 func (t *target) specificity() undo.Specificity {
