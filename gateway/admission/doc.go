@@ -66,7 +66,7 @@
 //
 // Seats do not limit CPU time, so large lists could keep all of Go's threads busy. To prevent this, lists that take
 // more than one seat may use only half of the GOMAXPROCS threads ([Visit.AcquireProcessor]). They also yield
-// periodically.
+// periodically. This limit does not cover the lists in a transaction, which take only seats.
 //
 // [New] computes this limit once. On a small machine, cmd/pebbledash/app doubles GOMAXPROCS afterwards, which does not
 // raise the limit. With 4 CPUs, for example, two such lists can run at a time.

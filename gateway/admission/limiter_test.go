@@ -669,6 +669,13 @@ func TestWidth(t *testing.T) {
 	require.Equal(t, 5, width(keys))
 	require.Equal(t, unknownSeats, width(part)) // The size of a narrower range is estimated separately.
 
+	for range 60 {
+		v = l.Arrive("", keys)
+		v.RecordListSize(10_000, 10_000, 10_000*50)
+		v.Leave()
+	}
+	require.Equal(t, 1+10_000<<10/seatBytes, width(pods), "a list of keys says nothing about the size of the values")
+
 	v = l.Arrive("", pods)
 	v.RecordListSize(1_000_000, 10_000, 10_000<<10)
 	v.Leave()

@@ -23,6 +23,8 @@ type Visit struct {
 	class      Class
 	// admitted is set while the request counts as executing.
 	admitted bool
+	// keysOnly is set for a list that returns no values.
+	keysOnly bool
 	// width is the number of seats that the request takes. It is 1 if the request's class has no limit.
 	width int32
 }
@@ -38,7 +40,7 @@ func (l *Limiter) Arrive(method string, req any) Visit {
 	width := 1
 	switch {
 	case c.list != nil:
-		v.listEstimate = l.estimateOf(c.key, v.resource)
+		v.listEstimate, v.keysOnly = l.estimateOf(c.key, v.resource), c.list.KeysOnly
 		width = v.listEstimate.width(c.list)
 	case c.txn != nil:
 		width = l.txnWidth(c.txn, evaluate.MaxTxnDepth)

@@ -110,7 +110,11 @@ func (l *Limiter) txnWidth(r *pb.TxnRequest, maxDepth int) int {
 // RecordListSize records the size of a list response, to improve future estimates. The first argument counts all keys
 // in the range, including those beyond the request's limit.
 func (v *Visit) RecordListSize(keys, sentKeys, sentBytes int64) {
-	if v.listEstimate != nil {
-		v.listEstimate.record(keys, sentKeys, sentBytes)
+	if v.listEstimate == nil {
+		return
 	}
+	if v.keysOnly {
+		sentKeys = 0 // Record only the count, because the answer does not show the size of the values.
+	}
+	v.listEstimate.record(keys, sentKeys, sentBytes)
 }
