@@ -18,8 +18,7 @@ const (
 // writeLong writes b in pieces, each with its own deadline.
 func writeLong(w io.Writer, b []byte, timeout time.Duration, setDeadline func(time.Time) error) (n int, err error) {
 	for piece := range slices.Chunk(b, pieceBytes) {
-		// Ignore the error: our HTTP/2 transport does not support deadlines, and has its own limits.
-		_ = setDeadline(clock.Real{}.Now().Add(timeout))
+		_ = setDeadline(clock.Real{}.Now().Add(timeout)) // This fails only if the connection is closed.
 		k, err := w.Write(piece)
 		if n += k; err != nil {
 			return n, err

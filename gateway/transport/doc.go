@@ -131,8 +131,8 @@
 //     instead. TestStalledAnswers.
 //  4. SendMsg and the Write of a plain HTTP response wait until the stream's queue is short. afterSendLocked wakes
 //     them. If the client never reads, the stream normally stays open and blocks nothing else. But if the stalled
-//     streams together queue more than 64 MiB, the stream is reset after the short timeout. TestUnreadStreams,
-//     TestHTTP.
+//     streams together queue more than 64 MiB, the stream is reset after the short timeout. An HTTP response is also
+//     reset at its write deadline. TestUnreadStreams, TestHTTP, TestWriteDeadline.
 //  5. LongMessage.Wait blocks until the stream's queue is short. If the client never reads, a unary call is reset
 //     after the long timeout. TestSendersAreWoken.
 //  6. A large upload waits for a slot. At most 64 uploads, totaling at most 96 MiB, run at a time. When an

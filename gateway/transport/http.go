@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"time"
 
 	"golang.org/x/net/http/httpguts"
 	"google.golang.org/grpc/credentials"
@@ -127,6 +128,19 @@ func (w *responseWriter) Write(b []byte) (n int, err error) {
 		n += len(part)
 	}
 	return len(b), nil
+}
+
+// SetWriteDeadline implements the method of http.ResponseController. If a part of the response is still queued at the
+// deadline, the stream is reset. The zero time clears the deadline.
+func (w *responseWriter) SetWriteDeadline(deadline time.Time) error {
+	s, c := w.call, w.call.conn
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s.writeDeadline = 0
+	if !deadline.IsZero() {
+		s.writeDeadline = c.server.ticks.Load() + c.server.inTicks(max(deadline.Sub(now()), 1))
+	}
+	return nil
 }
 
 // Flush implements http.Flusher.

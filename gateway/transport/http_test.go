@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 )
@@ -84,4 +85,36 @@ func TestTooManyPages(t *testing.T) {
 	p.cancel(first)
 	last := get()
 	p.until("the request was not served", func() bool { return p.conn.calls[last] != nil })
+}
+
+// An unread response is reset at its write deadline. Without a deadline, the client may pause it indefinitely.
+func TestWriteDeadline(t *testing.T) {
+	cfg := blanks(func() {})
+	started, failed := make(chan struct{}), make(chan string, 2)
+	cfg.HTTP = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		controller := http.NewResponseController(w)
+		_ = controller.SetWriteDeadline(now().Add(10 * time.Second))
+		if r.Method == http.MethodPost {
+			_ = controller.SetWriteDeadline(time.Time{})
+		}
+		started <- struct{}{}
+		if _, err := w.Write(make([]byte, mib)); err != nil {
+			failed <- r.Method
+		}
+	})
+	p := newProxy(t, cfg)
+	const get, post = 0x82, 0x83 // entries of HPACK's static table
+	request := func(method byte) uint32 {
+		id := p.stream
+		p.stream += 2
+		p.send(append(appendFrame(nil, 3, frameHeaders, flagEndHeaders, id), method, 0x86, 0x84)) // http, /
+		<-started
+		p.until("the response did not fill its window", func() bool { return !p.conn.calls[id].readyLocked() })
+		return id
+	}
+	withDeadline, withoutDeadline := request(get), request(post)
+	p.pass(200)
+	require.Equal(t, map[string]int{"INTERNAL_ERROR": 1}, p.ends(withDeadline))
+	require.Equal(t, http.MethodGet, <-failed)
+	require.True(t, locked(p.conn, func() bool { return p.conn.calls[withoutDeadline] != nil }))
 }

@@ -19,6 +19,7 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 	for _, s := range c.calls {
 		var idle uint32
 		var underPressure, mayStay bool
+		isLate := len(s.queue) > 0 && s.writeDeadline != 0 && now >= s.writeDeadline
 		code := codeInternal // If a reset has this error code, etcd's clients resume their watches.
 		switch {
 		case len(s.queue) > 0 && s.budget != nil:
@@ -32,7 +33,7 @@ func (c *conn) resetStalledLocked(deliveredOffset int64, now uint32) (stalled []
 				c.uploads.releaseSlotLocked(c, s)
 			}
 		}
-		if underPressure && idle >= shortTimeout || !mayStay && idle >= longTimeout {
+		if isLate || underPressure && idle >= shortTimeout || !mayStay && idle >= longTimeout {
 			streamed -= s.unbudgetedBytesLocked()
 			c.sendResetLocked(s.id, code)
 			c.removeLocked(s)
