@@ -21,6 +21,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/peer"
 
 	"github.com/pebbledash/pebbledash/gateway/connmux"
@@ -74,6 +75,22 @@ func get(t *testing.T, url string, config *tls.Config) (proto, body string, err 
 func TestOnePortForGRPCAndHTTP(t *testing.T) {
 	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
 		t.Run(string(by), func(t *testing.T) { testOnePort(t, by) })
+	}
+}
+
+// Both transports refuse a call with very large metadata.
+func TestLargeMetadataIsRefused(t *testing.T) {
+	for _, by := range []Transport{TransportPebbledash, TransportGRPCGo} {
+		t.Run(string(by), func(t *testing.T) {
+			_, addr := serve(t, Config{Transport: by}, newFakeStore())
+			putWith := func(metadataBytes int) error {
+				ctx := metadata.AppendToOutgoingContext(within(t), "padding", strings.Repeat("x", metadataBytes))
+				_, err := pb.NewKVClient(dial(t, addr)).Put(ctx, &pb.PutRequest{Key: []byte("k")})
+				return err
+			}
+			require.NoError(t, putWith(60<<10))
+			require.Error(t, putWith(70<<10))
+		})
 	}
 }
 

@@ -28,6 +28,8 @@ const (
 	// 16 MiB.
 	streamWindow = 1 << 20
 	connWindow   = 4 << 20
+	// maxHeaderBytes limits the headers of a client's call with grpc-go. gateway/transport has the same limit.
+	maxHeaderBytes = 64 << 10
 )
 
 // Server serves etcd's protocol from a Store. It accepts calls, intercepts them, and passes them to the services.
@@ -126,7 +128,7 @@ type grpcServer interface {
 
 func (s *Server) newGRPCServer() grpcServer {
 	if s.cfg.Transport == TransportGRPCGo {
-		return grpc.NewServer(append(s.options(s.mux),
+		return grpc.NewServer(append(s.options(s.mux), grpc.MaxHeaderListSize(maxHeaderBytes),
 			grpc.MaxConcurrentStreams(s.cfg.MaxConcurrentStreams), grpc.NumStreamWorkers(s.cfg.StreamWorkers))...)
 	}
 	return transport.New(transport.Config{
