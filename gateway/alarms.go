@@ -219,9 +219,11 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 		if r.Alarm == pb.AlarmType_NONE {
 			break
 		}
-		changed, err := s.alarms.change(ctx, raise, al)
+		bounded, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
+		defer cancel()
+		changed, err := s.alarms.change(bounded, raise, al)
 		if err != nil {
-			return nil, toGRPC(err)
+			return nil, toGRPC(translateTimeout(ctx, err))
 		}
 		s.alarms.load() // The caller's next request must see the change.
 		resp.Alarms = (&alarmSet{list: changed}).members()

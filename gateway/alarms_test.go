@@ -352,3 +352,11 @@ func TestFullGroupLeavesOthersWritable(t *testing.T) {
 		require.True(t, s.QuotaReached())
 	}
 }
+
+// Raising or disarming an alarm has the timeout of other writes.
+func TestAlarmChangeTimesOut(t *testing.T) {
+	_, addr := serve(t, Config{RequestTimeout: time.Millisecond}, stalledRecords{newFakeStore()})
+	_, err := pb.NewMaintenanceClient(dial(t, addr)).Alarm(within(t),
+		&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: 1})
+	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
+}
