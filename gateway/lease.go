@@ -140,25 +140,7 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 
 // LeaseKeepAlive renews leases in the order of the requests, until the stream ends.
 func (s *leaseServer) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]) error {
-	// Recv cannot be interrupted, so it runs on its own goroutine. Returning from this handler ends the
-	// stream, which unblocks that goroutine.
-	ended := make(chan error, 1)
-	go func() {
-		defer func() {
-			if p := recover(); p != nil {
-				ended <- s.panicError(pb.Lease_LeaseKeepAlive_FullMethodName, p)
-			}
-		}()
-		ended <- s.keepAlive(stream)
-	}()
-	select {
-	case err := <-ended:
-		return err
-	case <-stream.Context().Done():
-		return stream.Context().Err()
-	case <-s.stopping:
-		return rpctypes.ErrGRPCStopped
-	}
+	return s.serveUntilStop(stream.Context(), pb.Lease_LeaseKeepAlive_FullMethodName, func() error { return s.keepAlive(stream) })
 }
 
 func (s *leaseServer) keepAlive(stream grpc.BidiStreamingServer[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]) error {

@@ -188,6 +188,10 @@ func (s *migrationServer) Status(ctx context.Context, _ *migrationpb.StatusReque
 
 // Mirror receives batches of changes from the migration's source, and applies them in order.
 func (s *migrationServer) Mirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]) error {
+	return s.serveUntilStop(stream.Context(), migrationpb.Migration_Mirror_FullMethodName, func() error { return s.mirror(stream) })
+}
+
+func (s *migrationServer) mirror(stream grpc.BidiStreamingServer[migrationpb.MirrorRequest, migrationpb.MirrorResponse]) error {
 	// Check the permission before reading any batch. The loop below repeats the check for each batch.
 	if err := s.checkPermission(stream.Context(), users.Admin); err != nil {
 		return err

@@ -87,6 +87,23 @@ func TestMigrationCallTimesOut(t *testing.T) {
 	requireRPC(t, rpctypes.ErrGRPCTimeout, err)
 }
 
+// An idle Mirror stream does not delay the server's stop.
+func TestStopEndsMirror(t *testing.T) {
+	s, addr := serve(t, Config{}, openMember(t, engine.NewMem(), nil))
+	client := migrationpb.NewMigrationClient(dial(t, addr))
+	_, err := client.Begin(within(t), &migrationpb.BeginRequest{Source: &migrationpb.Source{ClusterId: 1}})
+	require.NoError(t, err)
+	stream, err := client.Mirror(within(t))
+	require.NoError(t, err)
+	require.NoError(t, stream.Send(&migrationpb.MirrorRequest{ClusterId: 1, After: 1, Grants: []*migrationpb.Lease{{Id: 7, Ttl: 60}}}))
+	_, err = stream.Recv()
+	require.NoError(t, err)
+
+	s.Stop(within(t))
+	_, err = stream.Recv()
+	requireRPC(t, rpctypes.ErrGRPCStopped, err)
+}
+
 // A CORRUPT alarm blocks a migration's Mirror and Finish calls, as it blocks other writes. Abort still works.
 func TestMigrationDuringCorruptAlarm(t *testing.T) {
 	m := openMember(t, engine.NewMem(), nil)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"log/slog"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
 	"github.com/pebbledash/pebbledash/gateway/users"
 	"github.com/pebbledash/pebbledash/pkg/clock"
 )
@@ -29,6 +31,29 @@ func (s *serviceBase) isStopping() bool {
 		return true
 	default:
 		return false
+	}
+}
+
+// serveUntilStop runs a stream's receive loop until the loop returns, the call ends, or the server begins to stop.
+func (s *serviceBase) serveUntilStop(ctx context.Context, method string, loop func() error) error {
+	// Recv cannot be interrupted, so the loop runs on its own goroutine. Returning from the handler ends the stream,
+	// which unblocks that goroutine.
+	ended := make(chan error, 1)
+	go func() {
+		defer func() {
+			if p := recover(); p != nil {
+				ended <- s.panicError(method, p)
+			}
+		}()
+		ended <- loop()
+	}()
+	select {
+	case err := <-ended:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-s.stopping:
+		return rpctypes.ErrGRPCStopped
 	}
 }
 
