@@ -15,7 +15,9 @@ import (
 	"github.com/pebbledash/pebbledash/cmd/pebbledash/app/options"
 	"github.com/pebbledash/pebbledash/gateway/backupclient"
 	"github.com/pebbledash/pebbledash/gateway/dial"
+	"github.com/pebbledash/pebbledash/gateway/pages"
 	"github.com/pebbledash/pebbledash/pkg/clock"
+	"github.com/pebbledash/pebbledash/pkg/entrance"
 	"github.com/pebbledash/pebbledash/storage/backup"
 )
 
@@ -97,6 +99,8 @@ func followerServer(follower *backupclient.Follower, metrics prometheus.Gatherer
 		}
 		_, _ = io.WriteString(w, "ok\n")
 	})
-	const limit = time.Minute
-	return &http.Server{Handler: mux, ReadTimeout: limit, WriteTimeout: limit, IdleTimeout: 5 * limit}
+	server := pages.NewServer(mux)
+	server.ReadTimeout, server.WriteTimeout = time.Minute, time.Minute
+	entrance.LimitHTTP(server)
+	return server
 }
