@@ -41,11 +41,7 @@ type service struct {
 }
 
 func findAtService(ctx context.Context, cfg Config) (Cluster, error) {
-	var pairs []string
-	for _, u := range options.Strings(cfg.PeerURLs) {
-		pairs = append(pairs, cfg.Name+"="+u)
-	}
-	s := &service{cfg: cfg, self: strings.Join(pairs, ",")}
+	s := &service{cfg: cfg, self: member.FormatPeerURLs(cfg.Name, options.Strings(cfg.PeerURLs))}
 	self, err := member.ParseInitialCluster(s.self, cfg.Token)
 	if err != nil {
 		return Cluster{}, err
