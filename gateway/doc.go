@@ -13,6 +13,8 @@
 //	 [8] gateway/watchcache  keeps recent events and listed objects in memory, and serves watchers
 //	 [9] gateway             sends events to clients (watch_stream.go, watch_send.go)
 //
+// Before [2], gateway/users identifies the caller and checks its permissions.
+//
 // Steps [4] to [7] run inside the process's *member.Member, which implements the Store.
 //
 // A read begins like a write, with [1] to [3]. For a linearizable read, the sequencer then chooses the revision to read
