@@ -647,5 +647,3 @@ func (n *network) onItsWay() (k int) {
 	}
 	return k
 }
-
-var _ = slices.Max[[]int]

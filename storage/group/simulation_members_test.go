@@ -183,7 +183,7 @@ func (m *member) commitExtraEntry(t *task, done func(error)) {
 	next(0)
 }
 
-// stepTo mirrors member.step.
+// stepTo mirrors member.nextConfChange.
 func stepTo(from, to group.Replicas) (memberChange, bool) {
 	for _, id := range to.Voters {
 		if !slices.Contains(from.Voters, id) {

@@ -125,13 +125,13 @@ func countStarted(members []Info) int {
 	return n
 }
 
-// MemberRows is core's mvcc.Store, or an mvcc.View.
-type MemberRows interface {
+// InfoRows provides the stored [Info] of each member. mvcc.Store and mvcc.View implement it.
+type InfoRows interface {
 	Members(fn func(id uint64, row []byte)) error
 }
 
 // StoredMembers returns the members in core's state, and the IDs of removed ones. Both are sorted by ID.
-func StoredMembers(core MemberRows) (members []Info, removed []uint64, err error) {
+func StoredMembers(core InfoRows) (members []Info, removed []uint64, err error) {
 	var bad error
 	err = core.Members(func(id uint64, row []byte) {
 		if len(row) == 0 {

@@ -20,6 +20,7 @@ func AwaitWatchers(tb testing.TB, endpoint string, n int) {
 	require.EventuallyWithT(tb, func(c *assert.CollectT) {
 		metrics, err := Fetch(tb.Context(), nil, endpoint+"/metrics")
 		require.NoError(c, err)
-		require.True(c, strings.Contains(metrics, want), "the server does not have %d watches", n)
+		found := strings.Contains(metrics, want) // require.Contains would print all metrics.
+		require.True(c, found, "the server does not have %d watches", n)
 	}, time.Minute, 10*time.Millisecond)
 }
